@@ -57,7 +57,8 @@ class GuardedDatabase(Connections):
 
 def _guard(connection: Any, **_: Any) -> None:
     if connection.alias in _guarded_aliases and _enter_before not in connection.execute_wrappers:
-        connection.execute_wrappers.append(_enter_before)
+        # At the front: `with connection.execute_wrapper(...)` removes the last one at its end.
+        connection.execute_wrappers.insert(0, _enter_before)
 
 
 def _enter_before(execute: Callable[..., Any], sql: str, parameters: Any, many: bool, context: dict[str, Any]) -> Any:

@@ -2,6 +2,7 @@ import asyncio
 import threading
 import unittest
 import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
 
 import django
 import pytest
@@ -140,6 +141,20 @@ def test_log_of_queries_has_no_token(fence, steal):
     connection.force_debug_cursor = False
     assert "invoice" in str(connection.queries)
     assert lease.token.partition("-")[2] not in str(connection.queries)
+
+
+def test_execute_wrapper_of_the_program_ends_with_its_block():
+    def wrapper(execute, *query):
+        return execute(*query)
+
+    def request():
+        with connection.execute_wrapper(wrapper):
+            Invoice.objects.count()  # It connects.
+        connection.close()
+        return wrapper in connection.execute_wrappers
+
+    with ThreadPoolExecutor() as pool:
+        assert not pool.submit(request).result()
 
 
 def test_other_threads(steal):
