@@ -91,7 +91,8 @@ fn modules_import_downwards_only() {
             .unwrap()
             .trim_end_matches(".rs")
             .to_owned();
-        if ["lib", "main"].contains(&module.as_str()) {
+        // The program is a crate of its own, which the library cannot import.
+        if ["lib", "bin"].contains(&module.as_str()) {
             continue;
         }
         let Some(from) = place(&module) else {

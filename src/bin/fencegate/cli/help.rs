@@ -119,7 +119,7 @@ pub fn topic(name: &str) -> Option<String> {
 
 /// Returns the table of exit statuses in docs/cli.md.
 fn exit_statuses() -> impl Iterator<Item = [String; 2]> {
-    let lines = include_str!("../../docs/cli.md").lines();
+    let lines = include_str!("../../../../docs/cli.md").lines();
     let rows = lines.skip_while(|line| *line != "| status | meaning |").skip(2);
     rows.map_while(|row| {
         let (status, meaning) = row.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" | ")?;
