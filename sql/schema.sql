@@ -1,46 +1,390 @@
--- Everything that `fencegate migrate` creates, for reading, and for installing without the program:
+-- Installs fencegate, or upgrades it from any earlier release. It is safe to run twice at once, and on a
+-- live database. It is one statement, so it happens as a whole or not at all:
 --
---   psql -v ON_ERROR_STOP=1 --single-transaction -f sql/schema.sql DATABASE
+--   psql -v ON_ERROR_STOP=1 -f sql/schema.sql DATABASE
 --
--- A later `fencegate migrate` continues from it. This file is generated: see tests/core/schema.rs.
-
--- Functions call others that are created after them.
-SET check_function_bodies = false;
-
-CREATE SCHEMA IF NOT EXISTS fencegate;
-
-
---
--- Name: acquire(text, interval, text, uuid, bigint, interval); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.acquire(fence text, ttl interval DEFAULT '00:00:30'::interval, label text DEFAULT NULL::text, nonce uuid DEFAULT gen_random_uuid(), over bigint DEFAULT NULL::bigint, once interval DEFAULT NULL::interval) RETURNS text
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
+-- tools/generate-schema makes sql/schema.sql from sql/install/template.sql and the files that it names.
+do $fencegate$
 declare
-    writers text;
+    -- Rises with every change of this script.
+    revision constant int := 2;
+    installed int;
+    owner regrole;
+    path text := pg_catalog.current_setting('search_path');
+    messages text := pg_catalog.current_setting('client_min_messages');
+    -- The newest migration that a dump without data has made.
+    dumped bigint;
+    step record;
 begin
-    return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
-exception when lock_not_available then
-    get stacked diagnostics writers = pg_exception_detail;
-    if not fencegate.end_own_sessions(writers) then
-        raise;
+    -- Two runs at once would fail with "tuple concurrently updated".
+    perform pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('fencegate.migrate', 7411));
+    select n.nspowner into owner from pg_catalog.pg_namespace n where n.nspname = 'fencegate';
+    -- Read, not called: the function of a foreign schema would run with this role's rights.
+    select substring(p.prosrc from '[0-9]+') into installed
+      from pg_catalog.pg_proc p
+     where p.pronamespace = pg_catalog.to_regnamespace('fencegate') and p.proname = 'revision';
+    if installed > revision then
+        raise notice 'the schema fencegate is newer than this script: nothing was changed';
+        return;
+    elsif owner is null then
+        create schema fencegate;
+    elsif pg_catalog.to_regclass('fencegate.epoch') is not null then
+        raise exception 'the schema fencegate was made by a version from before the first release. Stop its '
+                        'clients, save the table fencegate.record if you need it, run '
+                        '`drop schema fencegate cascade`, migrate, and protect your tables again';
+    elsif not exists (
+        select from pg_catalog.pg_roles r
+         where r.rolname = current_user
+           and r.oid in (owner, (select c.relowner from pg_catalog.pg_class c
+                                  where c.oid = pg_catalog.to_regclass('fencegate.migration'))))
+    then
+        if installed = revision then
+            raise notice 'the schema fencegate is current, and belongs to %: nothing was changed', owner;
+            return;
+        end if;
+        -- The owner of a schema can replace its functions, which run with the rights of their creator.
+        raise exception 'the schema fencegate belongs to the role %, and you are %: migrate as %, or change '
+                        'the owner of the schema and of everything in it', owner, current_user, owner;
     end if;
-    return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
+    set local search_path = pg_catalog, pg_temp;
+    set local client_min_messages = warning;
+
+    create table if not exists fencegate.migration (
+        version        bigint primary key,
+        description    text not null,
+        installed_on   timestamptz not null default now(),
+        success        boolean not null,
+        checksum       bytea not null,
+        execution_time bigint not null
+    );
+    -- `pg_dump --schema-only` keeps the comment, but not the rows. The first release wrote no comment.
+    if to_regclass('fencegate.current_token') is not null and not exists (select from fencegate.migration) then
+        dumped := coalesce(substring(obj_description('fencegate.migration'::regclass) from '[0-9]{14}'),
+                           '20261225000001');
+    end if;
+
+    for step in
+        select * from (values
+ (20261217000000, 'create tables',
+  'b67afcafdbeb3183367b2f47248db8668ec0816710f1d05c979cc3de18bba2cd0c02d768d9101c108bfbf300e046a308', $file$
+-- Tables of fencegate, all in the schema fencegate. Functions are in sql/, one file each, and every `migrate` applies them again.
+
+-- The newest token of each fence. A write is accepted if its token is this one.
+create table fencegate.current_token (
+    -- The fence.
+    name       text collate "C" primary key check (octet_length(name) between 1 and 200),
+    -- Number of the current token, or of the last one. It only rises.
+    number     bigint not null default 0 check (number >= 0),
+    -- SHA-256 of the current token. Null: no token may write.
+    holder     bytea check (octet_length(holder) = 32),
+    -- Run of the database server in which the token was granted or last renewed: fencegate.server_run().
+    server_run text,
+    -- fencegate.timeline() at that moment. A restart keeps it; a promotion, a restore and a copy do not.
+    timeline   text,
+    -- Changed by a force release only.
+    generation uuid not null default gen_random_uuid(),
+    -- Of leases that this database grants. Null where the lock is in another service.
+    ttl        interval,
+    -- From then on another client may acquire. Until one does, the token may write.
+    expires_at timestamptz,
+    -- For people: the lock service, the holder's label, and when the token was granted.
+    service    text,
+    label      text,
+    granted_at timestamptz
+) with (fillfactor = 50);
+
+comment on table fencegate.current_token is 'The newest token of each fence: the one that may write.';
+
+-- Records that the gateway stores.
+create table fencegate.record (
+    fence        text collate "C" not null,
+    key          text collate "C" not null check (octet_length(key) between 1 and 1024),
+    value        bytea not null,
+    content_type text not null,
+    -- Microseconds since 1970, and above the record's last version. So no version comes twice, even when a failover lost commits.
+    version      bigint not null,
+    -- Number of the token that wrote it.
+    token        bigint not null,
+    updated_at   timestamptz not null default clock_timestamp(),
+    primary key (fence, key)
+) with (fillfactor = 90);
+
+comment on table fencegate.record is 'Records that clients write through the gateway.';
+
+-- Answers to requests with an idempotency key, recorded in the transaction of their write.
+create table fencegate.idempotency_key (
+    -- SHA-256 of client, method, path and key.
+    scope       bytea primary key check (octet_length(scope) = 32),
+    -- SHA-256 of the request without its token.
+    fingerprint bytea not null check (octet_length(fingerprint) = 32),
+    -- For each write, the version that it left (null: no record) and whether there was a record before. Both are null only
+    -- inside the transaction that writes.
+    versions    bigint[],
+    existed     boolean[],
+    expires_at  timestamptz not null
+);
+
+create index idempotency_key_expires_at on fencegate.idempotency_key (expires_at);
+
+comment on table fencegate.idempotency_key is 'Answers to requests with an idempotency key.';
+
+-- The newest refused writes.
+create table fencegate.rejection (
+    id        bigint generated always as identity primary key,
+    at        timestamptz not null default clock_timestamp(),
+    -- Empty where a row of a protected table names no fence.
+    fence     text collate "C" not null,
+    reason    text not null,
+    -- Numbers of the refused token and of the current one.
+    presented bigint,
+    current   bigint,
+    -- Time since the current token was granted.
+    late      interval,
+    -- guard: a program's transaction; gateway; report: a protected table in report mode, which let the write pass.
+    source    text not null check (source in ('guard', 'gateway', 'report')),
+    client    text not null,
+    -- The protected table.
+    relation  text,
+    -- Number of refusals in the second before.
+    count     bigint not null default 1 check (count > 0)
+);
+
+create index rejection_fence on fencegate.rejection (fence, id);
+
+comment on table fencegate.rejection is 'The newest refused writes.';
+
+-- Arguments of fencegate.protect, so that `doctor` finds tables that have lost their triggers.
+create table fencegate.protected_table (
+    schema_name  name not null,
+    table_name   name not null,
+    relation     oid not null,
+    fence        text,
+    fence_column name,
+    mode         text not null check (mode in ('enforce', 'report')),
+    -- insert, update, delete.
+    operations   text[] not null,
+    primary key (schema_name, table_name)
+);
+
+comment on table fencegate.protected_table is 'Tables that fencegate.protect was called for.';
+
+-- Schemas that fencegate.protect_schema was called for.
+create table fencegate.protected_schema (
+    name  name primary key,
+    fence text not null
+);
+
+comment on table fencegate.protected_schema is 'Schemas whose definitions are protected.';
+
+-- One row: no deleted fence had a token with a higher number. See sql/delete_idle_fences.sql.
+create table fencegate.number_floor (
+    number bigint not null
+);
+
+create unique index number_floor_has_one_row on fencegate.number_floor ((true));
+
+insert into fencegate.number_floor values (0);
+
+comment on table fencegate.number_floor is 'The highest number that a deleted fence had.';
+$file$)
+,(20261223000000, 'drop write records',
+  '94482b2f47a844cced104fbf36d1e3655d1c08056de5cad0fd59e6acc1acb3d5853187ef92b73e4cbc7d2824cfe25169', $file$
+-- An argument has another name and meaning since. `create or replace` cannot change it, so `fencegate migrate` makes the function anew.
+do $$
+declare
+    old regprocedure := to_regprocedure('fencegate.write_records(text[], bigint[], bytea[], int[], text[], boolean[], bytea[], text[], '
+                                        'smallint[], bigint[], int[], boolean)');
+begin
+    if old is not null then
+        execute format('drop function %s', old);
+    end if;
+end;
+$$;
+$file$)
+,(20261224000000, 'drop acquire',
+  '83928405883289d191b71b836a52a595894daaaaddc7a446d715fcbe69fb2c3f6094a4ce72a6475c834356671ab99f50', $file$
+-- It has one more argument since. `fencegate migrate` makes the function anew, beside which the old one would make calls ambiguous.
+do $$
+declare
+    old regprocedure := to_regprocedure('fencegate.acquire(text, interval, text, uuid)');
+begin
+    if old is not null then
+        execute format('drop function %s', old);
+    end if;
+end;
+$$;
+$file$)
+,(20261225000000, 'replicate number floor',
+  '76e901b15d43d67dec289f1ae77bdaa03c2933dfc1f961878fcd0e0d0760038c6b81a0af3c5f26cf19d13dc6c85cb90f', $file$
+-- Without this, a publication of all tables stops fencegate.delete_idle_fences: the table has no primary key.
+alter table fencegate.number_floor replica identity full;
+$file$)
+,(20261225000001, 'follow schemas',
+  '32a1c3d63c991ef70efe5024607247801e968d236f4d8cdb283fc4b485a70c067090dc437c652ef10cd3bcf8d635253e', $file$
+-- The schema's number in pg_namespace, by which fencegate.check_schema_change recognizes it under a new name.
+alter table fencegate.protected_schema add column schema oid;
+
+update fencegate.protected_schema p set schema = n.oid from pg_namespace n where n.nspname = p.name;
+$file$)
+,(20261226000010, 'reserve fences',
+  'c4af8eb3e81386297316c36981fc37d675657c50d9c0be1ca56508278449a69c4776566f12cf271837b776f66dd1cab0', $file$
+-- How long no other client can acquire the fence, from granted_at on, even after a release. Null: it is free after its lease.
+--
+-- Each transaction under a token keeps the table from being changed until it ends, and all others would wait behind this statement. So it
+-- waits for a moment only, and lets them pass before it tries again.
+do $$
+declare
+    give_up timestamptz := clock_timestamp() + interval '1 min';
+    present text := current_setting('lock_timeout');
+begin
+    loop
+        begin
+            perform set_config('lock_timeout', '200ms', true);
+            alter table fencegate.current_token add column once interval;
+            perform set_config('lock_timeout', present, true);
+            return;
+        exception when lock_not_available then
+            if clock_timestamp() > give_up then
+                raise exception 'a transaction has used the table fencegate.current_token for a minute'
+                    using errcode = 'lock_not_available', hint = 'Migrate again after its end: see pg_stat_activity.';
+            end if;
+            perform pg_sleep(0.3);
+        end;
+    end loop;
 end;
 $$;
 
+-- They have one more argument since. `fencegate migrate` makes them anew, beside which the old ones would make calls ambiguous.
+do $$
+declare
+    old text;
+begin
+    foreach old in array array['acquire(text, interval, text, uuid, bigint)', 'release(text, text)', 'release(text, text, boolean)',
+                               'take(text, bigint, bigint, text, uuid, text, text, uuid)'] loop
+        if to_regprocedure('fencegate.' || old) is not null then
+            execute 'drop function fencegate.' || old;
+        end if;
+    end loop;
+end;
+$$;
+$file$)
+,(20261226000011, 'drop renew',
+  '637d59cfa80a117430dc7576cca9ac6e8fb7284bda207c6f5b11226c652e5c8d1a05d6662d07a70d858881880630712e', $file$
+-- They have more arguments since. `fencegate migrate` makes them anew, beside which the old ones would make calls ambiguous.
+do $$
+declare
+    old text;
+begin
+    foreach old in array array['renew(text, text)', 'end_writers(bytea)'] loop
+        if to_regprocedure('fencegate.' || old) is not null then
+            execute 'drop function fencegate.' || old;
+        end if;
+    end loop;
+end;
+$$;
+$file$)
+,(20261226000030, 'index fences in use',
+  'c7bf03652c07de692891f4784bef11b7dabc2a00e1bf010eb711e780ec0f1bb5fba7b00b387c67d0e11b7ed73b2707b8', $file$
+-- For lists of the held and reserved fences among a million free ones.
+create index current_token_in_use on fencegate.current_token (name) where holder is not null or once is not null;
+$file$)
+,(20261226000031, 'drop use token',
+  'eecffd31aaaf65a3a40a4d4cadeec691ae8bbbbe2fbd9e02131b22ce4945f642acf86e16adf8463f29cea7c8914b0a87', $file$
+-- fencegate.add_token replaces it.
+drop function if exists fencegate.use_token(text);
+$file$)
+,(20261226000050, 'create waiters',
+  'c30ea2aae0cba02ba86bef3dc39823cc9c3ca17c25feb98aa26a579cc35a005123f0b6e45cbcda9cc07301cc56a427c3', $file$
+-- Clients that wait for a fence. Unlogged: after a crash each of them asks again, and gets a new place.
+create unlogged table fencegate.waiter (
+    fence      text collate "C" not null,
+    -- The nonce of the client's requests.
+    nonce      uuid not null,
+    -- Its place in the queue.
+    since      timestamptz not null default clock_timestamp(),
+    -- A client that has not asked again by then has given up.
+    expires_at timestamptz not null,
+    primary key (fence, nonce)
+) with (fillfactor = 50);
 
---
--- Name: acquire_as_owner(text, interval, text, uuid, bigint, interval); Type: FUNCTION; Schema: fencegate; Owner: -
---
+comment on table fencegate.waiter is 'Clients that wait for a fence, in the order in which they came.';
+$file$)
+,(20261226000051, 'drop release',
+  'c2c67f0a5d6a5ddbdb83586630837d2b607aeedc9c33112b18819d6c60b072959baa0fb8648afc493012cc8b53aa01a3', $file$
+-- It has one more argument since. `fencegate migrate` makes the function anew, beside which the old one would make calls ambiguous.
+do $$
+declare
+    old regprocedure := to_regprocedure('fencegate.release(text, text)');
+begin
+    if old is not null then
+        execute format('drop function %s', old);
+    end if;
+end;
+$$;
+$file$)
+,(20261226000052, 'drop acquire many',
+  'd2bac5e55a5910fd017881d13c48762dd6d8b920bdd86011b316b498ff3c697472cdfd3bc14486d358f6f55da4a20b53', $file$
+-- They have one more argument since. `fencegate migrate` makes them anew, beside which the old ones would make calls ambiguous.
+drop function if exists fencegate.acquire_many(text[], interval, text, uuid, boolean);
+drop function if exists fencegate.acquire_many_as_owner(text[], interval, text, uuid, boolean);
+$file$)
+        ) m (version, description, checksum, statements)
+         where m.version not in (select applied.version from fencegate.migration applied)
+         order by m.version
+    loop
+        if dumped is null or step.version > dumped then
+            execute step.statements;
+        end if;
+        insert into fencegate.migration (version, description, success, checksum, execution_time)
+        values (step.version, step.description, true, decode(step.checksum, 'hex'), 0);
+    end loop;
+    execute format('comment on table fencegate.migration is %L',
+                   'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-CREATE FUNCTION fencegate.acquire_as_owner(fence text, ttl interval, label text, nonce uuid, over bigint, once interval) RETURNS text
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '5s'
-    AS $$
+    create or replace function fencegate.revision() returns int language sql stable as $$select 2$$;
+
+
+-- sql/history/prune_rejections.sql
+execute $file$
+-- Deletes the oldest rejections beyond `keep`, at most 5,000 at a time. It waits for no lock.
+create or replace function fencegate.prune_rejections(keep bigint default 10000) returns void
+    language sql volatile security definer set search_path = pg_catalog, pg_temp
+begin atomic
+    delete from fencegate.rejection
+     where id in (select r.id from fencegate.rejection r
+                   where r.id <= (select max(newest.id) from fencegate.rejection newest) - keep
+                   order by r.id limit 5000 for update skip locked);
+end;
+$file$;
+
+-- sql/history/record_rejections.sql
+execute $file$
+-- Stores refused writes that a program or a gateway has gathered: one entry in each array for a fence and a token.
+create or replace function fencegate.record_rejections(
+    source text, client text[], fence text[], reason text[], presented bigint[], current bigint[], age_ms bigint[], count bigint[]
+) returns void
+    language sql volatile security definer set search_path = pg_catalog, pg_temp
+begin atomic
+    insert into fencegate.rejection (source, at, client, fence, reason, presented, current, late, count)
+    select record_rejections.source, clock_timestamp() - r.age_ms * interval '1 ms', left(r.client, 200), left(r.fence, 200),
+           left(r.reason, 40), r.presented, r.current,
+           clock_timestamp() - r.age_ms * interval '1 ms' - t.granted_at, r.count
+      from unnest(client, fence, reason, presented, current, age_ms, count)
+           as r (client, fence, reason, presented, current, age_ms, count)
+      left join fencegate.current_token t on t.name = r.fence collate "C" and t.number = r.current;
+    select fencegate.prune_rejections();
+end;
+$file$;
+
+-- sql/leases/acquire.sql
+execute $file$
+-- The work of fencegate.acquire. Where the owner of the schema may not end a session that still writes, it raises 55P03.
+create or replace function fencegate.acquire_as_owner(
+    fence text, ttl interval, label text, nonce uuid,
+    over bigint, once interval
+) returns text
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
 declare
     run text := fencegate.server_run();
     seen fencegate.current_token;
@@ -90,37 +434,45 @@ begin
 end;
 $$;
 
-
+-- Acquires a fence: returns its token, or null while another client holds it. The lease lasts for `ttl` unless it is renewed.
+-- Raises an error if the holder has a lock of another service: this database does not learn when that lock expires.
 --
--- Name: acquire_many(text[], interval, text, uuid, boolean, bigint); Type: FUNCTION; Schema: fencegate; Owner: -
+-- A request that is repeated with the same nonce, because its answer was lost, returns the same token.
 --
-
-CREATE FUNCTION fencegate.acquire_many(fences text[], ttl interval DEFAULT '00:00:30'::interval, label text DEFAULT NULL::text, nonce uuid DEFAULT gen_random_uuid(), waits boolean DEFAULT true, over bigint DEFAULT NULL::bigint, OUT tokens text[], OUT pause interval) RETURNS record
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
+-- With `once`, no other client can acquire the fence before that time is over, counted from now, even if the lease ends earlier: for a job that
+-- several machines start, and one shall run. Only fencegate.force_release ends that.
+--
+-- With `over`, the fence has to have this number still: fencegate.fence_state tells it. So a request that arrives when its client has long
+-- given up acquires nothing, once there was another lease.
+create or replace function fencegate.acquire(
+    fence text, ttl interval default '30 s', label text default null, nonce uuid default gen_random_uuid(),
+    over bigint default null, once interval default null
+) returns text
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
 declare
     writers text;
 begin
-    loop
-        select a.tokens, a.pause, a.writers into tokens, pause, writers
-          from fencegate.acquire_many_as_owner(fences, ttl, label, nonce, waits, over) a;
-        -- The next call finds the fence free.
-        exit when fencegate.end_own_sessions(writers) is not true or waits;
-    end loop;
+    return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
+exception when lock_not_available then
+    get stacked diagnostics writers = pg_exception_detail;
+    if not fencegate.end_own_sessions(writers) then
+        raise;
+    end if;
+    return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
 end;
 $$;
+$file$;
 
-
---
--- Name: acquire_many_as_owner(text[], interval, text, uuid, boolean, bigint); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.acquire_many_as_owner(fences text[], ttl interval, label text, nonce uuid, waits boolean, over bigint, OUT tokens text[], OUT pause interval, OUT writers text) RETURNS record
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '5s'
-    AS $$
+-- sql/leases/acquire_many.sql
+execute $file$
+-- The work of fencegate.acquire_many. `writers`: for fencegate.end_own_sessions.
+create or replace function fencegate.acquire_many_as_owner(
+    fences text[], ttl interval, label text, nonce uuid, waits boolean, over bigint,
+    out tokens text[], out pause interval, out writers text
+)
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
 declare
     wanted text;
     request uuid;
@@ -176,447 +528,62 @@ begin
 end;
 $$;
 
-
+-- Acquires several fences, or one: all or none, so that two clients cannot wait for each other. Returns their tokens in the same order. While
+-- another client holds one of them, `tokens` is null: call again after `pause`, with the same nonce.
 --
--- Name: add_token(text); Type: FUNCTION; Schema: fencegate; Owner: -
+-- Waiters get a fence in the order in which they came. A client has a place in the queue of the fence that it could not get, until it fails to
+-- call again. Pass `waits => false` to ask only once, and with the last call before giving up.
 --
-
-CREATE FUNCTION fencegate.add_token(token text) RETURNS text
-    LANGUAGE sql
-    RETURN set_config('fencegate.token'::text, CASE WHEN ((token COLLATE "C") = ANY (string_to_array(current_setting('fencegate.token'::text, true), ' '::text))) THEN current_setting('fencegate.token'::text) ELSE rtrim(((token || ' '::text) || COALESCE(current_setting('fencegate.token'::text, true), ''::text))) END, true);
-
-
---
--- Name: admits(text, bytea); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.admits(fence text, hash bytea) RETURNS boolean
-    LANGUAGE plpgsql
-    AS $$
-begin
-    -- Few expressions, because each transaction prepares them anew. The lock is null only if `hash` is.
-    if pg_advisory_xact_lock_shared(fencegate.token_lock(hash)) is not null and current_setting('transaction_isolation') not like 'read %'
-       and current_setting('transaction_read_only') = 'off' then
-        perform from fencegate.current_token t where t.name = fence collate "C" for key share;
-    end if;
-    perform case when current_setting('synchronous_commit') not in ('on', 'remote_apply') then set_config('synchronous_commit', 'on', true) end
-       from fencegate.current_token t
-      where t.name = fence collate "C" and t.holder = hash and t.server_run = fencegate.server_run();
-    return found;
-end;
-$$;
-
-
---
--- Name: check_row(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.check_row() RETURNS trigger
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $_$
+-- With `over`, a single fence has to have this number still: see fencegate.acquire.
+create or replace function fencegate.acquire_many(
+    fences text[], ttl interval default '30 s', label text default null, nonce uuid default gen_random_uuid(), waits boolean default true,
+    over bigint default null, out tokens text[], out pause interval
+)
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
 declare
-    is_report boolean := tg_argv[2] = 'report';
-    before text;
-    after text;
-    -- As in fencegate.check_write.
-    is_done boolean;
+    writers text;
 begin
-    if tg_argv[0] = 'fence' then
-        is_done := fencegate.check_write(tg_argv[1], tg_relid, is_report) is null;
-        return null;
-    end if;
-    if not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
-        is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
-        return null;
-    end if;
-    -- Only this column is read, and never the whole row: a cast that another role defined would run with the rights of fencegate's owner.
-    if tg_op = 'INSERT' then
-        execute format('select ($1).%I::text', tg_argv[1]) into after using new;
-        is_done := fencegate.check_write(after, tg_relid, is_report) is null;
-    elsif tg_op = 'DELETE' then
-        execute format('select ($1).%I::text', tg_argv[1]) into before using old;
-        is_done := fencegate.check_write(before, tg_relid, is_report) is null;
-    else
-        execute format('select ($1).%1$I::text, ($2).%1$I::text', tg_argv[1]) into before, after using old, new;
-        -- The holder of a fence may put a row that has none under it.
-        if after is distinct from before and fencegate.is_fence_name(before) then
-            is_done := fencegate.check_write(before, tg_relid, is_report) is null;
-        end if;
-        is_done := fencegate.check_write(after, tg_relid, is_report) is null;
-    end if;
-    return null;
-end;
-$_$;
-
-
---
--- Name: check_rows(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.check_rows() RETURNS trigger
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $_$
-declare
-    is_report boolean := tg_argv[2] = 'report';
-    row_count int;
-    query text;
-    fences text[];
-    fence text;
-    is_pair boolean := true;
-    -- As in fencegate.check_write.
-    is_done boolean;
-begin
-    if tg_op = 'INSERT' then
-        perform from new_rows limit 2;
-    else
-        perform from old_rows limit 2;
-    end if;
-    get diagnostics row_count = row_count;
-    if row_count = 0 then
-        return null;
-    elsif not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
-        is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
-        return null;
-    end if;
-    -- The fences of all rows, before and after the statement. An update may put a row that has no fence under one. Only this column is read, as in
-    -- fencegate.check_row.
-    -- A row that moves to another partition has no new version if a trigger keeps it from there. Only an update has both tables.
-    if tg_op = 'UPDATE' then
-        perform from new_rows limit 1;
-        is_pair := found;
-    end if;
-    if row_count = 1 and is_pair then
-        query := case tg_op when 'INSERT' then 'select array[%1$I::text] from new_rows'
-                            when 'DELETE' then 'select array[%1$I::text] from old_rows'
-                            else 'select array[n.%1$I::text, o.%1$I::text] from new_rows n, old_rows o' end;
-    else
-        -- In a collation of the column, two names may count as one.
-        query := 'select array_agg(f.fence) filter (where f.remains or fencegate.is_fence_name(f.fence))
-                    from (select f.fence collate "C", bool_or(f.remains) from ('
-                 || case tg_op when 'INSERT' then 'select %1$I::text, true from new_rows'
-                               when 'DELETE' then 'select %1$I::text, true from old_rows'
-                               else 'select %1$I::text, true from new_rows union all select %1$I::text, false from old_rows' end
-                 || ') f (fence, remains) group by 1 order by 1) f (fence, remains)';
-    end if;
-    execute format(query, tg_argv[1]) into fences;
-    if fences[2] is distinct from fences[1] and row_count = 1 and is_pair and tg_op = 'UPDATE' and not fencegate.is_fence_name(fences[2]) then
-        fences := fences[1:1];
-    end if;
-    foreach fence in array coalesce(fences, array[null]) loop
-        is_done := fencegate.check_write(fence, tg_relid, is_report) is null;
+    loop
+        select a.tokens, a.pause, a.writers into tokens, pause, writers
+          from fencegate.acquire_many_as_owner(fences, ttl, label, nonce, waits, over) a;
+        -- The next call finds the fence free.
+        exit when fencegate.end_own_sessions(writers) is not true or waits;
     end loop;
-    return null;
-end;
-$_$;
-
-
---
--- Name: check_statement(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.check_statement() RETURNS trigger
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-    -- As in fencegate.check_write.
-    is_done boolean;
-begin
-    if tg_argv[0] = 'fence' then
-        is_done := fencegate.check_write(tg_argv[1], tg_relid, tg_argv[2] = 'report') is null;
-    elsif tg_argv[2] = 'report' then
-        perform fencegate.report_refusal('truncate', null, null, null, tg_relid::regclass::text);
-    else
-        is_done := fencegate.refuse('truncate', null, null, null, tg_relid::regclass::text) is null;
-    end if;
-    return null;
 end;
 $$;
+$file$;
 
-
-SET default_tablespace = '';
-
-SET default_table_access_method = heap;
-
---
--- Name: protected_table; Type: TABLE; Schema: fencegate; Owner: -
---
-
-CREATE TABLE fencegate.protected_table (
-    schema_name name NOT NULL,
-    table_name name NOT NULL,
-    relation oid NOT NULL,
-    fence text,
-    fence_column name,
-    mode text NOT NULL,
-    operations text[] NOT NULL,
-    CONSTRAINT protected_table_mode_check CHECK ((mode = ANY (ARRAY['enforce'::text, 'report'::text])))
-);
-
-
---
--- Name: TABLE protected_table; Type: COMMENT; Schema: fencegate; Owner: -
---
-
-COMMENT ON TABLE fencegate.protected_table IS 'Tables that fencegate.protect was called for.';
-
-
---
--- Name: broken_protections(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.broken_protections() RETURNS TABLE(protected_table text, problem text)
-    LANGUAGE sql STABLE SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    BEGIN ATOMIC
- SELECT format('%I.%I'::text, p.schema_name, p.table_name) AS format,
-         CASE
-             WHEN (c.oid <> p.relation) THEN 'another table has its name now'::text
-             ELSE 'a trigger was dropped, disabled or replaced'::text
-         END AS "case"
-    FROM (((fencegate.protected_table p
-      CROSS JOIN LATERAL ( SELECT (((((convert_to(
-                 CASE
-                     WHEN (p.fence IS NULL) THEN 'fence_column'::text
-                     ELSE 'fence'::text
-                 END, 'UTF8'::name) || '\x00'::bytea) || convert_to(COALESCE(p.fence, (p.fence_column)::text), 'UTF8'::name)) || '\x00'::bytea) || convert_to(p.mode, 'UTF8'::name)) || '\x00'::bytea) AS "?column?",
-             (((4 * (('insert'::text = ANY (p.operations)))::integer) + (8 * (('delete'::text = ANY (p.operations)))::integer)) + (16 * (('update'::text = ANY (p.operations)))::integer)) AS "?column?") expected(arguments, events))
-      JOIN pg_namespace n ON ((n.nspname = p.schema_name)))
-      JOIN pg_class c ON (((c.relnamespace = n.oid) AND (c.relname = p.table_name))))
-   WHERE ((NOT (EXISTS ( SELECT
-            FROM pg_trigger t
-           WHERE ((t.tgrelid = c.oid) AND (t.tgname = 'fencegate_statement'::name) AND (t.tgenabled = 'A'::"char") AND (t.tgfoid = ('fencegate.check_statement()'::regprocedure)::oid) AND (t.tgargs = expected.arguments) AND (t.tgtype = ((2 + 32) +
-                 CASE
-                     WHEN (p.fence IS NULL) THEN 0
-                     ELSE expected.events
-                 END)))))) OR (NOT (EXISTS ( SELECT
-            FROM pg_trigger t
-           WHERE ((t.tgrelid = c.oid) AND (t.tgname = 'fencegate_row'::name) AND (t.tgenabled = ANY (ARRAY['A'::"char", 'R'::"char"])) AND (t.tgfoid = ('fencegate.check_row()'::regprocedure)::oid) AND (t.tgargs = expected.arguments) AND (t.tgtype = (1 + expected.events)))))) OR (EXISTS ( SELECT
-            FROM ( SELECT c.oid
-                 UNION
-                  SELECT part_1.relid
-                    FROM pg_partition_tree((c.oid)::regclass) part_1(relid, parentrelid, isleaf, level)) part(id)
-           WHERE ((NOT (EXISTS ( SELECT
-                    FROM pg_trigger t
-                   WHERE ((t.tgrelid = part.id) AND (t.tgname = 'fencegate_row'::name) AND (t.tgenabled = 'A'::"char"))))) AND (NOT ((EXISTS ( SELECT
-                    FROM pg_trigger t
-                   WHERE ((t.tgrelid = part.id) AND (t.tgname = 'fencegate_row'::name) AND (t.tgenabled = 'R'::"char")))) AND (((EXISTS ( SELECT
-                    FROM pg_trigger t
-                   WHERE ((t.tgrelid = part.id) AND (t.tgname = 'fencegate_partition'::name) AND (t.tgenabled <> 'D'::"char") AND (pg_get_triggerdef(t.oid) ~~ '%has_new_partition%'::text)))) AND (NOT (EXISTS ( SELECT
-                    FROM pg_trigger t
-                   WHERE ((t.tgrelid = part.id) AND (t.tgname = 'fencegate_statement'::name)))))) OR ( SELECT bool_and((expected.events = ( SELECT (COALESCE((bit_or(t.tgtype))::integer, 0) & expected.events)
-                            FROM pg_trigger t
-                           WHERE ((t.tgrelid = named.id) AND (t.tgenabled = 'A'::"char") AND (t.tgargs = expected.arguments) AND (t.tgfoid = (
-                                 CASE
-                                     WHEN (p.fence IS NULL) THEN 'fencegate.check_rows()'::regprocedure
-                                     ELSE 'fencegate.check_statement()'::regprocedure
-                                 END)::oid))))) AS bool_and
-                    FROM unnest(ARRAY[part.id, c.oid]) named(id))) AND ((NOT (EXISTS ( SELECT
-                    FROM pg_inherits i
-                   WHERE (i.inhrelid = part.id)))) OR (EXISTS ( SELECT
-                    FROM pg_trigger t
-                   WHERE ((t.tgrelid = part.id) AND (t.tgname = 'fencegate_partition'::name) AND (t.tgenabled <> 'D'::"char") AND ((pg_partition_root((part.id)::regclass) IS NOT NULL) OR (pg_get_triggerdef(t.oid) ~~ '%has_parent%'::text))))))))))));
-END;
-
-
---
--- Name: check_concurrent_change(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.check_concurrent_change() RETURNS event_trigger
-    LANGUAGE plpgsql
-    AS $_$
-declare
-    command pg_catalog.text := pg_catalog.regexp_replace(pg_catalog.current_query(), '/\*.*?\*/|--[^\n]*', ' ', 'g');
-    changed pg_catalog.text := pg_catalog.substring(command, '(?ix)
-        ^\s* (?: drop \s+ index \s+ concurrently \s+ (?: if \s+ exists \s+ )?
-               | create \s+ (?: unique \s+ )? index \s+ concurrently \s* (?: (?: if \s+ not \s+ exists \s* )? (?: "(?:[^"]|"")+" | [^\s"]+ ) \s* )?
-                 \m on \M \s* (?: only \M \s* )?
-               | alter \s+ table \s+ (?: if \s+ exists \s+ )? (?: only \M \s* )? (?= .* \m detach \s+ partition \M .* \m concurrently \M ) )
-        ( (?: "(?:[^"]|"")+" | [[:alpha:]_] [[:alnum:]_$]* ) (?: \s* \. \s* (?: "(?:[^"]|"")+" | [[:alpha:]_] [[:alnum:]_$]* ) )* )');
-    -- As in fencegate.check_write.
-    is_done pg_catalog.bool;
-begin
-    if pg_catalog.has_schema_privilege('fencegate', 'usage') then
-        is_done := fencegate.check_concurrently_changed(pg_catalog.to_regclass(changed)) is null;
-    end if;
-end;
-$_$;
-
-
---
--- Name: check_concurrently_changed(regclass); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.check_concurrently_changed(relation regclass) RETURNS void
-    LANGUAGE plpgsql STABLE SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-    tokens text := coalesce(current_setting('fencegate.token', true), '');
-    fence text;
-    refusal record;
-    -- As in fencegate.check_write.
-    is_done boolean;
-begin
-    select p.fence into fence
-      from pg_class c join pg_namespace n on n.oid = c.relnamespace join fencegate.protected_schema p on p.name = n.nspname
-     where c.oid = relation;
-    if fence is null then
-        return;
-    end if;
-    select r.reason, r.current, token into refusal
-      from unnest(string_to_array(tokens, ' ')) token, fencegate.refusal(fence, fencegate.token_hash(token)) r
-     where fencegate.is_token(token) order by r.reason is not null, r.reason limit 1;
-    if refusal is null then
-        is_done := fencegate.refuse('missing', fence, null, null, relation::text) is null;
-    elsif refusal.reason is not null then
-        is_done := fencegate.refuse(refusal.reason, fence, refusal.token, refusal.current, relation::text) is null;
-    end if;
-end;
-$$;
-
-
---
--- Name: check_schema_change(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.check_schema_change() RETURNS event_trigger
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-    changed record;
-begin
-    if tg_event = 'sql_drop' then
-        for changed in
-            select p.fence
-              from pg_event_trigger_dropped_objects() d
-              join fencegate.protected_schema p
-                on p.name = case d.object_type when 'schema' then d.object_name when 'rule' then d.address_names[1] else d.schema_name end
-             group by p.fence
-        loop
-            perform fencegate.check_write(changed.fence, null, false);
-        end loop;
-    else
-        -- A new schema has the protection of the last one with its name, and so has a restored one.
-        update fencegate.protected_schema p set schema = n.oid
-          from pg_namespace n where n.nspname = p.name and n.oid is distinct from p.schema;
-        -- Forgets the numbers of schemas that were dropped, or not restored. Others are not taken for them then.
-        if not exists (select from pg_event_trigger_ddl_commands() c where c.command_tag = 'ALTER SCHEMA') then
-            update fencegate.protected_schema p set schema = null
-             where p.schema is not null and not exists (select from pg_namespace o where o.oid = p.schema);
-        end if;
-        -- Postgres does not tell the old name of a schema. After a restore the numbers are new: there it is the protected one that is missing.
-        for changed in
-            select p.fence, p.name, n.nspname as new_name
-              from pg_event_trigger_ddl_commands() c
-              join pg_namespace n on n.oid = c.objid
-              join fencegate.protected_schema p
-                on p.schema = n.oid or p.schema is not null and not exists (select from pg_namespace o where o.oid = p.schema)
-             where c.command_tag = 'ALTER SCHEMA' and p.name <> n.nspname
-               and not exists (select from fencegate.protected_schema o where o.name = n.nspname)
-        loop
-            perform fencegate.check_write(changed.fence, null, false);
-            update fencegate.protected_schema p set name = changed.new_name where p.name = changed.name;
-        end loop;
-        for changed in
-            select p.fence, max(c.objid) filter (where c.classid = 'pg_class'::regclass) as relation
-              from pg_event_trigger_ddl_commands() c
-              -- Postgres does not tell the schema of triggers, policies and rules.
-              join fencegate.protected_schema p
-                on p.name = case when c.classid not in ('pg_trigger'::regclass, 'pg_policy'::regclass, 'pg_rewrite'::regclass) then c.schema_name
-                                 else (pg_identify_object_as_address(c.classid, c.objid, c.objsubid)).object_names[1] end
-             where c.command_tag <> 'REFRESH MATERIALIZED VIEW'
-             group by p.fence
-        loop
-            perform fencegate.check_write(changed.fence, changed.relation, false);
-        end loop;
-    end if;
-end;
-$$;
-
-
---
--- Name: check_write(text, oid, boolean); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.check_write(fence text, relation oid, is_report boolean) RETURNS void
-    LANGUAGE plpgsql
-    AS $$
-declare
-    token text;
-    presented text;
-    refusal record;
-    reason text;
-    current bigint;
-    -- `perform` would add its SQL to the context of the error.
-    is_done boolean;
-begin
-    -- Nearly all writes have one token, and it is current.
-    if not is_report and fencegate.admits(fence, fencegate.token_hash(current_setting('fencegate.token', true))) then
-        return;
-    end if;
-    reason := case when fencegate.is_fence_name(fence) then 'missing' else 'no-fence' end;
-    if reason = 'missing' then
-        foreach token in array string_to_array(coalesce(current_setting('fencegate.token', true), ''), ' ') loop
-            if not is_report and fencegate.admits(fence, fencegate.token_hash(token)) then
-                return;
-            end if;
-            if fencegate.is_token(token) then
-                refusal := fencegate.refusal(fence, fencegate.token_hash(token));
-                -- Report mode takes no locks: neither this writer nor the next holder has to wait.
-                if is_report and refusal.reason is null then
-                    return;
-                end if;
-                if presented is null or refusal.reason is distinct from 'stale' then
-                    presented := token;
-                    -- Null if the lease was renewed meanwhile.
-                    reason := coalesce(refusal.reason, 'not-renewed');
-                    current := refusal.current;
-                end if;
-            end if;
-        end loop;
-    end if;
-    if reason = 'not-renewed' and not is_report and fencegate.wait_for_renewal(fence, fencegate.token_hash(presented))
-       and fencegate.admits(fence, fencegate.token_hash(presented)) then
-        return;
-    end if;
-    if is_report then
-        perform fencegate.report_refusal(reason, fence, split_part(presented, '-', 1)::bigint, current, relation::regclass::text);
-    else
-        -- Of several stale tokens, fencegate.refuse chooses the one to name.
-        is_done := fencegate.refuse(reason, fence, case reason when 'stale' then current_setting('fencegate.token') else presented end,
-                                    current, relation::regclass::text) is null;
-    end if;
-end;
-$$;
-
-
---
--- Name: clock(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.clock() RETURNS timestamp with time zone
-    LANGUAGE plpgsql STABLE PARALLEL SAFE
-    AS $$
+-- sql/leases/clock.sql
+execute $file$
+-- Like clock_timestamp(), and declared stable, for the view fencegate.fences.
+create or replace function fencegate.clock() returns timestamptz
+    language plpgsql stable parallel safe
+as $$
 begin
     return clock_timestamp();
 end;
 $$;
+$file$;
 
-
+-- sql/leases/delete_idle_fences.sql
+execute $file$
+-- Deletes free fences that were last acquired a while ago, and returns their number. For applications that name a fence after each order or
+-- file. A call deletes 10,000 at most, and nothing while another session does the same. Gateways call it by themselves.
 --
--- Name: delete_idle_fences(interval); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.delete_idle_fences(idle interval DEFAULT '30 days'::interval) RETURNS bigint
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '5s'
-    AS $$
+-- An old token stays refused, and a new one never equals an old one, because of these rules:
+--   1. Numbers do not start again. A token is made of its number, the request's nonce and the server run. If a deleted fence began at 1 again,
+--      a delayed duplicate of its first request would bring back that token, which was released long ago. So fencegate.number_floor keeps the
+--      highest number of all deleted fences, and fencegate.read_fence makes new rows with it. The numbers of etcd and ZooKeeper rise over
+--      all fences, so those of new locks are above the floor.
+--   2. The new row has another generation. So a client that read the fence's state before, and comes late, is refused by fencegate.take.
+--   3. No transaction writes under the old token. After a release none does. An expired token may still write, so its advisory lock is taken
+--      exclusively first; a fence whose lock is not free stays.
+--   4. A living lease stays, and so does a fence that is reserved. One of another lock service has no expiry in this table. Its row stays until the lease is released, or until its
+--      holder has not renewed it for a while after a restart of the server.
+create or replace function fencegate.delete_idle_fences(idle interval default '30 days') returns bigint
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
 declare
     before timestamptz := clock_timestamp() - idle;
     -- Without the table's file, which `vacuum full` changes.
@@ -659,16 +626,15 @@ begin
     return deleted;
 end;
 $$;
+$file$;
 
-
---
--- Name: end_own_sessions(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.end_own_sessions(key text) RETURNS boolean
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $_$
+-- sql/leases/end_own_sessions.sql
+execute $file$
+-- Ends the sessions that still write under a replaced lease, as far as the caller may: each role may end its own. `key` is that of the token's
+-- advisory lock, from the error of fencegate.end_writers. Returns whether a session was ended.
+create or replace function fencegate.end_own_sessions(key text) returns boolean
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
 declare
     writer int;
     ended boolean := false;
@@ -685,49 +651,23 @@ begin
     end loop;
     return ended;
 end;
-$_$;
+$$;
+$file$;
 
-
+-- sql/leases/end_writers.sql
+execute $file$
+-- Waits until no transaction writes under a token any more, and keeps new ones out until this transaction ends. The token's lease is
+-- over, so sessions that still write after half a second are disconnected. For two seconds, a gateway's short transactions are
+-- not: they write for other fences too. After four seconds it gives up, before the callers' own timeouts. A statement_timeout below four
+-- seconds shortens all of these times.
 --
--- Name: current_token; Type: TABLE; Schema: fencegate; Owner: -
+-- With `seen`, the row of a lease that had expired, it returns false if the holder has renewed the lease since, and leaves its writers alone.
 --
-
-CREATE TABLE fencegate.current_token (
-    name text NOT NULL COLLATE pg_catalog."C",
-    number bigint DEFAULT 0 NOT NULL,
-    holder bytea,
-    server_run text,
-    timeline text,
-    generation uuid DEFAULT gen_random_uuid() NOT NULL,
-    ttl interval,
-    expires_at timestamp with time zone,
-    service text,
-    label text,
-    granted_at timestamp with time zone,
-    once interval,
-    CONSTRAINT current_token_holder_check CHECK ((octet_length(holder) = 32)),
-    CONSTRAINT current_token_name_check CHECK (((octet_length(name) >= 1) AND (octet_length(name) <= 200))),
-    CONSTRAINT current_token_number_check CHECK ((number >= 0))
-)
-WITH (fillfactor='50');
-
-
---
--- Name: TABLE current_token; Type: COMMENT; Schema: fencegate; Owner: -
---
-
-COMMENT ON TABLE fencegate.current_token IS 'The newest token of each fence: the one that may write.';
-
-
---
--- Name: end_writers(bytea, fencegate.current_token); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.end_writers(holder bytea, seen fencegate.current_token DEFAULT NULL::fencegate.current_token) RETURNS boolean
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '500ms'
-    AS $$
+-- The owner of the schema may not be allowed to disconnect them. If the caller is, by its own role, the error names the token's advisory lock at
+-- once, for fencegate.end_own_sessions.
+create or replace function fencegate.end_writers(holder bytea, seen fencegate.current_token default null) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '500ms'
+as $$
 declare
     key bigint := fencegate.token_lock(holder);
     pause interval := least('500 ms', nullif(current_setting('statement_timeout'), '0')::interval / 8);
@@ -782,45 +722,14 @@ begin
     end loop;
 end;
 $$;
+$file$;
 
-
---
--- Name: enter(text, text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.enter(fence text, token text) RETURNS boolean
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-    refusal record;
-begin
-    if transaction_timestamp() = statement_timestamp() and fencegate.is_lone_enter(current_query()) then
-        raise exception 'fence "%": enter outside a transaction block guards nothing', fence
-            using errcode = 'ZF005',
-                  hint = 'Send begin first or switch autocommit off. Or, if the table is not protected, use one statement: update ... where ... and fencegate.enter(...)';
-    end if;
-    if fencegate.admits(fence, fencegate.token_hash(token)) then
-        return fencegate.add_token(token) is not null;
-    end if;
-    perform fencegate.require_fence_name(fence);
-    perform fencegate.require_token(fence, token);
-    refusal := fencegate.refusal(fence, fencegate.token_hash(token));
-    -- Null if the lease was renewed meanwhile.
-    return fencegate.refuse(coalesce(refusal.reason, 'not-renewed'), fence, token collate "C", refusal.current, null) is null;
-end;
-$$;
-
-
---
--- Name: fence_state(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.fence_state(fence text, OUT number bigint, OUT server_run text, OUT generation uuid) RETURNS record
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '5s'
-    AS $$
+-- sql/leases/fence_state.sql
+execute $file$
+-- Returns the state that fencegate.take compares. Call it before you acquire or renew the lock.
+create or replace function fencegate.fence_state(fence text, out number bigint, out server_run text, out generation uuid)
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
 declare
     seen fencegate.current_token;
 begin
@@ -834,17 +743,64 @@ begin
     generation := seen.generation;
 end;
 $$;
+$file$;
 
+-- sql/tokens/server_run.sql
+execute $file$
+-- Identifies this run of the database server, on this copy of the table. A restart, a promotion, a restore, a copy and
+-- `vacuum full` each change it.
+create or replace function fencegate.server_run() returns text
+    language sql stable parallel safe
+    return extract(epoch from pg_postmaster_start_time()) || ' ' || pg_relation_filepath('fencegate.current_token');
+$file$;
 
+-- sql/tokens/timeline.sql
+execute $file$
+-- Identifies the history of the database: a restart keeps it, a promotion, a restore and a copy change it, because commits may then be
+-- lost. Where the server does not name its timeline, as on Aurora, or never changes it, as on Neon, each run of the server counts as one.
+create or replace function fencegate.timeline() returns text
+    language plpgsql stable
+as $$
+begin
+    if current_setting('neon.timeline_id', true) <> '' or to_regprocedure('pg_catalog.aurora_version()') is not null then
+        return fencegate.server_run();
+    end if;
+    -- pg_control_checkpoint() still names the old timeline for some seconds after a promotion.
+    return concat_ws(' ', (pg_control_system()).system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8),
+                     pg_relation_filepath('fencegate.current_token'));
+exception when insufficient_privilege or feature_not_supported or undefined_function then
+    return fencegate.server_run();
+end;
+$$;
+$file$;
+
+-- sql/leases/fences.sql
+execute $file$
+-- The holder of each fence that was ever acquired. Before `reserved_until` no other client can acquire it, also if it is not held.
 --
--- Name: force_release(text, bigint); Type: FUNCTION; Schema: fencegate; Owner: -
+-- A lease from before a failover or a restore is over, as in fencegate.acquire. A standby cannot tell: it shows what its primary stored.
 --
+-- With a volatile function, such as pg_is_in_recovery, Postgres would read and sort all rows for the first page.
+create or replace view fencegate.fences as
+    select t.name, t.number,
+           t.holder is not null and coalesce(t.expires_at > fencegate.clock(), true)
+               and case when t.server_run = fencegate.server_run() or current_setting('in_hot_standby') = 'on' then true
+                        else t.timeline = fencegate.timeline() end as held,
+           t.service, t.label, t.granted_at, t.ttl, t.expires_at, t.granted_at + t.once as reserved_until
+      from fencegate.current_token t
+     where t.granted_at is not null;
+$file$;
 
-CREATE FUNCTION fencegate.force_release(fence text, number bigint DEFAULT NULL::bigint) RETURNS boolean
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '5s'
-    AS $$
+-- sql/leases/force_release.sql
+execute $file$
+-- Ends the lease of a fence without its token, for operators, and the time for which it is reserved. Returns whether there was a lease. The new
+-- generation ends acquisitions that are under way.
+--
+-- If the lock is in another service, read the fence's number, delete the lock, and pass the number here: a client that has acquired the fence since
+-- then keeps its lease.
+create or replace function fencegate.force_release(fence text, number bigint default null) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
 declare
     seen fencegate.current_token;
     next fencegate.current_token;
@@ -866,133 +822,41 @@ begin
     end loop;
 end;
 $$;
+$file$;
 
+-- sql/tokens/token_hash.sql
+execute $file$
+-- SHA-256 of a token. Tokens are stored in no other form. Declared stable, as convert_to is: Postgres inlines it only then.
+create or replace function fencegate.token_hash(token text) returns bytea
+    language sql stable parallel safe
+    return sha256(convert_to(token, 'UTF8'));
+$file$;
 
---
--- Name: has_new_partition(regclass); Type: FUNCTION; Schema: fencegate; Owner: -
---
+-- sql/tokens/make_token.sql
+execute $file$
+-- Makes a token: its number, and a secret that depends on the server run, so that no later run can grant the same token again.
+-- `src/token.rs` computes the same secret.
+create or replace function fencegate.make_token(number bigint, nonce uuid, server_run text) returns text
+    language sql stable parallel safe
+    return number || '-' || left(encode(sha256(uuid_send(nonce) || convert_to(server_run, 'UTF8')), 'hex'), 32);
+$file$;
 
-CREATE FUNCTION fencegate.has_new_partition(relation regclass) RETURNS boolean
-    LANGUAGE plpgsql IMMUTABLE
-    AS $$
-begin
-    return exists (
-        select from pg_catalog.pg_partition_tree(relation) p
-         where p.isleaf and not exists (
-            select from pg_catalog.pg_trigger t where t.tgrelid operator(pg_catalog.=) p.relid and t.tgname operator(pg_catalog.=) 'fencegate_statement'));
-end;
-$$;
+-- sql/leases/is_reserved.sql
+execute $file$
+-- Returns whether a fence is reserved: its last holder has acquired it with `once`, and that time is not over. The request that reserved it may
+-- be repeated with its nonce, because its answer was lost.
+create or replace function fencegate.is_reserved(seen fencegate.current_token, nonce uuid) returns boolean
+    language sql volatile
+    return seen.granted_at + seen.once > clock_timestamp()
+           and seen.holder is distinct from fencegate.token_hash(fencegate.make_token(seen.number, nonce, seen.server_run));
+$file$;
 
-
---
--- Name: has_parent(regclass); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.has_parent(relation regclass) RETURNS boolean
-    LANGUAGE plpgsql IMMUTABLE
-    AS $$
-begin
-    return exists (select from pg_catalog.pg_inherits i where i.inhrelid operator(pg_catalog.=) relation);
-end;
-$$;
-
-
---
--- Name: is_fence_column(oid, name); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.is_fence_column(relation oid, name name) RETURNS boolean
-    LANGUAGE plpgsql STABLE
-    AS $$
-begin
-    return exists (
-        select from pg_attribute a
-         where a.attrelid = relation and a.attname = name and a.attnum > 0 and not a.attisdropped and a.attgenerated <> 'v'
-           and a.atttypid in ('text'::regtype, 'varchar'::regtype, 'uuid'::regtype, 'int2'::regtype, 'int4'::regtype, 'int8'::regtype));
-end;
-$$;
-
-
---
--- Name: is_fence_name(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.is_fence_name(name text) RETURNS boolean
-    LANGUAGE sql IMMUTABLE PARALLEL SAFE
-    RETURN ((name IS NOT NULL) AND ((octet_length(name) >= 1) AND (octet_length(name) <= 200)) AND (name <> ALL (ARRAY['.'::text, '..'::text])) AND ((name COLLATE "C") !~ '[/\x01-\x1f\x7f]'::text) AND (name !~ '[\u0080-\u009f]'::text));
-
-
---
--- Name: token_lock(bytea); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.token_lock(holder bytea) RETURNS bigint
-    LANGUAGE sql IMMUTABLE PARALLEL SAFE
-    RETURN ((('x'::text || encode(substr(holder, 1, 8), 'hex'::text)))::bit(64))::bigint;
-
-
---
--- Name: is_guarded(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.is_guarded(fence text) RETURNS boolean
-    LANGUAGE sql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    RETURN (EXISTS (SELECT FROM (fencegate.current_token t JOIN pg_locks l ON (((((l.classid)::bigint << 32) | (l.objid)::bigint) = fencegate.token_lock(t.holder)))) WHERE ((t.name = (is_guarded.fence COLLATE "C")) AND (l.locktype = 'advisory'::text) AND (l.objsubid = 1) AND (l.mode = 'ShareLock'::text) AND l.granted AND (l.pid = pg_backend_pid()) AND (l.database = (SELECT d.oid FROM pg_database d WHERE (d.datname = current_database()))))));
-
-
---
--- Name: is_lone_enter(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.is_lone_enter(message text) RETURNS boolean
-    LANGUAGE sql IMMUTABLE PARALLEL SAFE
-    RETURN ((CASE WHEN ((strpos((message COLLATE "C"), '--'::text) > 0) OR (strpos((message COLLATE "C"), '/*'::text) > 0)) THEN regexp_replace((message COLLATE "C"), '(''[^'']*''|"[^"]*")|/\*([^*]|\*+[^*/])*\*+/|--[^\n]*'::text, '\1 '::text, 'g'::text) ELSE message END COLLATE "C") ~* '^\s*select\s+(\*\s+from\s+)?("?fencegate"?\.)?"?enter"?\s*\(([^;()]|\([^;()]*\))*\)\s*;?\s*$'::text);
-
-
---
--- Name: make_token(bigint, uuid, text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.make_token(number bigint, nonce uuid, server_run text) RETURNS text
-    LANGUAGE sql STABLE PARALLEL SAFE
-    RETURN ((number || '-'::text) || "left"(encode(sha256((uuid_send(nonce) || convert_to(server_run, 'UTF8'::name))), 'hex'::text), 32));
-
-
---
--- Name: token_hash(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.token_hash(token text) RETURNS bytea
-    LANGUAGE sql STABLE PARALLEL SAFE
-    RETURN sha256(convert_to(token, 'UTF8'::name));
-
-
---
--- Name: is_reserved(fencegate.current_token, uuid); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.is_reserved(seen fencegate.current_token, nonce uuid) RETURNS boolean
-    LANGUAGE sql
-    RETURN ((((seen).granted_at + (seen).once) > clock_timestamp()) AND ((seen).holder IS DISTINCT FROM fencegate.token_hash(fencegate.make_token((seen).number, nonce, (seen).server_run))));
-
-
---
--- Name: is_token(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.is_token(token text) RETURNS boolean
-    LANGUAGE sql IMMUTABLE PARALLEL SAFE
-    RETURN COALESCE(((length(token) >= 34) AND (length(token) <= 52) AND (substr(token, (length(token) - 32), 1) = '-'::text) AND (translate("right"(token, 32), '0123456789abcdef'::text, ''::text) = ''::text) AND (translate("left"(token, (length(token) - 33)), '0123456789'::text, ''::text) = ''::text) AND ("left"(token, 1) <> '0'::text) AND ((length(token) < 52) OR (("left"(token, 19) COLLATE "C") <= '9223372036854775807'::text))), false);
-
-
---
--- Name: limit_idle_time(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.limit_idle_time(longest text) RETURNS void
-    LANGUAGE plpgsql
-    AS $$
+-- sql/leases/limit_idle_time.sql
+execute $file$
+-- Has the server end this session if it stays idle in its transaction for longer: a client that stalls there keeps others waiting.
+create or replace function fencegate.limit_idle_time(longest text) returns void
+    language plpgsql volatile
+as $$
 declare
     present text := current_setting('idle_in_transaction_session_timeout');
 begin
@@ -1001,59 +865,27 @@ begin
     end if;
 end;
 $$;
+$file$;
 
-
---
--- Name: missing_grant(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.missing_grant() RETURNS text
-    LANGUAGE sql STABLE
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    BEGIN ATOMIC
- SELECT format('grant pg_signal_backend to %I'::text, r.rolname) AS format
-    FROM (pg_namespace n
-      JOIN pg_roles r ON ((r.oid = n.nspowner)))
-   WHERE ((n.nspname = 'fencegate'::name) AND (NOT pg_has_role(r.oid, 'pg_signal_backend'::name, 'usage'::text)));
-END;
-
-
---
--- Name: new_version(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.new_version() RETURNS bigint
-    LANGUAGE sql PARALLEL SAFE
-    RETURN ((EXTRACT(epoch FROM clock_timestamp()) * (1000000)::numeric))::bigint;
-
-
---
--- Name: other_fence(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.other_fence(tokens text, OUT number text, OUT name text) RETURNS record
-    LANGUAGE plpgsql STABLE
-    AS $$
-begin
-    number := split_part(tokens, '-', 1);
-    if pg_relation_size('fencegate.current_token') < 1000000 then
-        select split_part(token, '-', 1), t.name into number, name
-          from unnest(string_to_array(tokens, ' ')) token
-          left join fencegate.current_token t on t.holder = fencegate.token_hash(token)
-         where fencegate.is_token(token)
-         order by t.name is not null limit 1;
-    end if;
+-- sql/leases/missing_grant.sql
+execute $file$
+-- Returns the statement that lets fencegate end the session of any job that stalls and keeps the next one waiting; null if it may do so already.
+-- Without that right, each role ends its own sessions only.
+create or replace function fencegate.missing_grant() returns text
+    language sql stable set search_path = pg_catalog, pg_temp
+begin atomic
+    select format('grant pg_signal_backend to %I', r.rolname)
+      from pg_namespace n join pg_roles r on r.oid = n.nspowner
+     where n.nspname = 'fencegate' and not pg_has_role(r.oid, 'pg_signal_backend', 'usage');
 end;
-$$;
+$file$;
 
-
---
--- Name: prepare_handover(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.prepare_handover() RETURNS void
-    LANGUAGE plpgsql
-    AS $$
+-- sql/leases/prepare_handover.sql
+execute $file$
+-- Prepares this transaction to change the token of a fence.
+create or replace function fencegate.prepare_handover() returns void
+    language plpgsql volatile
+as $$
 begin
     if current_setting('transaction_isolation') not like 'read %' then
         raise exception 'a fence is acquired and released at read committed only'
@@ -1071,16 +903,1113 @@ begin
     perform fencegate.limit_idle_time('3s');
 end;
 $$;
+$file$;
 
+-- sql/leases/read_fence.sql
+execute $file$
+-- Returns the row of a fence, and makes it if there is none.
+create or replace function fencegate.read_fence(fence text) returns fencegate.current_token
+    language plpgsql volatile
+as $$
+declare
+    seen fencegate.current_token;
+begin
+    select * into seen from fencegate.current_token t where t.name = fence collate "C";
+    if not found then
+        perform fencegate.require_fence_name(fence);
+        -- The time is for fencegate.delete_idle_fences, if no client ever acquires the fence.
+        insert into fencegate.current_token (name, expires_at) values (fence, clock_timestamp()) on conflict do nothing;
+        -- In a later statement than the insert, which waits for a transaction that deletes the fence: see fencegate.delete_idle_fences.
+        update fencegate.current_token t set number = f.number from fencegate.number_floor f
+         where t.name = fence collate "C" and t.granted_at is null and t.number < f.number;
+        -- Until this transaction commits, no other client can use the fence.
+        perform fencegate.limit_idle_time('3s');
+        select * into seen from fencegate.current_token t where t.name = fence collate "C";
+    end if;
+    return seen;
+end;
+$$;
+$file$;
 
+-- sql/leases/release.sql
+execute $file$
+-- The work of fencegate.release. Where the owner of the schema may not end a session that still writes, it raises 55P03.
+create or replace function fencegate.release_as_owner(fence text, token text, end_writers boolean, unused boolean) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
+declare
+    seen fencegate.current_token;
+    next fencegate.current_token;
+begin
+    perform fencegate.require_token(fence, token);
+    if not end_writers then
+        perform fencegate.wait_for_writers(fence, token);
+    end if;
+    loop
+        select * into seen from fencegate.current_token t where t.name = fence collate "C" and t.holder = fencegate.token_hash(token);
+        if not found then
+            perform fencegate.require_durable_commit();
+            return false;
+        end if;
+        next := seen;
+        next.holder := null;
+        next.ttl := null;
+        next.once := case when not unused then seen.once end;
+        if fencegate.replace_token(seen, next) then
+            return true;
+        end if;
+    end loop;
+end;
+$$;
+
+-- Releases a fence: after the commit nothing is written under the token any more, not even by a delayed duplicate of an old request.
+-- Returns false if the lease was over already.
 --
--- Name: protect(regclass, text, name, text, text); Type: FUNCTION; Schema: fencegate; Owner: -
+-- A fence that was acquired with `once` stays reserved, unless it was `unused`: then the job has not begun, and another client may run it.
 --
+-- A transaction that still writes under the token is disconnected after half a second. With `end_writers => false` it stays, and the call
+-- fails with object_in_use: the client has forgotten to commit.
+create or replace function fencegate.release(fence text, token text, end_writers boolean default true, unused boolean default false) returns boolean
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    writers text;
+begin
+    return fencegate.release_as_owner(fence, token, end_writers, unused);
+exception when lock_not_available then
+    get stacked diagnostics writers = pg_exception_detail;
+    if not fencegate.end_own_sessions(writers) then
+        raise;
+    end if;
+    return fencegate.release_as_owner(fence, token, end_writers, unused);
+end;
+$$;
+$file$;
 
-CREATE FUNCTION fencegate.protect(target regclass, fence text DEFAULT NULL::text, fence_column name DEFAULT NULL::name, mode text DEFAULT 'enforce'::text, operations text DEFAULT 'insert, update, delete'::text) RETURNS void
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $_$
+-- sql/leases/renew.sql
+execute $file$
+-- Renews a lease: it lasts for its ttl from now, or for another one. Also if it had expired, as long as no other client has acquired the fence:
+-- expiry only makes it free to take. Returns false if the lease is over: it was released, or another client has the fence. It is over as well
+-- after a failover or a restore of the database, because its last writes may be lost and have to be read again.
+--
+-- A data folder that was put back from a copy looks like a restart. There expiry ends the leases of then: after a restart, a lease is renewed only
+-- if the server started within ten minutes of its end.
+--
+-- For a lock of another service, renew that lock first, then call this: after a restart of the database the token writes again. If the lock was
+-- lost and has been acquired again, pass `regained => true`: a client that had it in between, and comes late, is then refused by fencegate.take.
+create or replace function fencegate.renew(fence text, token text, ttl interval default null, regained boolean default false) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
+declare
+    hash bytea := fencegate.token_hash(token);
+    run text := fencegate.server_run();
+begin
+    perform fencegate.require_token(fence, token);
+    perform fencegate.require_ttl(coalesce(ttl, '30 s'));
+    perform from fencegate.current_token t
+      where t.name = fence collate "C" and t.holder = hash and t.ttl is null and t.server_run = run and not regained;
+    if found then
+        return true;
+    end if;
+    -- A client that stalls before it commits the renewal is a writer like others: fencegate.end_writers disconnects it. If another client already
+    -- waits for the writers, this does not queue behind it: it has to see the renewal before it ends them.
+    if not pg_try_advisory_xact_lock_shared(fencegate.token_lock(hash)) then
+        perform fencegate.limit_idle_time('3s');
+    end if;
+    -- After a crash that lost the renewal, another client could acquire the fence before the holder's deadline.
+    perform fencegate.require_durable_commit();
+    update fencegate.current_token t
+       set ttl = case when t.ttl is not null then coalesce(renew.ttl, t.ttl) end,
+           expires_at = case when t.ttl is not null then clock_timestamp() + coalesce(renew.ttl, t.ttl) end,
+           generation = case when regained then gen_random_uuid() else t.generation end, server_run = run
+     where t.name = fence collate "C" and t.holder = hash
+       and (t.server_run = run
+            or t.timeline = fencegate.timeline()
+               and (t.ttl is null or t.expires_at > pg_postmaster_start_time() - interval '10 min'));
+    return found;
+end;
+$$;
+$file$;
+
+-- sql/leases/replace_token.sql
+execute $file$
+-- Replaces the token of a fence, if its row still is what the caller has seen. Every change of hands goes through here: when it
+-- returns true, no transaction under the old token can commit any more.
+create or replace function fencegate.replace_token(seen fencegate.current_token, next fencegate.current_token) returns boolean
+    language plpgsql volatile
+as $$
+declare
+    run text := fencegate.server_run();
+begin
+    perform fencegate.prepare_handover();
+    if seen.holder is not null and not pg_try_advisory_xact_lock(fencegate.token_lock(seen.holder))
+       and not fencegate.end_writers(seen.holder, case when next.holder is not null then seen end) then
+        return false;
+    end if;
+    -- An update by itself would not conflict with the `for key share` of fencegate.admits.
+    perform from fencegate.current_token t where t.name = seen.name for update;
+    update fencegate.current_token t
+       set number = next.number, holder = next.holder, generation = next.generation, server_run = run,
+           timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
+           ttl = next.ttl, once = next.once, expires_at = clock_timestamp() + next.ttl, service = next.service, label = next.label,
+           granted_at = case when next.holder is null then t.granted_at else clock_timestamp() end
+     where t.name = seen.name and t.number = seen.number and t.holder is not distinct from seen.holder
+       and t.generation = seen.generation
+       -- A lease that was renewed since is not taken from its holder.
+       and (next.holder is null or t.expires_at is not distinct from seen.expires_at);
+    return found;
+end;
+$$;
+$file$;
+
+-- sql/leases/replace_tokens.sql
+execute $file$
+-- Takes and releases several fences in one transaction, and returns the places of those for which it did. A place has either the token to
+-- release, or the arguments of fencegate.take.
+--
+-- The steps are those of fencegate.replace_token, but it waits for nothing. It leaves a fence alone if a transaction writes under the old token,
+-- if another client is changing the row, or if the row is not as expected: call fencegate.take or fencegate.release for such a fence.
+create or replace function fencegate.replace_tokens(
+    fences text[], released text[], numbers bigint[], server_runs text[], generations uuid[], services text[], labels text[], nonces uuid[]
+) returns int[]
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off set enable_seqscan = off
+as $$
+declare
+    run text := fencegate.server_run();
+    -- The holders whose lock this transaction has; empty where there was none, null where a transaction still writes.
+    ended bytea[];
+    replaced int[];
+begin
+    perform fencegate.prepare_handover();
+    ended := array(
+        select case when t.holder is null then '' when pg_try_advisory_xact_lock(fencegate.token_lock(t.holder)) then t.holder end
+          from unnest(fences) with ordinality w(fence, n) left join fencegate.current_token t on t.name = w.fence
+         order by w.n);
+    -- In a later statement, which sees what was committed before the locks were free.
+    with expected as materialized (
+        select t.name, w.n, w.number,
+               case when w.released is null then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
+          from unnest(fences, released, numbers, server_runs, generations, nonces, ended)
+               with ordinality w(fence, released, number, server_run, generation, nonce, ended, n)
+          join fencegate.current_token t on t.name = w.fence
+         where coalesce(t.holder, '') = w.ended
+           and case when w.released is null
+                    then w.server_run = run and w.generation = t.generation and w.number > t.number and w.number <= 1::bigint << 62
+                         and (t.granted_at + t.once > clock_timestamp()) is not true
+                    else t.holder = fencegate.token_hash(w.released) end
+           for update of t skip locked
+    ), changed as (
+        update fencegate.current_token t
+           set number = coalesce(e.number, t.number), holder = e.holder, server_run = run,
+               timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
+               ttl = null, expires_at = null, once = case when e.holder is null then t.once end,
+               service = case when e.holder is null then t.service else left(services[e.n], 200) end,
+               label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
+               granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
+          from expected e where t.name = e.name
+        returning e.n
+    )
+    select array_agg(c.n) into replaced from changed c;
+    return coalesce(replaced, '{}');
+end;
+$$;
+$file$;
+
+-- sql/leases/require_durable_commit.sql
+execute $file$
+-- Makes the commit of this transaction wait for the disk and for synchronous standbys, though it changes nothing: its answer rests on
+-- another transaction, and that one's wait may have been cut short.
+create or replace function fencegate.require_durable_commit() returns void
+    language plpgsql volatile
+as $$
+begin
+    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
+        perform set_config('synchronous_commit', 'on', true);
+    end if;
+    if current_setting('client_min_messages') = 'error' then
+        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
+        perform set_config('client_min_messages', 'warning', true);
+    end if;
+    perform pg_logical_emit_message(true, 'fencegate', ''::text);
+end;
+$$;
+$file$;
+
+-- sql/leases/require_once.sql
+execute $file$
+-- Raises an error if a fence cannot be reserved for so long.
+create or replace function fencegate.require_once(once interval) returns void
+    language plpgsql immutable parallel safe
+as $$
+begin
+    if once not between '100 ms' and '1 year' then
+        raise exception 'a fence is reserved for 100 ms to 1 year, not %', once using errcode = 'invalid_parameter_value';
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/leases/require_ttl.sql
+execute $file$
+-- Raises an error if no lease lasts for so long.
+create or replace function fencegate.require_ttl(ttl interval) returns void
+    language plpgsql immutable parallel safe
+as $$
+begin
+    if ttl is null or ttl not between '100 ms' and '1 day' then
+        raise exception 'a lease lasts from 100 ms to 1 day, not %', coalesce(ttl::text, 'null') using errcode = 'invalid_parameter_value';
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/leases/take.sql
+execute $file$
+-- The work of fencegate.take. Where the owner of the schema may not end a session that still writes, it raises 55P03.
+create or replace function fencegate.take_as_owner(
+    fence text, number bigint, over bigint, server_run text, generation uuid,
+    service text, label text, nonce uuid, once interval
+) returns text
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
+declare
+    run text := fencegate.server_run();
+    seen fencegate.current_token;
+    next fencegate.current_token;
+    token text;
+begin
+    if nonce is null then
+        raise exception 'the nonce is null' using errcode = 'null_value_not_allowed', hint = 'Leave it out, or pass a random UUID.';
+    end if;
+    -- The next ones have to be higher, and fit into a bigint.
+    if number > 1::bigint << 62 then
+        raise exception 'the number % is above 2^62', number
+            using errcode = 'invalid_parameter_value', hint = 'Pass the number of the lock: an etcd create revision, a ZooKeeper czxid.';
+    end if;
+    perform fencegate.require_once(once);
+    loop
+        seen := fencegate.read_fence(fence);
+        next := seen;
+        -- The number that this request gives, also when it is repeated because its answer was lost.
+        next.number := coalesce(greatest(number, over + 1), seen.number);
+        token := fencegate.make_token(next.number, nonce, run);
+        next.holder := fencegate.token_hash(token);
+        if seen.number = next.number and seen.holder = next.holder then
+            perform fencegate.require_durable_commit();
+            return token;
+        end if;
+        if server_run <> run or generation <> seen.generation or over <> seen.number then
+            return null;
+        elsif over is null and number <= seen.number then
+            -- The answer null would have the program try again for ever.
+            if number = seen.number and seen.holder is null then
+                raise exception '% is the number of the fence "%", and not that of your lock', number, fence
+                    using errcode = 'ZF007', hint = 'Pass the number that fencegate.fence_state returns as over => ' || number;
+            end if;
+            return null;
+        elsif fencegate.is_reserved(seen, nonce) then
+            raise exception '% is reserved until %', fence, date_trunc('second', seen.granted_at + seen.once)
+                using errcode = 'ZF007', detail = 'Its last holder acquired it with `once`.',
+                      hint = 'Give your lock back, and try again then. To end it: select fencegate.force_release(...)';
+        end if;
+        if number is null and over is null then
+            next.number := seen.number + 1;
+            token := fencegate.make_token(next.number, nonce, run);
+            next.holder := fencegate.token_hash(token);
+        end if;
+        next.ttl := null;
+        next.once := once;
+        next.service := left(service, 200);
+        -- Room for the name of a gateway's client and the number of its lock: later that client has to have the same label.
+        next.label := left(label, 250);
+        -- If another request has changed the row since, compare again with the same arguments: perhaps it was this one, sent twice.
+        if fencegate.replace_token(seen, next) then
+            return token;
+        end if;
+    end loop;
+end;
+$$;
+
+-- Returns a token to a client that holds a lock of another kind: etcd, ZooKeeper, Redis, ShedLock, Kubernetes. Earlier holders of
+-- the fence cannot write any more.
+--
+-- The simple form is fencegate.take('billing'). Check that you still hold your lock after it, before the first write: the call may have
+-- come late, when the lock had expired.
+--
+-- The exact form refuses such late calls by itself, and then returns null. Its arguments are the answer of fencegate.fence_state from
+-- before the lock was acquired, or renewed:
+--   number      the lock's own rising number: an etcd create revision, a ZooKeeper czxid. It has to be above the fence's.
+--   over        the fence's number. It has to be the present one. For locks without a number, and for services that lost their count.
+--   server_run, generation  have to be the present ones.
+--
+-- `once` reserves the fence, as in fencegate.acquire. While another client has reserved it, `take` raises an error: a null would have the
+-- program try again at once.
+create or replace function fencegate.take(
+    fence text, number bigint default null, over bigint default null, server_run text default null, generation uuid default null,
+    service text default null, label text default null, nonce uuid default gen_random_uuid(), once interval default null
+) returns text
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    writers text;
+begin
+    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once);
+exception when lock_not_available then
+    get stacked diagnostics writers = pg_exception_detail;
+    if not fencegate.end_own_sessions(writers) then
+        raise;
+    end if;
+    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once);
+end;
+$$;
+$file$;
+
+-- sql/leases/wait.sql
+execute $file$
+-- `create or replace` refuses to rename a parameter.
+do $$ begin
+    if exists (select from pg_proc p where p.pronamespace = 'fencegate'::regnamespace and 'patience' = any (p.proargnames)) then
+        drop procedure fencegate.wait;
+    end if;
+end $$;
+
+-- Waits for a fence, for scripts that have nothing but SQL. Returns its token, or null if another client still holds it after `timeout`.
+-- It holds no lock between its attempts, and no snapshot for longer than a pause, so vacuum goes on.
+--
+--   call fencegate.wait('billing', '5 min');
+create or replace procedure fencegate.wait(
+    fence text, timeout interval, ttl interval default '30 s', label text default null, inout token text default null
+)
+    language plpgsql
+as $$
+declare
+    give_up timestamptz := clock_timestamp() + timeout;
+    nonce uuid := gen_random_uuid();
+    is_last boolean;
+    pause interval;
+begin
+    loop
+        is_last := clock_timestamp() >= give_up;
+        select a.tokens[1], a.pause into token, pause from fencegate.acquire_many(array[fence], ttl, label, nonce, not is_last) a;
+        commit;
+        exit when token is not null or is_last;
+        perform pg_sleep(extract(epoch from least(pause, give_up - clock_timestamp())));
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/leases/wait_for_writers.sql
+execute $file$
+-- Keeps new transactions from writing under a token until this one ends. Raises an error if one still writes after half a second.
+create or replace function fencegate.wait_for_writers(fence text, token text) returns void
+    language plpgsql volatile set lock_timeout = '500ms'
+as $$
+begin
+    perform pg_advisory_xact_lock(fencegate.token_lock(fencegate.token_hash(token)));
+exception when lock_not_available then
+    raise exception 'fence "%": a transaction that this token guards is still open', fence
+        using errcode = 'object_in_use', hint = 'Commit it or roll it back, then release the fence.';
+end;
+$$;
+$file$;
+
+-- sql/leases/writers.sql
+execute $file$
+-- The sessions whose transactions write under a token, given the key of its advisory lock.
+create or replace function fencegate.writers(key bigint, out pid int, out transaction text) returns setof record
+    language sql stable
+begin atomic
+    select l.pid, l.virtualtransaction from pg_locks l
+     where l.locktype = 'advisory' and l.mode = 'ShareLock' and l.granted and l.objsubid = 1
+       and l.pid is distinct from pg_backend_pid()
+       and (l.classid::bigint << 32 | l.objid::bigint) = key
+       and l.database = (select d.oid from pg_database d where d.datname = current_database());
+end;
+$file$;
+
+-- sql/records/new_version.sql
+execute $file$
+-- Version for a record: microseconds since 1970. A writer raises it above the record's last version where that is not smaller.
+create or replace function fencegate.new_version() returns bigint
+    language sql volatile parallel safe
+    return (extract(epoch from clock_timestamp()) * 1000000)::bigint;
+$file$;
+
+-- sql/records/write_record.sql
+execute $file$
+-- Writes one record without a condition, for the gateway, at a third of the cost of fencegate.write_records. Call it in a
+-- transaction that does nothing else.
+create or replace function fencegate.write_record(
+    token_fence text, token_number bigint, token_holder bytea, record_key text, content bytea, record_type text,
+    out outcome text, out item int, out version bigint, out existed boolean, out current bigint, out fence text, out key text
+)
+    language plpgsql volatile
+    set search_path = pg_catalog, pg_temp
+    -- After that the gateway calls fencegate.write_records, which does not wait for a locked record.
+    set lock_timeout = '50ms'
+    set plan_cache_mode = force_generic_plan
+    set enable_seqscan = off
+as $$
+#variable_conflict use_column
+declare
+    present record;
+    setting text;
+begin
+    if current_setting('transaction_isolation') not like 'read %' then
+        raise exception 'fencegate.write_record needs a read committed transaction'
+            using errcode = 'invalid_transaction_state', hint = 'begin isolation level read committed';
+    end if;
+    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
+        setting := set_config('synchronous_commit', 'on', true);
+    end if;
+    if current_setting('client_min_messages') = 'error' then
+        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
+        setting := set_config('client_min_messages', 'warning', true);
+    end if;
+    item := 1;
+
+    -- As in fencegate.admits, but a write never waits here: while the token is being replaced, the gateway tries again.
+    if not pg_try_advisory_xact_lock_shared(fencegate.token_lock(token_holder)) then
+        outcome := 'busy';
+        return;
+    end if;
+    select t.number, t.holder = token_holder as is_current, t.server_run = fencegate.server_run() as is_renewed into present
+      from fencegate.current_token t where t.name = token_fence;
+    if (present.is_current and present.is_renewed) is not true then
+        outcome := case when present.is_current then 'not-renewed' else 'stale' end;
+        current := present.number;
+        return;
+    end if;
+
+    item := null;
+    insert into fencegate.record as r (fence, key, value, content_type, version, token)
+    values (token_fence, record_key, content, record_type, fencegate.new_version(), token_number)
+    on conflict (fence, key) do update
+        set value = excluded.value, content_type = excluded.content_type, version = greatest(excluded.version, r.version + 1),
+            token = excluded.token, updated_at = clock_timestamp()
+    returning 'written', r.version, r.xmax <> 0, r.fence, r.key into outcome, version, existed, fence, key;
+end;
+$$;
+$file$;
+
+-- sql/records/write_records.sql
+execute $file$
+-- Writes a batch of records, for the gateway. Call it in a transaction that does nothing else. Each write gets a separate answer, and a
+-- refused one stops no other.
+--
+-- Arguments, by token: the fence, and the token's number and SHA-256. By write: the place of its token in those arrays, the record's key,
+-- whether it puts or deletes, the value, its media type, the condition (0 none, 1 absent, 2 present, 3 this version), that version, and
+-- how many earlier puts of the same record it replaces, each of which gets a version below the last one.
+-- `waits`: whether to wait a moment for records that others have locked. The whole batch fails if that is not enough. If not, they are skipped.
+--
+-- Outcomes: busy, stale and not-renewed for a token; written, condition and again (others have locked the record, or have just made it) for
+-- a write.
+create or replace function fencegate.write_records(
+    fences text[], numbers bigint[], holders bytea[],
+    tokens int[], keys text[], puts boolean[], contents bytea[], content_types text[],
+    conditions smallint[], versions bigint[], replaced int[], waits boolean
+) returns table (outcome text, item int, version bigint, existed boolean, current bigint, fence text, key text)
+    language plpgsql volatile
+    set search_path = pg_catalog, pg_temp
+    -- For records that others are inserting: nothing can skip those.
+    set lock_timeout = '10ms'
+    set plan_cache_mode = force_generic_plan
+    set enable_hashjoin = off
+    set enable_mergejoin = off
+    set enable_seqscan = off
+as $$
+#variable_conflict use_column
+declare
+    run text := fencegate.server_run();
+    free boolean[];
+    verdicts text[];
+    found_versions bigint[];
+    writable boolean[];
+    setting text;
+    now bigint;
+    -- Whether all are puts without a condition.
+    plain boolean := waits and true = all (puts) and 0 = all (conditions);
+begin
+    if current_setting('transaction_isolation') not like 'read %' then
+        raise exception 'fencegate.write_records needs a read committed transaction'
+            using errcode = 'invalid_transaction_state', hint = 'begin isolation level read committed';
+    end if;
+    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
+        setting := set_config('synchronous_commit', 'on', true);
+    end if;
+    if current_setting('client_min_messages') = 'error' then
+        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
+        setting := set_config('client_min_messages', 'warning', true);
+    end if;
+
+    -- As in fencegate.admits: the locks, then in a later statement the rows. A batch never waits for a token that is being replaced.
+    free := array(
+        select pg_try_advisory_xact_lock_shared(fencegate.token_lock(t.holder))
+          from unnest(holders) with ordinality t(holder, n) order by t.n);
+    verdicts := array(
+        select case when not free[t.n] then 'busy'
+                    when c.holder is distinct from t.holder then 'stale'
+                    when c.server_run is distinct from run then 'not-renewed'
+                    else 'admit' end
+          from unnest(fences, holders) with ordinality t(fence, holder, n)
+          left join fencegate.current_token c on c.name = t.fence
+         order by t.n);
+    if exists (select from unnest(verdicts) v where v <> 'admit') then
+        return query
+            select verdicts[t.n], t.n::int, null::bigint, null::boolean, c.number, null::text, null::text
+              from unnest(fences) with ordinality t(fence, n)
+              left join fencegate.current_token c on c.name = t.fence
+             where verdicts[t.n] <> 'admit';
+    end if;
+    now := fencegate.new_version();
+
+    if waits then
+        setting := set_config('lock_timeout', '50ms', true);
+    end if;
+
+    if not plain then
+        -- Joins the queues for locked records: `skip locked` alone would hardly ever find a busy one free.
+        if waits then
+            perform from unnest(tokens, keys) w(token, key)
+                    cross join lateral (
+                        select from fencegate.record r
+                         where verdicts[w.token] = 'admit' and r.fence = fences[w.token] and r.key = w.key for update) r;
+        end if;
+        -- Locks the rows that are free, in their order.
+        found_versions := array(
+            select r.version
+              from unnest(tokens, keys) with ordinality w(token, key, n)
+              left join lateral (
+                  select r.version from fencegate.record r
+                   where verdicts[w.token] = 'admit' and r.fence = fences[w.token] and r.key = w.key
+                     for update skip locked) r on true
+             order by w.n);
+        -- Null if the row exists, but is not free.
+        writable := array(
+            select case when found_versions[w.n] is null and exists (
+                            select from fencegate.record r where r.fence = fences[w.token] and r.key = w.key) then null
+                        when w.condition = 0 then true
+                        when w.condition = 1 then found_versions[w.n] is null
+                        when w.condition = 2 then found_versions[w.n] is not null
+                        else found_versions[w.n] is not distinct from w.version end
+              from unnest(tokens, keys, conditions, versions) with ordinality w(token, key, condition, version, n)
+             order by w.n);
+        return query
+            select case when writable[w.n] is null then 'again' else 'condition' end, w.n::int, found_versions[w.n],
+                   null::boolean, null::bigint, null::text, null::text
+              from unnest(tokens) with ordinality w(token, n)
+             where verdicts[w.token] = 'admit' and writable[w.n] is not true;
+
+        -- A record that was absent a moment ago may have been made since.
+        return query
+            with made as (
+                insert into fencegate.record (fence, key, value, content_type, version, token)
+                select fences[w.token], w.key, w.content, w.content_type, now, numbers[w.token]
+                  from unnest(tokens, keys, puts, contents, content_types, conditions)
+                       with ordinality w(token, key, put, content, content_type, condition, n)
+                 where verdicts[w.token] = 'admit' and writable[w.n] and w.put and w.condition = 1
+                 order by w.n
+                on conflict (fence, key) do nothing
+                returning fence, key, version
+            )
+            select case when m.version is null then 'again' else 'written' end, w.n::int, m.version, false,
+                   null::bigint, null::text, null::text
+              from unnest(tokens, keys, puts, conditions) with ordinality w(token, key, put, condition, n)
+              left join made m on m.fence = fences[w.token] and m.key = w.key
+             where verdicts[w.token] = 'admit' and writable[w.n] and w.put and w.condition = 1;
+
+        delete from fencegate.record r
+         using unnest(tokens, keys, puts) with ordinality w(token, key, put, n)
+         where verdicts[w.token] = 'admit' and writable[w.n] and not w.put
+           and r.fence = fences[w.token] and r.key = w.key;
+        return query
+            select 'written', w.n::int, null::bigint, found_versions[w.n] is not null, null::bigint, null::text, null::text
+              from unnest(tokens, puts) with ordinality w(token, put, n)
+             where verdicts[w.token] = 'admit' and writable[w.n] and not w.put;
+    end if;
+
+    return query
+        insert into fencegate.record as r (fence, key, value, content_type, version, token)
+        select fences[w.token], w.key, w.content, w.content_type, now + w.replaced, numbers[w.token]
+          from unnest(tokens, keys, puts, contents, content_types, conditions, replaced)
+               with ordinality w(token, key, put, content, content_type, condition, replaced, n)
+         where verdicts[w.token] = 'admit' and (plain or (writable[w.n] and w.put and w.condition <> 1))
+         order by w.n
+        on conflict (fence, key) do update
+            set value = excluded.value, content_type = excluded.content_type,
+                -- The replaced puts have the versions just below.
+                version = greatest(excluded.version, r.version + 1 + (excluded.version - now)),
+                token = excluded.token, updated_at = clock_timestamp()
+        returning 'written', null::int, r.version, r.xmax <> 0, null::bigint, r.fence, r.key;
+end;
+$$;
+$file$;
+
+-- sql/schemas/check_concurrent_change.sql
+execute $file$
+-- Event trigger of protected schemas, before `drop index concurrently`, `create index concurrently` and `detach partition concurrently`. These
+-- commands commit in between, so an error behind them comes too late. Postgres does not tell yet what they change: only their text does.
+--
+-- It runs with the search path and the rights of the client, by which the command finds its table or index, too. So all functions are
+-- qualified, and there are no operators.
+create or replace function fencegate.check_concurrent_change() returns event_trigger
+    language plpgsql volatile
+as $$
+declare
+    command pg_catalog.text := pg_catalog.regexp_replace(pg_catalog.current_query(), '/\*.*?\*/|--[^\n]*', ' ', 'g');
+    changed pg_catalog.text := pg_catalog.substring(command, '(?ix)
+        ^\s* (?: drop \s+ index \s+ concurrently \s+ (?: if \s+ exists \s+ )?
+               | create \s+ (?: unique \s+ )? index \s+ concurrently \s* (?: (?: if \s+ not \s+ exists \s* )? (?: "(?:[^"]|"")+" | [^\s"]+ ) \s* )?
+                 \m on \M \s* (?: only \M \s* )?
+               | alter \s+ table \s+ (?: if \s+ exists \s+ )? (?: only \M \s* )? (?= .* \m detach \s+ partition \M .* \m concurrently \M ) )
+        ( (?: "(?:[^"]|"")+" | [[:alpha:]_] [[:alnum:]_$]* ) (?: \s* \. \s* (?: "(?:[^"]|"")+" | [[:alpha:]_] [[:alnum:]_$]* ) )* )');
+    -- As in fencegate.check_write.
+    is_done pg_catalog.bool;
+begin
+    if pg_catalog.has_schema_privilege('fencegate', 'usage') then
+        is_done := fencegate.check_concurrently_changed(pg_catalog.to_regclass(changed)) is null;
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/schemas/check_concurrently_changed.sql
+execute $file$
+-- Refuses a change of a table or index in a protected schema, unless this session has the current token. It writes nothing and locks nothing: the
+-- command that follows has to be the first action of its transaction.
+create or replace function fencegate.check_concurrently_changed(relation regclass) returns void
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    tokens text := coalesce(current_setting('fencegate.token', true), '');
+    fence text;
+    refusal record;
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    select p.fence into fence
+      from pg_class c join pg_namespace n on n.oid = c.relnamespace join fencegate.protected_schema p on p.name = n.nspname
+     where c.oid = relation;
+    if fence is null then
+        return;
+    end if;
+    select r.reason, r.current, token into refusal
+      from unnest(string_to_array(tokens, ' ')) token, fencegate.refusal(fence, fencegate.token_hash(token)) r
+     where fencegate.is_token(token) order by r.reason is not null, r.reason limit 1;
+    if refusal is null then
+        is_done := fencegate.refuse('missing', fence, null, null, relation::text) is null;
+    elsif refusal.reason is not null then
+        is_done := fencegate.refuse(refusal.reason, fence, refusal.token, refusal.current, relation::text) is null;
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/schemas/check_schema_change.sql
+execute $file$
+-- Event trigger of protected schemas. It runs after the command, when Postgres tells which objects it changed; an error rolls it back.
+create or replace function fencegate.check_schema_change() returns event_trigger
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    changed record;
+begin
+    if tg_event = 'sql_drop' then
+        for changed in
+            select p.fence
+              from pg_event_trigger_dropped_objects() d
+              join fencegate.protected_schema p
+                on p.name = case d.object_type when 'schema' then d.object_name when 'rule' then d.address_names[1] else d.schema_name end
+             group by p.fence
+        loop
+            perform fencegate.check_write(changed.fence, null, false);
+        end loop;
+    else
+        -- A new schema has the protection of the last one with its name, and so has a restored one.
+        update fencegate.protected_schema p set schema = n.oid
+          from pg_namespace n where n.nspname = p.name and n.oid is distinct from p.schema;
+        -- Forgets the numbers of schemas that were dropped, or not restored. Others are not taken for them then.
+        if not exists (select from pg_event_trigger_ddl_commands() c where c.command_tag = 'ALTER SCHEMA') then
+            update fencegate.protected_schema p set schema = null
+             where p.schema is not null and not exists (select from pg_namespace o where o.oid = p.schema);
+        end if;
+        -- Postgres does not tell the old name of a schema. After a restore the numbers are new: there it is the protected one that is missing.
+        for changed in
+            select p.fence, p.name, n.nspname as new_name
+              from pg_event_trigger_ddl_commands() c
+              join pg_namespace n on n.oid = c.objid
+              join fencegate.protected_schema p
+                on p.schema = n.oid or p.schema is not null and not exists (select from pg_namespace o where o.oid = p.schema)
+             where c.command_tag = 'ALTER SCHEMA' and p.name <> n.nspname
+               and not exists (select from fencegate.protected_schema o where o.name = n.nspname)
+        loop
+            perform fencegate.check_write(changed.fence, null, false);
+            update fencegate.protected_schema p set name = changed.new_name where p.name = changed.name;
+        end loop;
+        for changed in
+            select p.fence, max(c.objid) filter (where c.classid = 'pg_class'::regclass) as relation
+              from pg_event_trigger_ddl_commands() c
+              -- Postgres does not tell the schema of triggers, policies and rules.
+              join fencegate.protected_schema p
+                on p.name = case when c.classid not in ('pg_trigger'::regclass, 'pg_policy'::regclass, 'pg_rewrite'::regclass) then c.schema_name
+                                 else (pg_identify_object_as_address(c.classid, c.objid, c.objsubid)).object_names[1] end
+             where c.command_tag <> 'REFRESH MATERIALIZED VIEW'
+             group by p.fence
+        loop
+            perform fencegate.check_write(changed.fence, changed.relation, false);
+        end loop;
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/schemas/protect_schema.sql
+execute $file$
+-- Protects the definitions in a schema: no table, index, function or type in it is created, changed or dropped without the current token of the
+-- fence. So a schema migration that was paused past its lease does not go on beside its successor. The rows of its tables are not protected:
+-- see fencegate.protect.
+--
+-- It uses event triggers, which only a superuser can create, or the administrator of some managed databases.
+create or replace function fencegate.protect_schema(target regnamespace, fence text) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    event text;
+begin
+    if target is null or target = 'fencegate'::regnamespace then
+        raise exception 'schema "%" cannot be protected', target
+            using errcode = 'invalid_schema_name', hint = 'Name the schema of your own tables.';
+    end if;
+    perform fencegate.require_fence_name(fence);
+    foreach event in array array['ddl_command_end', 'sql_drop'] loop
+        if not exists (select from pg_event_trigger t where t.evtname = 'fencegate_' || event) then
+            execute format('create event trigger %I on %s execute function fencegate.check_schema_change()', 'fencegate_' || event, event);
+            execute format('alter event trigger %I enable always', 'fencegate_' || event);
+        end if;
+    end loop;
+    if not exists (select from pg_event_trigger t where t.evtname = 'fencegate_ddl_command_start') then
+        create event trigger fencegate_ddl_command_start on ddl_command_start when tag in ('DROP INDEX', 'CREATE INDEX', 'ALTER TABLE')
+            execute function fencegate.check_concurrent_change();
+        alter event trigger fencegate_ddl_command_start enable always;
+    end if;
+    insert into fencegate.protected_schema (name, fence, schema) values (target::name, fence, target)
+    on conflict (name) do update set fence = excluded.fence, schema = excluded.schema;
+end;
+$$;
+$file$;
+
+-- sql/schemas/unprotect_schema.sql
+execute $file$
+-- Removes the protection of the definitions in a schema.
+create or replace function fencegate.unprotect_schema(target regnamespace) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+begin
+    delete from fencegate.protected_schema p where p.name = target::name;
+    if not exists (select from fencegate.protected_schema) then
+        drop event trigger if exists fencegate_ddl_command_start;
+        drop event trigger if exists fencegate_ddl_command_end;
+        drop event trigger if exists fencegate_sql_drop;
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/tables/check_statement.sql
+execute $file$
+-- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode.
+create or replace function fencegate.check_statement() returns trigger
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if tg_argv[0] = 'fence' then
+        is_done := fencegate.check_write(tg_argv[1], tg_relid, tg_argv[2] = 'report') is null;
+    elsif tg_argv[2] = 'report' then
+        perform fencegate.report_refusal('truncate', null, null, null, tg_relid::regclass::text);
+    else
+        is_done := fencegate.refuse('truncate', null, null, null, tg_relid::regclass::text) is null;
+    end if;
+    return null;
+end;
+$$;
+$file$;
+
+-- sql/tables/check_row.sql
+execute $file$
+-- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change it any more. Arguments as in
+-- fencegate.check_statement.
+create or replace function fencegate.check_row() returns trigger
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    is_report boolean := tg_argv[2] = 'report';
+    before text;
+    after text;
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if tg_argv[0] = 'fence' then
+        is_done := fencegate.check_write(tg_argv[1], tg_relid, is_report) is null;
+        return null;
+    end if;
+    if not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
+        is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
+        return null;
+    end if;
+    -- Only this column is read, and never the whole row: a cast that another role defined would run with the rights of fencegate's owner.
+    if tg_op = 'INSERT' then
+        execute format('select ($1).%I::text', tg_argv[1]) into after using new;
+        is_done := fencegate.check_write(after, tg_relid, is_report) is null;
+    elsif tg_op = 'DELETE' then
+        execute format('select ($1).%I::text', tg_argv[1]) into before using old;
+        is_done := fencegate.check_write(before, tg_relid, is_report) is null;
+    else
+        execute format('select ($1).%1$I::text, ($2).%1$I::text', tg_argv[1]) into before, after using old, new;
+        -- The holder of a fence may put a row that has none under it.
+        if after is distinct from before and fencegate.is_fence_name(before) then
+            is_done := fencegate.check_write(before, tg_relid, is_report) is null;
+        end if;
+        is_done := fencegate.check_write(after, tg_relid, is_report) is null;
+    end if;
+    return null;
+end;
+$$;
+$file$;
+
+-- sql/tables/check_rows.sql
+execute $file$
+-- Trigger of a protected table whose column names the fence of each row. It runs after a statement, for all rows that the statement wrote, also to
+-- partitions, and asks once for each fence. Arguments as in fencegate.check_statement.
+create or replace function fencegate.check_rows() returns trigger
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    is_report boolean := tg_argv[2] = 'report';
+    row_count int;
+    query text;
+    fences text[];
+    fence text;
+    is_pair boolean := true;
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if tg_op = 'INSERT' then
+        perform from new_rows limit 2;
+    else
+        perform from old_rows limit 2;
+    end if;
+    get diagnostics row_count = row_count;
+    if row_count = 0 then
+        return null;
+    elsif not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
+        is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
+        return null;
+    end if;
+    -- The fences of all rows, before and after the statement. An update may put a row that has no fence under one. Only this column is read, as in
+    -- fencegate.check_row.
+    -- A row that moves to another partition has no new version if a trigger keeps it from there. Only an update has both tables.
+    if tg_op = 'UPDATE' then
+        perform from new_rows limit 1;
+        is_pair := found;
+    end if;
+    if row_count = 1 and is_pair then
+        query := case tg_op when 'INSERT' then 'select array[%1$I::text] from new_rows'
+                            when 'DELETE' then 'select array[%1$I::text] from old_rows'
+                            else 'select array[n.%1$I::text, o.%1$I::text] from new_rows n, old_rows o' end;
+    else
+        -- In a collation of the column, two names may count as one.
+        query := 'select array_agg(f.fence) filter (where f.remains or fencegate.is_fence_name(f.fence))
+                    from (select f.fence collate "C", bool_or(f.remains) from ('
+                 || case tg_op when 'INSERT' then 'select %1$I::text, true from new_rows'
+                               when 'DELETE' then 'select %1$I::text, true from old_rows'
+                               else 'select %1$I::text, true from new_rows union all select %1$I::text, false from old_rows' end
+                 || ') f (fence, remains) group by 1 order by 1) f (fence, remains)';
+    end if;
+    execute format(query, tg_argv[1]) into fences;
+    if fences[2] is distinct from fences[1] and row_count = 1 and is_pair and tg_op = 'UPDATE' and not fencegate.is_fence_name(fences[2]) then
+        fences := fences[1:1];
+    end if;
+    foreach fence in array coalesce(fences, array[null]) loop
+        is_done := fencegate.check_write(fence, tg_relid, is_report) is null;
+    end loop;
+    return null;
+end;
+$$;
+$file$;
+
+-- sql/tables/broken_protections.sql
+execute $file$
+-- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or another table has their name.
+-- A table that was dropped or renamed is not listed until another one has its name.
+-- A trigger has to have the arguments and events that fencegate.protect gave it: the role that replaced it may have chosen others.
+create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
+    language sql stable security definer set search_path = pg_catalog, pg_temp
+begin atomic
+    select format('%I.%I', p.schema_name, p.table_name),
+           case when c.oid <> p.relation then 'another table has its name now'
+                else 'a trigger was dropped, disabled or replaced' end
+      from fencegate.protected_table p
+      cross join lateral (
+          select convert_to(case when p.fence is null then 'fence_column' else 'fence' end, 'UTF8') || '\x00'
+                     || convert_to(coalesce(p.fence, p.fence_column), 'UTF8') || '\x00' || convert_to(p.mode, 'UTF8') || '\x00',
+                 -- As in pg_trigger.tgtype.
+                 4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
+                     + 16 * ('update' = any (p.operations))::int
+      ) as expected (arguments, events)
+      join pg_namespace n on n.nspname = p.schema_name
+      join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
+     where not exists (select from pg_trigger t
+                        where t.tgrelid = c.oid and t.tgname = 'fencegate_statement' and t.tgenabled = 'A'
+                          and t.tgfoid = 'fencegate.check_statement()'::regprocedure and t.tgargs = expected.arguments
+                          and t.tgtype = 2 + 32 + case when p.fence is null then 0 else expected.events end)
+        or not exists (select from pg_trigger t
+                        where t.tgrelid = c.oid and t.tgname = 'fencegate_row' and t.tgenabled in ('A', 'R')
+                          and t.tgfoid = 'fencegate.check_row()'::regprocedure and t.tgargs = expected.arguments
+                          and t.tgtype = 1 + expected.events)
+        -- Each row of the table and of its partitions is checked, or each statement that names one of them.
+        or exists (select from (select c.oid union select part.relid from pg_partition_tree(c.oid) part) part (id)
+                    where not exists (select from pg_trigger t where t.tgrelid = part.id and t.tgname = 'fencegate_row' and t.tgenabled = 'A')
+                      and not (
+                          exists (select from pg_trigger t where t.tgrelid = part.id and t.tgname = 'fencegate_row' and t.tgenabled = 'R')
+                          and (exists (select from pg_trigger t where t.tgrelid = part.id and t.tgname = 'fencegate_partition' and t.tgenabled <> 'D'
+                                                                  and pg_get_triggerdef(t.oid) like '%has_new_partition%')
+                                  and not exists (select from pg_trigger t where t.tgrelid = part.id and t.tgname = 'fencegate_statement')
+                               or (select bool_and(expected.events = (
+                                      select coalesce(bit_or(t.tgtype), 0) & expected.events from pg_trigger t
+                                       where t.tgrelid = named.id and t.tgenabled = 'A' and t.tgargs = expected.arguments
+                                         and t.tgfoid = case when p.fence is null then 'fencegate.check_rows()'::regprocedure
+                                                             else 'fencegate.check_statement()'::regprocedure end))
+                             from unnest(array[part.id, c.oid]) named (id)))
+                          -- Statements may name a table above it.
+                          and (not exists (select from pg_inherits i where i.inhrelid = part.id)
+                               or exists (select from pg_trigger t
+                                           where t.tgrelid = part.id and t.tgname = 'fencegate_partition' and t.tgenabled <> 'D'
+                                             and (pg_partition_root(part.id) is not null or pg_get_triggerdef(t.oid) like '%has_parent%')))));
+end;
+$file$;
+
+-- sql/tables/check_write.sql
+execute $file$
+-- Checks, for a write to a protected table, that this transaction has the current token of the fence: from fencegate.enter, or from the
+-- connection's own setting, PGOPTIONS='-c fencegate.token=...'. It trusts neither, and asks fencegate.admits again for each statement, which
+-- is cheap: a savepoint that is rolled back gives the token's lock up.
+create or replace function fencegate.check_write(fence text, relation oid, is_report boolean) returns void
+    language plpgsql volatile
+as $$
+declare
+    token text;
+    presented text;
+    refusal record;
+    reason text;
+    current bigint;
+    -- `perform` would add its SQL to the context of the error.
+    is_done boolean;
+begin
+    -- Nearly all writes have one token, and it is current.
+    if not is_report and fencegate.admits(fence, fencegate.token_hash(current_setting('fencegate.token', true))) then
+        return;
+    end if;
+    reason := case when fencegate.is_fence_name(fence) then 'missing' else 'no-fence' end;
+    if reason = 'missing' then
+        foreach token in array string_to_array(coalesce(current_setting('fencegate.token', true), ''), ' ') loop
+            if not is_report and fencegate.admits(fence, fencegate.token_hash(token)) then
+                return;
+            end if;
+            if fencegate.is_token(token) then
+                refusal := fencegate.refusal(fence, fencegate.token_hash(token));
+                -- Report mode takes no locks: neither this writer nor the next holder has to wait.
+                if is_report and refusal.reason is null then
+                    return;
+                end if;
+                if presented is null or refusal.reason is distinct from 'stale' then
+                    presented := token;
+                    -- Null if the lease was renewed meanwhile.
+                    reason := coalesce(refusal.reason, 'not-renewed');
+                    current := refusal.current;
+                end if;
+            end if;
+        end loop;
+    end if;
+    if reason = 'not-renewed' and not is_report and fencegate.wait_for_renewal(fence, fencegate.token_hash(presented))
+       and fencegate.admits(fence, fencegate.token_hash(presented)) then
+        return;
+    end if;
+    if is_report then
+        perform fencegate.report_refusal(reason, fence, split_part(presented, '-', 1)::bigint, current, relation::regclass::text);
+    else
+        -- Of several stale tokens, fencegate.refuse chooses the one to name.
+        is_done := fencegate.refuse(reason, fence, case reason when 'stale' then current_setting('fencegate.token') else presented end,
+                                    current, relation::regclass::text) is null;
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/tables/has_new_partition.sql
+execute $file$
+-- Returns whether a partition was added since the last fencegate.protect, so that statements on it have no triggers of their own. It is declared
+-- immutable for the same reason as fencegate.has_parent. An old snapshot hides no partition: pg_partition_tree returns the present ones.
+create or replace function fencegate.has_new_partition(relation regclass) returns boolean
+    language plpgsql immutable
+as $$
+begin
+    return exists (
+        select from pg_catalog.pg_partition_tree(relation) p
+         where p.isleaf and not exists (
+            select from pg_catalog.pg_trigger t where t.tgrelid operator(pg_catalog.=) p.relid and t.tgname operator(pg_catalog.=) 'fencegate_statement'));
+end;
+$$;
+$file$;
+
+-- sql/tables/has_parent.sql
+execute $file$
+-- Returns whether a table is a partition, or inherits from another table. It is declared immutable, although it is not, so that Postgres evaluates
+-- it once for each statement in the condition of the trigger fencegate_partition, and not for each row.
+-- Its names are qualified, because `set search_path` would take longer than all the rest.
+create or replace function fencegate.has_parent(relation regclass) returns boolean
+    language plpgsql immutable
+as $$
+begin
+    return exists (select from pg_catalog.pg_inherits i where i.inhrelid operator(pg_catalog.=) relation);
+end;
+$$;
+$file$;
+
+-- sql/tables/is_fence_column.sql
+execute $file$
+-- Returns whether a column of a table can name the fence of each row. Triggers do not see virtual generated columns.
+create or replace function fencegate.is_fence_column(relation oid, name name) returns boolean
+    language plpgsql stable
+as $$
+begin
+    return exists (
+        select from pg_attribute a
+         where a.attrelid = relation and a.attname = name and a.attnum > 0 and not a.attisdropped and a.attgenerated <> 'v'
+           and a.atttypid in ('text'::regtype, 'varchar'::regtype, 'uuid'::regtype, 'int2'::regtype, 'int4'::regtype, 'int8'::regtype));
+end;
+$$;
+$file$;
+
+-- sql/tables/protect.sql
+execute $file$
+-- Protects a table: nothing writes to it without the current token of its fence. The fence is one for the whole table, or the one that a
+-- column names in each row. Call it again to change any of this, or to reach tables that inherit from the table since. For its owner.
+--
+--   mode => 'report'           lets every write pass, and stores those that it would have refused: fencegate.rejection
+--   operations => 'update, delete'   leaves inserts free: any client may add a job, and only its current worker may finish it
+--
+-- It locks the table against writers for a moment: set lock_timeout first on a busy one.
+create or replace function fencegate.protect(
+    target regclass, fence text default null, fence_column name default null, mode text default 'enforce',
+    operations text default 'insert, update, delete'
+) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
 declare
     relation pg_class;
     is_checked_by_statement boolean;
@@ -1212,147 +2141,315 @@ begin
                                 case when role.grantee = 0 then 'public' else role.grantee::regrole::text end);
     end loop;
 end;
-$_$;
+$$;
+$file$;
 
-
---
--- Name: protect_schema(regnamespace, text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.protect_schema(target regnamespace, fence text) RETURNS void
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-    event text;
+-- sql/tables/refuse_fence_column.sql
+execute $file$
+-- Refuses or reports a write to a table whose column cannot name the fence of each row any more.
+create or replace function fencegate.refuse_fence_column(relation oid, name name, is_report boolean) returns void
+    language plpgsql volatile
+as $$
 begin
-    if target is null or target = 'fencegate'::regnamespace then
-        raise exception 'schema "%" cannot be protected', target
-            using errcode = 'invalid_schema_name', hint = 'Name the schema of your own tables.';
+    if is_report then
+        perform fencegate.check_write(null, relation, true);
+    else
+        raise exception 'write to % refused: its column "%", which named the fence of each row, is gone or has another type', relation::regclass, name
+            using errcode = 'ZF003', hint = 'Its owner has to call fencegate.protect again.';
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/tables/remember_protection.sql
+execute $file$
+-- Stores the arguments of fencegate.protect, or deletes them where `mode` is null. Table owners call it through protect and unprotect, and
+-- only for their own tables.
+create or replace function fencegate.remember_protection(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns void
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    relation pg_class;
+    schema name;
+begin
+    select c.* into relation from pg_class c where c.oid = target;
+    select n.nspname into schema from pg_namespace n where n.oid = relation.relnamespace;
+    if not pg_has_role(session_user, relation.relowner, 'usage') then
+        raise exception 'only the owner of % may protect it', target using errcode = 'insufficient_privilege';
+    end if;
+    -- Also under the name that it had before. After a restore another table may have its number.
+    delete from fencegate.protected_table p
+     where (p.schema_name, p.table_name) = (schema, relation.relname)
+        or p.relation = target and not exists (
+               select from pg_class c join pg_namespace n on n.oid = c.relnamespace where (n.nspname, c.relname) = (p.schema_name, p.table_name));
+    if mode is not null then
+        insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
+        values (schema, relation.relname, target, fence, fence_column, mode, operations);
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/tables/report_refusal.sql
+execute $file$
+-- Stores a refusal of a protected table in report mode, which lets the write pass. Each statement of the client counts. Refusals within a second that have
+-- everything in common share a row, unless another transaction is just writing it: it waits for no lock.
+create or replace function fencegate.report_refusal(reason text, fence text, presented bigint, current bigint, relation text) returns void
+    language plpgsql volatile
+as $$
+declare
+    -- A value that is not the name of a fence can be long.
+    shown text := left(coalesce(fence, ''), 200);
+    -- The program, too: many share a role.
+    program text := session_user || coalesce(' (' || nullif(concat_ws(', ', nullif(current_setting('application_name'), ''), host(inet_client_addr())), '') || ')', '');
+    key text := E'\n' || hashtextextended(concat_ws(E'\t', reason, shown, presented, relation) collate "C", 7412) || ' ';
+    -- For each key, the last statement that was counted, and its row.
+    reported text := coalesce(current_setting('fencegate.reported', true), '');
+    entry text := case when strpos(reported, key) > 0 then split_part(substr(reported, strpos(reported, key) + 1), E'\n', 1) end;
+    statement text := extract(epoch from statement_timestamp());
+    place tid := split_part(entry, ' ', 3);
+    new_id bigint;
+begin
+    if split_part(entry, ' ', 2) = statement or entry is null and length(reported) > 10000 or current_setting('transaction_read_only')::boolean then
+        return;
+    end if;
+    if reason = 'stale' and (select o.name is not null from fencegate.other_fence(current_setting('fencegate.token')) o) then
+        reason := 'other-fence';
+    end if;
+    -- Above read committed, the reports of other transactions could make this one fail.
+    if place is null and current_setting('transaction_isolation') = 'read committed' then
+        select r.ctid into place from fencegate.rejection r
+         where r.fence = shown and r.id > (select max(newest.id) - 100 from fencegate.rejection newest) and r.at > clock_timestamp() - interval '1 second'
+           and r.source = 'report' and r.reason = report_refusal.reason and r.relation = report_refusal.relation and r.client = program
+           and r.presented is not distinct from report_refusal.presented
+         limit 1 for update skip locked;
+    end if;
+    update fencegate.rejection r set count = r.count + 1 where r.ctid = place returning r.ctid into place;
+    if not found then
+        insert into fencegate.rejection as r (fence, reason, presented, current, late, source, client, relation)
+        select shown, reason, presented, current,
+               (select clock_timestamp() - t.granted_at from fencegate.current_token t
+             where reason = 'stale' and t.name = shown and t.number = current),
+               'report', program, relation
+        returning r.id, r.ctid into new_id, place;
+        if new_id % 256 = 0 then
+            perform fencegate.prune_rejections();
+        end if;
+    end if;
+    perform set_config('fencegate.reported', replace(reported, coalesce(E'\n' || entry || E'\n', ''), '') || key || statement || ' ' || place || E'\n', true);
+end;
+$$;
+$file$;
+
+-- sql/tables/unprotect.sql
+execute $file$
+-- Removes the protection of a table, of its partitions and of tables that inherit from it. For the table's owner.
+create or replace function fencegate.unprotect(target regclass) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    part record;
+begin
+    if exists (select from pg_class c where c.oid = target and c.relispartition) then
+        raise exception '% is a partition', target
+            using errcode = 'wrong_object_type', hint = 'Unprotect the partitioned table, and with it all partitions.';
+    end if;
+    for part in
+        with recursive tree (id) as (
+            select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
+        select tree.id::regclass as name, t.tgname
+          from tree left join pg_trigger t on t.tgrelid = tree.id and t.tgparentid = 0
+               and t.tgfoid in ('fencegate.check_row()'::regprocedure, 'fencegate.check_rows()'::regprocedure, 'fencegate.check_statement()'::regprocedure)
+    loop
+        if part.tgname is not null then
+            execute format('drop trigger %I on %s', part.tgname, part.name);
+        end if;
+        perform fencegate.remember_protection(part.name, null, null, null, null);
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/tables/wait_for_renewal.sql
+execute $file$
+-- Waits until the holder has renewed its lease after a restart of the server, for up to 3 seconds, and returns whether it has. `fencegate run`
+-- renews within about a second, and the programs that it runs know nothing of it.
+create or replace function fencegate.wait_for_renewal(fence text, hash bytea) returns boolean
+    language plpgsql volatile
+as $$
+declare
+    give_up timestamptz := clock_timestamp() + interval '3 s';
+    reason text;
+begin
+    loop
+        reason := (select r.reason from fencegate.refusal(fence, hash) r);
+        -- Above read committed, the snapshot would never show the renewal.
+        exit when reason is distinct from 'not-renewed' or clock_timestamp() > give_up
+               or current_setting('transaction_isolation') <> 'read committed';
+        perform pg_sleep(0.02);
+    end loop;
+    return reason is null;
+end;
+$$;
+$file$;
+
+-- sql/tokens/add_token.sql
+execute $file$
+-- Adds a token to the setting fencegate.token of this transaction, where triggers of protected tables find it. Spaces separate the tokens.
+-- It is a single expression, so that Postgres inlines it.
+create or replace function fencegate.add_token(token text) returns text
+    language sql volatile
+    return set_config('fencegate.token', case
+        when token collate "C" = any (string_to_array(current_setting('fencegate.token', true), ' ')) then current_setting('fencegate.token')
+        else rtrim(token || ' ' || coalesce(current_setting('fencegate.token', true), '')) end, true);
+$file$;
+
+-- sql/tokens/admits.sql
+execute $file$
+-- Returns whether the token with this SHA-256 may write under the fence. If so, that stays true until the transaction ends: a client that
+-- replaces the token waits for this transaction, or disconnects it.
+--
+-- The order matters. First the token's advisory lock, shared. Then, in a later statement with a new snapshot, the row: it shows the
+-- changes that were committed while this transaction waited for the lock. Above read committed the snapshot may be older than the lock. There the
+-- row lock fails with 40001 if the token was replaced since; renewals do not conflict with it. Transactions that only read cannot lock the row.
+create or replace function fencegate.admits(fence text, hash bytea) returns boolean
+    language plpgsql volatile
+as $$
+begin
+    -- Few expressions, because each transaction prepares them anew. The lock is null only if `hash` is.
+    if pg_advisory_xact_lock_shared(fencegate.token_lock(hash)) is not null and current_setting('transaction_isolation') not like 'read %'
+       and current_setting('transaction_read_only') = 'off' then
+        perform from fencegate.current_token t where t.name = fence collate "C" for key share;
+    end if;
+    perform case when current_setting('synchronous_commit') not in ('on', 'remote_apply') then set_config('synchronous_commit', 'on', true) end
+       from fencegate.current_token t
+      where t.name = fence collate "C" and t.holder = hash and t.server_run = fencegate.server_run();
+    return found;
+end;
+$$;
+$file$;
+
+-- sql/tokens/enter.sql
+execute $file$
+-- Lets this transaction write under the fence. Returns true, or raises an error: until the commit no newer holder can write, or even
+-- acquire the fence. Pass the token as a bind parameter, because a literal ends up in logs.
+--
+--   begin; select fencegate.enter('billing', $1); update invoice set paid = true where id = 7; commit;
+--   update invoice set paid = true where id = 7 and fencegate.enter('billing', $1);
+create or replace function fencegate.enter(fence text, token text) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    refusal record;
+begin
+    if transaction_timestamp() = statement_timestamp() and fencegate.is_lone_enter(current_query()) then
+        raise exception 'fence "%": enter outside a transaction block guards nothing', fence
+            using errcode = 'ZF005',
+                  hint = 'Send begin first or switch autocommit off. Or, if the table is not protected, use one statement: update ... where ... and fencegate.enter(...)';
+    end if;
+    if fencegate.admits(fence, fencegate.token_hash(token)) then
+        return fencegate.add_token(token) is not null;
     end if;
     perform fencegate.require_fence_name(fence);
-    foreach event in array array['ddl_command_end', 'sql_drop'] loop
-        if not exists (select from pg_event_trigger t where t.evtname = 'fencegate_' || event) then
-            execute format('create event trigger %I on %s execute function fencegate.check_schema_change()', 'fencegate_' || event, event);
-            execute format('alter event trigger %I enable always', 'fencegate_' || event);
-        end if;
-    end loop;
-    if not exists (select from pg_event_trigger t where t.evtname = 'fencegate_ddl_command_start') then
-        create event trigger fencegate_ddl_command_start on ddl_command_start when tag in ('DROP INDEX', 'CREATE INDEX', 'ALTER TABLE')
-            execute function fencegate.check_concurrent_change();
-        alter event trigger fencegate_ddl_command_start enable always;
-    end if;
-    insert into fencegate.protected_schema (name, fence, schema) values (target::name, fence, target)
-    on conflict (name) do update set fence = excluded.fence, schema = excluded.schema;
+    perform fencegate.require_token(fence, token);
+    refusal := fencegate.refusal(fence, fencegate.token_hash(token));
+    -- Null if the lease was renewed meanwhile.
+    return fencegate.refuse(coalesce(refusal.reason, 'not-renewed'), fence, token collate "C", refusal.current, null) is null;
 end;
 $$;
+$file$;
 
+-- sql/tokens/is_fence_name.sql
+execute $file$
+-- Returns whether a text can be the name of a fence: 1 to 200 bytes without slashes and control characters, and not `.` or `..`.
+-- `src/name.rs` has the same rule.
+create or replace function fencegate.is_fence_name(name text) returns boolean
+    language sql immutable parallel safe
+    return name is not null and octet_length(name) between 1 and 200
+        and name not in ('.', '..') and name collate "C" !~ '[/\x01-\x1f\x7f]' and name !~ '[\u0080-\u009f]';
+$file$;
 
---
--- Name: rejection; Type: TABLE; Schema: fencegate; Owner: -
---
+-- sql/tokens/token_lock.sql
+execute $file$
+-- Key of the advisory lock that belongs to one token. Writers share it until their transaction ends; fencegate.end_writers takes it
+-- exclusively. It has 64 bits of a hash, so it does not meet an application's own advisory locks.
+create or replace function fencegate.token_lock(holder bytea) returns bigint
+    language sql immutable parallel safe
+    return ('x' || encode(substr(holder, 1, 8), 'hex'))::bit(64)::bigint;
+$file$;
 
-CREATE TABLE fencegate.rejection (
-    id bigint NOT NULL,
-    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    fence text NOT NULL COLLATE pg_catalog."C",
-    reason text NOT NULL,
-    presented bigint,
-    current bigint,
-    late interval,
-    source text NOT NULL,
-    client text NOT NULL,
-    relation text,
-    count bigint DEFAULT 1 NOT NULL,
-    CONSTRAINT rejection_count_check CHECK ((count > 0)),
-    CONSTRAINT rejection_source_check CHECK ((source = ANY (ARRAY['guard'::text, 'gateway'::text, 'report'::text])))
-);
+-- sql/tokens/is_guarded.sql
+execute $file$
+-- Returns whether this transaction writes under the fence: it has called fencegate.enter, and no newer holder can write until it ends. False
+-- after an `enter` with autocommit, whose transaction is over.
+create or replace function fencegate.is_guarded(fence text) returns boolean
+    language sql volatile security definer set search_path = pg_catalog, pg_temp
+    return exists (
+        select from fencegate.current_token t
+          join pg_locks l on (l.classid::bigint << 32 | l.objid::bigint) = fencegate.token_lock(t.holder)
+         where t.name = fence collate "C" and l.locktype = 'advisory' and l.objsubid = 1 and l.mode = 'ShareLock' and l.granted
+           and l.pid = pg_backend_pid() and l.database = (select d.oid from pg_database d where d.datname = current_database())
+    );
+$file$;
 
+-- sql/tokens/is_lone_enter.sql
+execute $file$
+-- Returns whether a message of the client consists of a call of fencegate.enter and nothing else but comments. Outside a transaction block its
+-- transaction ends at once, so it guards nothing.
+create or replace function fencegate.is_lone_enter(message text) returns boolean
+    language sql immutable parallel safe
+    return case
+            -- Texts and names in quotes stay, because they can contain the signs of a comment.
+            when strpos(message collate "C", '--') > 0 or strpos(message collate "C", '/*') > 0 then
+                regexp_replace(message collate "C", '(''[^'']*''|"[^"]*")|/\*([^*]|\*+[^*/])*\*+/|--[^\n]*', '\1 ', 'g')
+            else message end
+        collate "C" ~* '^\s*select\s+(\*\s+from\s+)?("?fencegate"?\.)?"?enter"?\s*\(([^;()]|\([^;()]*\))*\)\s*;?\s*$';
+$file$;
 
---
--- Name: TABLE rejection; Type: COMMENT; Schema: fencegate; Owner: -
---
+-- sql/tokens/is_token.sql
+execute $file$
+-- Returns whether a text has the form of a token: a number from 1 to 2^63 - 1 without leading zeros, a hyphen, 32 lower-case hexadecimal
+-- digits. `src/token.rs` has the same rule. It uses no regular expression: one with counted repetitions takes 100 microseconds.
+create or replace function fencegate.is_token(token text) returns boolean
+    language sql immutable parallel safe
+    return coalesce(
+        length(token) >= 34 and length(token) <= 52 and substr(token, length(token) - 32, 1) = '-'
+        and translate(right(token, 32), '0123456789abcdef', '') = ''
+        and translate(left(token, length(token) - 33), '0123456789', '') = '' and left(token, 1) <> '0'
+        and (length(token) < 52 or left(token, 19) collate "C" <= '9223372036854775807'), false);
+$file$;
 
-COMMENT ON TABLE fencegate.rejection IS 'The newest refused writes.';
-
-
---
--- Name: prune_rejections(bigint); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.prune_rejections(keep bigint DEFAULT 10000) RETURNS void
-    LANGUAGE sql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    BEGIN ATOMIC
- DELETE FROM fencegate.rejection
-   WHERE (rejection.id IN ( SELECT r.id
-            FROM fencegate.rejection r
-           WHERE (r.id <= (( SELECT max(newest.id) AS max
-                    FROM fencegate.rejection newest) - prune_rejections.keep))
-           ORDER BY r.id
-          LIMIT 5000
-          FOR UPDATE OF r SKIP LOCKED));
-END;
-
-
---
--- Name: read_fence(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.read_fence(fence text) RETURNS fencegate.current_token
-    LANGUAGE plpgsql
-    AS $$
-declare
-    seen fencegate.current_token;
+-- sql/tokens/other_fence.sql
+execute $file$
+-- Of the tokens of a refused write, separated by spaces, returns the number of the one to name, and the fence that it belongs to, if all of them
+-- belong to other fences. To tell that takes a search, which is left out where there are thousands of fences.
+create or replace function fencegate.other_fence(tokens text, out number text, out name text)
+    language plpgsql stable
+as $$
 begin
-    select * into seen from fencegate.current_token t where t.name = fence collate "C";
-    if not found then
-        perform fencegate.require_fence_name(fence);
-        -- The time is for fencegate.delete_idle_fences, if no client ever acquires the fence.
-        insert into fencegate.current_token (name, expires_at) values (fence, clock_timestamp()) on conflict do nothing;
-        -- In a later statement than the insert, which waits for a transaction that deletes the fence: see fencegate.delete_idle_fences.
-        update fencegate.current_token t set number = f.number from fencegate.number_floor f
-         where t.name = fence collate "C" and t.granted_at is null and t.number < f.number;
-        -- Until this transaction commits, no other client can use the fence.
-        perform fencegate.limit_idle_time('3s');
-        select * into seen from fencegate.current_token t where t.name = fence collate "C";
+    number := split_part(tokens, '-', 1);
+    if pg_relation_size('fencegate.current_token') < 1000000 then
+        select split_part(token, '-', 1), t.name into number, name
+          from unnest(string_to_array(tokens, ' ')) token
+          left join fencegate.current_token t on t.holder = fencegate.token_hash(token)
+         where fencegate.is_token(token)
+         order by t.name is not null limit 1;
     end if;
-    return seen;
 end;
 $$;
+$file$;
 
-
---
--- Name: record_rejections(text, text[], text[], text[], bigint[], bigint[], bigint[], bigint[]); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.record_rejections(source text, client text[], fence text[], reason text[], presented bigint[], current bigint[], age_ms bigint[], count bigint[]) RETURNS void
-    LANGUAGE sql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    BEGIN ATOMIC
- INSERT INTO fencegate.rejection (source, at, client, fence, reason, presented, current, late, count)  SELECT record_rejections.source AS source,
-             (clock_timestamp() - ((r.age_ms)::double precision * '00:00:00.001'::interval)),
-             "left"(r.client, 200) AS "left",
-             "left"(r.fence, 200) AS "left",
-             "left"(r.reason, 40) AS "left",
-             r.presented,
-             r.current,
-             ((clock_timestamp() - ((r.age_ms)::double precision * '00:00:00.001'::interval)) - t.granted_at),
-             r.count
-            FROM (UNNEST(record_rejections.client, record_rejections.fence, record_rejections.reason, record_rejections.presented, record_rejections.current, record_rejections.age_ms, record_rejections.count) r(client, fence, reason, presented, current, age_ms, count)
-              LEFT JOIN fencegate.current_token t ON (((t.name = (r.fence COLLATE "C")) AND (t.number = r.current))));
- SELECT fencegate.prune_rejections() AS prune_rejections;
-END;
-
-
---
--- Name: refusal(text, bytea); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.refusal(fence text, hash bytea, OUT reason text, OUT current bigint) RETURNS record
-    LANGUAGE plpgsql STABLE SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
+-- sql/tokens/refusal.sql
+execute $file$
+-- Says why the token with this SHA-256 may not write under a fence, and the number of the current token, or of the last one. The reason is null
+-- if the token may write.
+--   stale        another token is current, or none: the lease was released, or it expired and another client acquired the fence
+--   not-renewed  the token is current, but the database server was restarted and the lease has not been renewed since
+create or replace function fencegate.refusal(fence text, hash bytea, out reason text, out current bigint)
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp
+as $$
 begin
     select t.number, case when t.holder is distinct from hash then 'stale' when t.server_run <> fencegate.server_run() then 'not-renewed' end
       into current, reason from fencegate.current_token t where t.name = fence collate "C";
@@ -1361,15 +2458,15 @@ begin
     end if;
 end;
 $$;
+$file$;
 
-
---
--- Name: refuse(text, text, text, bigint, text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.refuse(reason text, fence text, tokens text, current bigint, relation text) RETURNS void
-    LANGUAGE plpgsql
-    AS $_$
+-- sql/tokens/refuse.sql
+execute $file$
+-- Raises the refusal of a write. One SQLSTATE for each reason:
+--   ZF001 stale, ZF002 not-renewed, ZF003 missing or no-fence, ZF004 malformed token or name, ZF005 not in a transaction, ZF006 truncate.
+create or replace function fencegate.refuse(reason text, fence text, tokens text, current bigint, relation text) returns void
+    language plpgsql volatile
+as $$
 declare
     number text := split_part(tokens, '-', 1);
     other text;
@@ -1425,316 +2522,15 @@ begin
     raise exception using errcode = code, hint = advice,
         message = coalesce('write to ' || relation || ' refused: ', '') || cause;
 end;
-$_$;
-
-
---
--- Name: refuse_fence_column(oid, name, boolean); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.refuse_fence_column(relation oid, name name, is_report boolean) RETURNS void
-    LANGUAGE plpgsql
-    AS $$
-begin
-    if is_report then
-        perform fencegate.check_write(null, relation, true);
-    else
-        raise exception 'write to % refused: its column "%", which named the fence of each row, is gone or has another type', relation::regclass, name
-            using errcode = 'ZF003', hint = 'Its owner has to call fencegate.protect again.';
-    end if;
-end;
 $$;
+$file$;
 
-
---
--- Name: release(text, text, boolean, boolean); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.release(fence text, token text, end_writers boolean DEFAULT true, unused boolean DEFAULT false) RETURNS boolean
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-    writers text;
-begin
-    return fencegate.release_as_owner(fence, token, end_writers, unused);
-exception when lock_not_available then
-    get stacked diagnostics writers = pg_exception_detail;
-    if not fencegate.end_own_sessions(writers) then
-        raise;
-    end if;
-    return fencegate.release_as_owner(fence, token, end_writers, unused);
-end;
-$$;
-
-
---
--- Name: release_as_owner(text, text, boolean, boolean); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.release_as_owner(fence text, token text, end_writers boolean, unused boolean) RETURNS boolean
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '5s'
-    AS $$
-declare
-    seen fencegate.current_token;
-    next fencegate.current_token;
-begin
-    perform fencegate.require_token(fence, token);
-    if not end_writers then
-        perform fencegate.wait_for_writers(fence, token);
-    end if;
-    loop
-        select * into seen from fencegate.current_token t where t.name = fence collate "C" and t.holder = fencegate.token_hash(token);
-        if not found then
-            perform fencegate.require_durable_commit();
-            return false;
-        end if;
-        next := seen;
-        next.holder := null;
-        next.ttl := null;
-        next.once := case when not unused then seen.once end;
-        if fencegate.replace_token(seen, next) then
-            return true;
-        end if;
-    end loop;
-end;
-$$;
-
-
---
--- Name: remember_protection(regclass, text, name, text, text[]); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.remember_protection(target regclass, fence text, fence_column name, mode text, operations text[]) RETURNS void
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-    relation pg_class;
-    schema name;
-begin
-    select c.* into relation from pg_class c where c.oid = target;
-    select n.nspname into schema from pg_namespace n where n.oid = relation.relnamespace;
-    if not pg_has_role(session_user, relation.relowner, 'usage') then
-        raise exception 'only the owner of % may protect it', target using errcode = 'insufficient_privilege';
-    end if;
-    -- Also under the name that it had before. After a restore another table may have its number.
-    delete from fencegate.protected_table p
-     where (p.schema_name, p.table_name) = (schema, relation.relname)
-        or p.relation = target and not exists (
-               select from pg_class c join pg_namespace n on n.oid = c.relnamespace where (n.nspname, c.relname) = (p.schema_name, p.table_name));
-    if mode is not null then
-        insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
-        values (schema, relation.relname, target, fence, fence_column, mode, operations);
-    end if;
-end;
-$$;
-
-
---
--- Name: renew(text, text, interval, boolean); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.renew(fence text, token text, ttl interval DEFAULT NULL::interval, regained boolean DEFAULT false) RETURNS boolean
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '5s'
-    AS $$
-declare
-    hash bytea := fencegate.token_hash(token);
-    run text := fencegate.server_run();
-begin
-    perform fencegate.require_token(fence, token);
-    perform fencegate.require_ttl(coalesce(ttl, '30 s'));
-    perform from fencegate.current_token t
-      where t.name = fence collate "C" and t.holder = hash and t.ttl is null and t.server_run = run and not regained;
-    if found then
-        return true;
-    end if;
-    -- A client that stalls before it commits the renewal is a writer like others: fencegate.end_writers disconnects it. If another client already
-    -- waits for the writers, this does not queue behind it: it has to see the renewal before it ends them.
-    if not pg_try_advisory_xact_lock_shared(fencegate.token_lock(hash)) then
-        perform fencegate.limit_idle_time('3s');
-    end if;
-    -- After a crash that lost the renewal, another client could acquire the fence before the holder's deadline.
-    perform fencegate.require_durable_commit();
-    update fencegate.current_token t
-       set ttl = case when t.ttl is not null then coalesce(renew.ttl, t.ttl) end,
-           expires_at = case when t.ttl is not null then clock_timestamp() + coalesce(renew.ttl, t.ttl) end,
-           generation = case when regained then gen_random_uuid() else t.generation end, server_run = run
-     where t.name = fence collate "C" and t.holder = hash
-       and (t.server_run = run
-            or t.timeline = fencegate.timeline()
-               and (t.ttl is null or t.expires_at > pg_postmaster_start_time() - interval '10 min'));
-    return found;
-end;
-$$;
-
-
---
--- Name: replace_token(fencegate.current_token, fencegate.current_token); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.replace_token(seen fencegate.current_token, next fencegate.current_token) RETURNS boolean
-    LANGUAGE plpgsql
-    AS $$
-declare
-    run text := fencegate.server_run();
-begin
-    perform fencegate.prepare_handover();
-    if seen.holder is not null and not pg_try_advisory_xact_lock(fencegate.token_lock(seen.holder))
-       and not fencegate.end_writers(seen.holder, case when next.holder is not null then seen end) then
-        return false;
-    end if;
-    -- An update by itself would not conflict with the `for key share` of fencegate.admits.
-    perform from fencegate.current_token t where t.name = seen.name for update;
-    update fencegate.current_token t
-       set number = next.number, holder = next.holder, generation = next.generation, server_run = run,
-           timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
-           ttl = next.ttl, once = next.once, expires_at = clock_timestamp() + next.ttl, service = next.service, label = next.label,
-           granted_at = case when next.holder is null then t.granted_at else clock_timestamp() end
-     where t.name = seen.name and t.number = seen.number and t.holder is not distinct from seen.holder
-       and t.generation = seen.generation
-       -- A lease that was renewed since is not taken from its holder.
-       and (next.holder is null or t.expires_at is not distinct from seen.expires_at);
-    return found;
-end;
-$$;
-
-
---
--- Name: replace_tokens(text[], text[], bigint[], text[], uuid[], text[], text[], uuid[]); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.replace_tokens(fences text[], released text[], numbers bigint[], server_runs text[], generations uuid[], services text[], labels text[], nonces uuid[]) RETURNS integer[]
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET plan_cache_mode TO 'force_generic_plan'
-    SET enable_hashjoin TO 'off'
-    SET enable_mergejoin TO 'off'
-    SET enable_seqscan TO 'off'
-    AS $$
-declare
-    run text := fencegate.server_run();
-    -- The holders whose lock this transaction has; empty where there was none, null where a transaction still writes.
-    ended bytea[];
-    replaced int[];
-begin
-    perform fencegate.prepare_handover();
-    ended := array(
-        select case when t.holder is null then '' when pg_try_advisory_xact_lock(fencegate.token_lock(t.holder)) then t.holder end
-          from unnest(fences) with ordinality w(fence, n) left join fencegate.current_token t on t.name = w.fence
-         order by w.n);
-    -- In a later statement, which sees what was committed before the locks were free.
-    with expected as materialized (
-        select t.name, w.n, w.number,
-               case when w.released is null then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
-          from unnest(fences, released, numbers, server_runs, generations, nonces, ended)
-               with ordinality w(fence, released, number, server_run, generation, nonce, ended, n)
-          join fencegate.current_token t on t.name = w.fence
-         where coalesce(t.holder, '') = w.ended
-           and case when w.released is null
-                    then w.server_run = run and w.generation = t.generation and w.number > t.number and w.number <= 1::bigint << 62
-                         and (t.granted_at + t.once > clock_timestamp()) is not true
-                    else t.holder = fencegate.token_hash(w.released) end
-           for update of t skip locked
-    ), changed as (
-        update fencegate.current_token t
-           set number = coalesce(e.number, t.number), holder = e.holder, server_run = run,
-               timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
-               ttl = null, expires_at = null, once = case when e.holder is null then t.once end,
-               service = case when e.holder is null then t.service else left(services[e.n], 200) end,
-               label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
-               granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
-          from expected e where t.name = e.name
-        returning e.n
-    )
-    select array_agg(c.n) into replaced from changed c;
-    return coalesce(replaced, '{}');
-end;
-$$;
-
-
---
--- Name: report_refusal(text, text, bigint, bigint, text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.report_refusal(reason text, fence text, presented bigint, current bigint, relation text) RETURNS void
-    LANGUAGE plpgsql
-    AS $$
-declare
-    -- A value that is not the name of a fence can be long.
-    shown text := left(coalesce(fence, ''), 200);
-    -- The program, too: many share a role.
-    program text := session_user || coalesce(' (' || nullif(concat_ws(', ', nullif(current_setting('application_name'), ''), host(inet_client_addr())), '') || ')', '');
-    key text := E'\n' || hashtextextended(concat_ws(E'\t', reason, shown, presented, relation) collate "C", 7412) || ' ';
-    -- For each key, the last statement that was counted, and its row.
-    reported text := coalesce(current_setting('fencegate.reported', true), '');
-    entry text := case when strpos(reported, key) > 0 then split_part(substr(reported, strpos(reported, key) + 1), E'\n', 1) end;
-    statement text := extract(epoch from statement_timestamp());
-    place tid := split_part(entry, ' ', 3);
-    new_id bigint;
-begin
-    if split_part(entry, ' ', 2) = statement or entry is null and length(reported) > 10000 or current_setting('transaction_read_only')::boolean then
-        return;
-    end if;
-    if reason = 'stale' and (select o.name is not null from fencegate.other_fence(current_setting('fencegate.token')) o) then
-        reason := 'other-fence';
-    end if;
-    -- Above read committed, the reports of other transactions could make this one fail.
-    if place is null and current_setting('transaction_isolation') = 'read committed' then
-        select r.ctid into place from fencegate.rejection r
-         where r.fence = shown and r.id > (select max(newest.id) - 100 from fencegate.rejection newest) and r.at > clock_timestamp() - interval '1 second'
-           and r.source = 'report' and r.reason = report_refusal.reason and r.relation = report_refusal.relation and r.client = program
-           and r.presented is not distinct from report_refusal.presented
-         limit 1 for update skip locked;
-    end if;
-    update fencegate.rejection r set count = r.count + 1 where r.ctid = place returning r.ctid into place;
-    if not found then
-        insert into fencegate.rejection as r (fence, reason, presented, current, late, source, client, relation)
-        select shown, reason, presented, current,
-               (select clock_timestamp() - t.granted_at from fencegate.current_token t
-             where reason = 'stale' and t.name = shown and t.number = current),
-               'report', program, relation
-        returning r.id, r.ctid into new_id, place;
-        if new_id % 256 = 0 then
-            perform fencegate.prune_rejections();
-        end if;
-    end if;
-    perform set_config('fencegate.reported', replace(reported, coalesce(E'\n' || entry || E'\n', ''), '') || key || statement || ' ' || place || E'\n', true);
-end;
-$$;
-
-
---
--- Name: require_durable_commit(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.require_durable_commit() RETURNS void
-    LANGUAGE plpgsql
-    AS $$
-begin
-    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
-        perform set_config('synchronous_commit', 'on', true);
-    end if;
-    if current_setting('client_min_messages') = 'error' then
-        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
-        perform set_config('client_min_messages', 'warning', true);
-    end if;
-    perform pg_logical_emit_message(true, 'fencegate', ''::text);
-end;
-$$;
-
-
---
--- Name: require_fence_name(text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.require_fence_name(name text) RETURNS void
-    LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
-    AS $$
+-- sql/tokens/require_fence_name.sql
+execute $file$
+-- Raises ZF004 unless the text can be the name of a fence.
+create or replace function fencegate.require_fence_name(name text) returns void
+    language plpgsql immutable parallel safe
+as $$
 begin
     if not fencegate.is_fence_name(name) then
         raise exception 'not the name of a fence: %', coalesce('"' || left(name, 200) || '"', 'null')
@@ -1742,30 +2538,14 @@ begin
     end if;
 end;
 $$;
+$file$;
 
-
---
--- Name: require_once(interval); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.require_once(once interval) RETURNS void
-    LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
-    AS $$
-begin
-    if once not between '100 ms' and '1 year' then
-        raise exception 'a fence is reserved for 100 ms to 1 year, not %', once using errcode = 'invalid_parameter_value';
-    end if;
-end;
-$$;
-
-
---
--- Name: require_token(text, text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.require_token(fence text, token text) RETURNS void
-    LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
-    AS $_$
+-- sql/tokens/require_token.sql
+execute $file$
+-- Raises ZF004 unless the text has the form of a token. The text itself is a secret, so the error does not show it.
+create or replace function fencegate.require_token(fence text, token text) returns void
+    language plpgsql immutable parallel safe
+as $$
 begin
     if not fencegate.is_token(token) then
         raise exception 'fence "%": this is not a token', fence
@@ -1778,151 +2558,15 @@ begin
             hint = 'A token looks like 1042-9f86d081884c7d659a2feaa0c55ad015. fencegate.acquire returns one.';
     end if;
 end;
-$_$;
-
-
---
--- Name: require_ttl(interval); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.require_ttl(ttl interval) RETURNS void
-    LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
-    AS $$
-begin
-    if ttl is null or ttl not between '100 ms' and '1 day' then
-        raise exception 'a lease lasts from 100 ms to 1 day, not %', coalesce(ttl::text, 'null') using errcode = 'invalid_parameter_value';
-    end if;
-end;
 $$;
+$file$;
 
-
---
--- Name: server_run(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.server_run() RETURNS text
-    LANGUAGE sql STABLE PARALLEL SAFE
-    RETURN ((EXTRACT(epoch FROM pg_postmaster_start_time()) || ' '::text) || pg_relation_filepath('fencegate.current_token'::regclass));
-
-
---
--- Name: take(text, bigint, bigint, text, uuid, text, text, uuid, interval); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.take(fence text, number bigint DEFAULT NULL::bigint, over bigint DEFAULT NULL::bigint, server_run text DEFAULT NULL::text, generation uuid DEFAULT NULL::uuid, service text DEFAULT NULL::text, label text DEFAULT NULL::text, nonce uuid DEFAULT gen_random_uuid(), once interval DEFAULT NULL::interval) RETURNS text
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-    writers text;
-begin
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once);
-exception when lock_not_available then
-    get stacked diagnostics writers = pg_exception_detail;
-    if not fencegate.end_own_sessions(writers) then
-        raise;
-    end if;
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once);
-end;
-$$;
-
-
---
--- Name: take_as_owner(text, bigint, bigint, text, uuid, text, text, uuid, interval); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.take_as_owner(fence text, number bigint, over bigint, server_run text, generation uuid, service text, label text, nonce uuid, once interval) RETURNS text
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '5s'
-    AS $$
-declare
-    run text := fencegate.server_run();
-    seen fencegate.current_token;
-    next fencegate.current_token;
-    token text;
-begin
-    if nonce is null then
-        raise exception 'the nonce is null' using errcode = 'null_value_not_allowed', hint = 'Leave it out, or pass a random UUID.';
-    end if;
-    -- The next ones have to be higher, and fit into a bigint.
-    if number > 1::bigint << 62 then
-        raise exception 'the number % is above 2^62', number
-            using errcode = 'invalid_parameter_value', hint = 'Pass the number of the lock: an etcd create revision, a ZooKeeper czxid.';
-    end if;
-    perform fencegate.require_once(once);
-    loop
-        seen := fencegate.read_fence(fence);
-        next := seen;
-        -- The number that this request gives, also when it is repeated because its answer was lost.
-        next.number := coalesce(greatest(number, over + 1), seen.number);
-        token := fencegate.make_token(next.number, nonce, run);
-        next.holder := fencegate.token_hash(token);
-        if seen.number = next.number and seen.holder = next.holder then
-            perform fencegate.require_durable_commit();
-            return token;
-        end if;
-        if server_run <> run or generation <> seen.generation or over <> seen.number then
-            return null;
-        elsif over is null and number <= seen.number then
-            -- The answer null would have the program try again for ever.
-            if number = seen.number and seen.holder is null then
-                raise exception '% is the number of the fence "%", and not that of your lock', number, fence
-                    using errcode = 'ZF007', hint = 'Pass the number that fencegate.fence_state returns as over => ' || number;
-            end if;
-            return null;
-        elsif fencegate.is_reserved(seen, nonce) then
-            raise exception '% is reserved until %', fence, date_trunc('second', seen.granted_at + seen.once)
-                using errcode = 'ZF007', detail = 'Its last holder acquired it with `once`.',
-                      hint = 'Give your lock back, and try again then. To end it: select fencegate.force_release(...)';
-        end if;
-        if number is null and over is null then
-            next.number := seen.number + 1;
-            token := fencegate.make_token(next.number, nonce, run);
-            next.holder := fencegate.token_hash(token);
-        end if;
-        next.ttl := null;
-        next.once := once;
-        next.service := left(service, 200);
-        -- Room for the name of a gateway's client and the number of its lock: later that client has to have the same label.
-        next.label := left(label, 250);
-        -- If another request has changed the row since, compare again with the same arguments: perhaps it was this one, sent twice.
-        if fencegate.replace_token(seen, next) then
-            return token;
-        end if;
-    end loop;
-end;
-$$;
-
-
---
--- Name: timeline(); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.timeline() RETURNS text
-    LANGUAGE plpgsql STABLE
-    AS $$
-begin
-    if current_setting('neon.timeline_id', true) <> '' or to_regprocedure('pg_catalog.aurora_version()') is not null then
-        return fencegate.server_run();
-    end if;
-    -- pg_control_checkpoint() still names the old timeline for some seconds after a promotion.
-    return concat_ws(' ', (pg_control_system()).system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8),
-                     pg_relation_filepath('fencegate.current_token'));
-exception when insufficient_privilege or feature_not_supported or undefined_function then
-    return fencegate.server_run();
-end;
-$$;
-
-
---
--- Name: try_enter(text, text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.try_enter(fence text, token text) RETURNS boolean
-    LANGUAGE plpgsql SECURITY DEFINER
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
+-- sql/tokens/try_enter.sql
+execute $file$
+-- Like fencegate.enter, but returns false if the token may not write: for programs that then ask fencegate.refusal for the reason.
+create or replace function fencegate.try_enter(fence text, token text) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
 begin
     if fencegate.admits(fence, fencegate.token_hash(token)) then
         return fencegate.add_token(token) is not null;
@@ -1930,15 +2574,20 @@ begin
     return false;
 end;
 $$;
+$file$;
 
-
+-- sql/install/uninstall.sql
+execute $file$
+-- Removes fencegate from this database, also while jobs run: first the protections, then the schema with everything in it. It reports the leases
+-- that end. For a superuser, or the owner of the schema and of the protected tables. Not in a transaction block:
 --
--- Name: uninstall(boolean); Type: PROCEDURE; Schema: fencegate; Owner: -
+--   call fencegate.uninstall();
 --
-
-CREATE PROCEDURE fencegate.uninstall(IN delete_records boolean DEFAULT false)
-    LANGUAGE plpgsql
-    AS $$
+-- Each table is unprotected in a transaction of its own. To hold several tables at once would deadlock with the jobs. Each lock is awaited for
+-- less than deadlock_timeout, so that Postgres ends no job's transaction, and a table's writers queue for a moment only.
+create or replace procedure fencegate.uninstall(delete_records boolean default false)
+    language plpgsql
+as $$
 declare
     tables regclass[] := array(
         select distinct coalesce(pg_partition_root(t.tgrelid), t.tgrelid)::regclass from pg_trigger t
@@ -2003,894 +2652,124 @@ begin
     end loop;
 end;
 $$;
+$file$;
 
+-- sql/install/revoke.sql
+execute $file$
+-- Rights. `grant usage on schema fencegate to app` is all that a program needs: it may then use what the
+-- files grants.sql name. Everything else is for the role that migrates, and for gateways, which connect as
+-- that role or as a member of it.
+revoke execute on all routines in schema fencegate from public;
+$file$;
 
---
--- Name: unprotect(regclass); Type: FUNCTION; Schema: fencegate; Owner: -
---
+-- sql/history/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.record_rejections(text, text[], text[], text[], bigint[], bigint[], bigint[], bigint[])
+to public;
+$file$;
 
-CREATE FUNCTION fencegate.unprotect(target regclass) RETURNS void
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-declare
-    part record;
+-- sql/install/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on function fencegate.revision() to public;
+$file$;
+
+-- sql/leases/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.acquire(text, interval, text, uuid, bigint, interval),
+    fencegate.acquire_as_owner(text, interval, text, uuid, bigint, interval),
+    fencegate.renew(text, text, interval, boolean),
+    fencegate.acquire_many(text[], interval, text, uuid, boolean, bigint),
+    fencegate.release(text, text, boolean, boolean),
+    fencegate.acquire_many_as_owner(text[], interval, text, uuid, boolean, bigint),
+    fencegate.release_as_owner(text, text, boolean, boolean),
+    fencegate.replace_tokens(text[], text[], bigint[], text[], uuid[], text[], text[], uuid[]),
+    fencegate.take(text, bigint, bigint, text, uuid, text, text, uuid, interval),
+    fencegate.take_as_owner(text, bigint, bigint, text, uuid, text, text, uuid, interval),
+    fencegate.end_own_sessions(text),
+    fencegate.writers(bigint),
+    fencegate.missing_grant(),
+    fencegate.fence_state(text),
+    fencegate.clock()
+to public;
+grant execute on procedure fencegate.wait(text, interval, interval, text, text) to public;
+grant select on fencegate.fences to public;
+$file$;
+
+-- sql/schemas/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.check_schema_change(),
+    fencegate.check_concurrent_change(),
+    fencegate.check_concurrently_changed(regclass)
+to public;
+$file$;
+
+-- sql/tables/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.protect(regclass, text, name, text, text),
+    fencegate.unprotect(regclass),
+    fencegate.remember_protection(regclass, text, name, text, text[]),
+    fencegate.broken_protections(),
+    fencegate.is_fence_column(oid, name),
+    fencegate.has_parent(regclass),
+    fencegate.has_new_partition(regclass),
+    fencegate.check_row(),
+    fencegate.check_rows(),
+    fencegate.check_statement()
+to public;
+$file$;
+
+-- sql/tokens/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.enter(text, text),
+    fencegate.is_guarded(text),
+    fencegate.try_enter(text, text),
+    fencegate.refusal(text, bytea),
+    fencegate.require_fence_name(text),
+    fencegate.is_fence_name(text),
+    fencegate.server_run(),
+    fencegate.timeline()
+to public;
+$file$;
+
+-- sql/install/follow_tables.sql
+execute $file$
+-- Updates the names of protected tables in fencegate.protected_table after a rename, and deletes the rows of dropped tables. If another table has
+-- the old name now, the row stays as it is, and fencegate.broken_protections lists the table.
+update fencegate.protected_table p set schema_name = n.nspname, table_name = c.relname
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where c.oid = p.relation and to_regclass(format('%I.%I', p.schema_name, p.table_name)) is null
+   -- After a restore another table may have its number.
+   and exists (select from pg_trigger t where t.tgrelid = c.oid and t.tgname = 'fencegate_statement')
+   and not exists (select from fencegate.protected_table o where (o.schema_name, o.table_name) = (n.nspname, c.relname));
+
+delete from fencegate.protected_table p where to_regclass(format('%I.%I', p.schema_name, p.table_name)) is null;
+$file$;
+
+-- sql/install/warn_of_missing_grant.sql
+execute $file$
+-- Tells the role that migrates which right it lacks to end stalled writers.
+do $$
 begin
-    if exists (select from pg_class c where c.oid = target and c.relispartition) then
-        raise exception '% is a partition', target
-            using errcode = 'wrong_object_type', hint = 'Unprotect the partitioned table, and with it all partitions.';
+    if fencegate.missing_grant() is not null then
+        raise warning 'a job that stalls in a transaction keeps jobs of other roles waiting, because % may not end its session',
+            (select n.nspowner::regrole from pg_namespace n where n.nspname = 'fencegate') using hint = fencegate.missing_grant();
     end if;
-    for part in
-        with recursive tree (id) as (
-            select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
-        select tree.id::regclass as name, t.tgname
-          from tree left join pg_trigger t on t.tgrelid = tree.id and t.tgparentid = 0
-               and t.tgfoid in ('fencegate.check_row()'::regprocedure, 'fencegate.check_rows()'::regprocedure, 'fencegate.check_statement()'::regprocedure)
-    loop
-        if part.tgname is not null then
-            execute format('drop trigger %I on %s', part.tgname, part.name);
-        end if;
-        perform fencegate.remember_protection(part.name, null, null, null, null);
-    end loop;
 end;
 $$;
+$file$;
 
-
---
--- Name: unprotect_schema(regnamespace); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.unprotect_schema(target regnamespace) RETURNS void
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$
-begin
-    delete from fencegate.protected_schema p where p.name = target::name;
-    if not exists (select from fencegate.protected_schema) then
-        drop event trigger if exists fencegate_ddl_command_start;
-        drop event trigger if exists fencegate_ddl_command_end;
-        drop event trigger if exists fencegate_sql_drop;
-    end if;
+    -- The caller's transaction may go on.
+    perform set_config('search_path', path, true), set_config('client_min_messages', messages, true);
 end;
-$$;
-
-
---
--- Name: wait(text, interval, interval, text, text); Type: PROCEDURE; Schema: fencegate; Owner: -
---
-
-CREATE PROCEDURE fencegate.wait(IN fence text, IN timeout interval, IN ttl interval DEFAULT '00:00:30'::interval, IN label text DEFAULT NULL::text, INOUT token text DEFAULT NULL::text)
-    LANGUAGE plpgsql
-    AS $$
-declare
-    give_up timestamptz := clock_timestamp() + timeout;
-    nonce uuid := gen_random_uuid();
-    is_last boolean;
-    pause interval;
-begin
-    loop
-        is_last := clock_timestamp() >= give_up;
-        select a.tokens[1], a.pause into token, pause from fencegate.acquire_many(array[fence], ttl, label, nonce, not is_last) a;
-        commit;
-        exit when token is not null or is_last;
-        perform pg_sleep(extract(epoch from least(pause, give_up - clock_timestamp())));
-    end loop;
-end;
-$$;
-
-
---
--- Name: wait_for_renewal(text, bytea); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.wait_for_renewal(fence text, hash bytea) RETURNS boolean
-    LANGUAGE plpgsql
-    AS $$
-declare
-    give_up timestamptz := clock_timestamp() + interval '3 s';
-    reason text;
-begin
-    loop
-        reason := (select r.reason from fencegate.refusal(fence, hash) r);
-        -- Above read committed, the snapshot would never show the renewal.
-        exit when reason is distinct from 'not-renewed' or clock_timestamp() > give_up
-               or current_setting('transaction_isolation') <> 'read committed';
-        perform pg_sleep(0.02);
-    end loop;
-    return reason is null;
-end;
-$$;
-
-
---
--- Name: wait_for_writers(text, text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.wait_for_writers(fence text, token text) RETURNS void
-    LANGUAGE plpgsql
-    SET lock_timeout TO '500ms'
-    AS $$
-begin
-    perform pg_advisory_xact_lock(fencegate.token_lock(fencegate.token_hash(token)));
-exception when lock_not_available then
-    raise exception 'fence "%": a transaction that this token guards is still open', fence
-        using errcode = 'object_in_use', hint = 'Commit it or roll it back, then release the fence.';
-end;
-$$;
-
-
---
--- Name: write_record(text, bigint, bytea, text, bytea, text); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.write_record(token_fence text, token_number bigint, token_holder bytea, record_key text, content bytea, record_type text, OUT outcome text, OUT item integer, OUT version bigint, OUT existed boolean, OUT current bigint, OUT fence text, OUT key text) RETURNS record
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '50ms'
-    SET plan_cache_mode TO 'force_generic_plan'
-    SET enable_seqscan TO 'off'
-    AS $$
-#variable_conflict use_column
-declare
-    present record;
-    setting text;
-begin
-    if current_setting('transaction_isolation') not like 'read %' then
-        raise exception 'fencegate.write_record needs a read committed transaction'
-            using errcode = 'invalid_transaction_state', hint = 'begin isolation level read committed';
-    end if;
-    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
-        setting := set_config('synchronous_commit', 'on', true);
-    end if;
-    if current_setting('client_min_messages') = 'error' then
-        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
-        setting := set_config('client_min_messages', 'warning', true);
-    end if;
-    item := 1;
-
-    -- As in fencegate.admits, but a write never waits here: while the token is being replaced, the gateway tries again.
-    if not pg_try_advisory_xact_lock_shared(fencegate.token_lock(token_holder)) then
-        outcome := 'busy';
-        return;
-    end if;
-    select t.number, t.holder = token_holder as is_current, t.server_run = fencegate.server_run() as is_renewed into present
-      from fencegate.current_token t where t.name = token_fence;
-    if (present.is_current and present.is_renewed) is not true then
-        outcome := case when present.is_current then 'not-renewed' else 'stale' end;
-        current := present.number;
-        return;
-    end if;
-
-    item := null;
-    insert into fencegate.record as r (fence, key, value, content_type, version, token)
-    values (token_fence, record_key, content, record_type, fencegate.new_version(), token_number)
-    on conflict (fence, key) do update
-        set value = excluded.value, content_type = excluded.content_type, version = greatest(excluded.version, r.version + 1),
-            token = excluded.token, updated_at = clock_timestamp()
-    returning 'written', r.version, r.xmax <> 0, r.fence, r.key into outcome, version, existed, fence, key;
-end;
-$$;
-
-
---
--- Name: write_records(text[], bigint[], bytea[], integer[], text[], boolean[], bytea[], text[], smallint[], bigint[], integer[], boolean); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.write_records(fences text[], numbers bigint[], holders bytea[], tokens integer[], keys text[], puts boolean[], contents bytea[], content_types text[], conditions smallint[], versions bigint[], replaced integer[], waits boolean) RETURNS TABLE(outcome text, item integer, version bigint, existed boolean, current bigint, fence text, key text)
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET lock_timeout TO '10ms'
-    SET plan_cache_mode TO 'force_generic_plan'
-    SET enable_hashjoin TO 'off'
-    SET enable_mergejoin TO 'off'
-    SET enable_seqscan TO 'off'
-    AS $$
-#variable_conflict use_column
-declare
-    run text := fencegate.server_run();
-    free boolean[];
-    verdicts text[];
-    found_versions bigint[];
-    writable boolean[];
-    setting text;
-    now bigint;
-    -- Whether all are puts without a condition.
-    plain boolean := waits and true = all (puts) and 0 = all (conditions);
-begin
-    if current_setting('transaction_isolation') not like 'read %' then
-        raise exception 'fencegate.write_records needs a read committed transaction'
-            using errcode = 'invalid_transaction_state', hint = 'begin isolation level read committed';
-    end if;
-    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
-        setting := set_config('synchronous_commit', 'on', true);
-    end if;
-    if current_setting('client_min_messages') = 'error' then
-        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
-        setting := set_config('client_min_messages', 'warning', true);
-    end if;
-
-    -- As in fencegate.admits: the locks, then in a later statement the rows. A batch never waits for a token that is being replaced.
-    free := array(
-        select pg_try_advisory_xact_lock_shared(fencegate.token_lock(t.holder))
-          from unnest(holders) with ordinality t(holder, n) order by t.n);
-    verdicts := array(
-        select case when not free[t.n] then 'busy'
-                    when c.holder is distinct from t.holder then 'stale'
-                    when c.server_run is distinct from run then 'not-renewed'
-                    else 'admit' end
-          from unnest(fences, holders) with ordinality t(fence, holder, n)
-          left join fencegate.current_token c on c.name = t.fence
-         order by t.n);
-    if exists (select from unnest(verdicts) v where v <> 'admit') then
-        return query
-            select verdicts[t.n], t.n::int, null::bigint, null::boolean, c.number, null::text, null::text
-              from unnest(fences) with ordinality t(fence, n)
-              left join fencegate.current_token c on c.name = t.fence
-             where verdicts[t.n] <> 'admit';
-    end if;
-    now := fencegate.new_version();
-
-    if waits then
-        setting := set_config('lock_timeout', '50ms', true);
-    end if;
-
-    if not plain then
-        -- Joins the queues for locked records: `skip locked` alone would hardly ever find a busy one free.
-        if waits then
-            perform from unnest(tokens, keys) w(token, key)
-                    cross join lateral (
-                        select from fencegate.record r
-                         where verdicts[w.token] = 'admit' and r.fence = fences[w.token] and r.key = w.key for update) r;
-        end if;
-        -- Locks the rows that are free, in their order.
-        found_versions := array(
-            select r.version
-              from unnest(tokens, keys) with ordinality w(token, key, n)
-              left join lateral (
-                  select r.version from fencegate.record r
-                   where verdicts[w.token] = 'admit' and r.fence = fences[w.token] and r.key = w.key
-                     for update skip locked) r on true
-             order by w.n);
-        -- Null if the row exists, but is not free.
-        writable := array(
-            select case when found_versions[w.n] is null and exists (
-                            select from fencegate.record r where r.fence = fences[w.token] and r.key = w.key) then null
-                        when w.condition = 0 then true
-                        when w.condition = 1 then found_versions[w.n] is null
-                        when w.condition = 2 then found_versions[w.n] is not null
-                        else found_versions[w.n] is not distinct from w.version end
-              from unnest(tokens, keys, conditions, versions) with ordinality w(token, key, condition, version, n)
-             order by w.n);
-        return query
-            select case when writable[w.n] is null then 'again' else 'condition' end, w.n::int, found_versions[w.n],
-                   null::boolean, null::bigint, null::text, null::text
-              from unnest(tokens) with ordinality w(token, n)
-             where verdicts[w.token] = 'admit' and writable[w.n] is not true;
-
-        -- A record that was absent a moment ago may have been made since.
-        return query
-            with made as (
-                insert into fencegate.record (fence, key, value, content_type, version, token)
-                select fences[w.token], w.key, w.content, w.content_type, now, numbers[w.token]
-                  from unnest(tokens, keys, puts, contents, content_types, conditions)
-                       with ordinality w(token, key, put, content, content_type, condition, n)
-                 where verdicts[w.token] = 'admit' and writable[w.n] and w.put and w.condition = 1
-                 order by w.n
-                on conflict (fence, key) do nothing
-                returning fence, key, version
-            )
-            select case when m.version is null then 'again' else 'written' end, w.n::int, m.version, false,
-                   null::bigint, null::text, null::text
-              from unnest(tokens, keys, puts, conditions) with ordinality w(token, key, put, condition, n)
-              left join made m on m.fence = fences[w.token] and m.key = w.key
-             where verdicts[w.token] = 'admit' and writable[w.n] and w.put and w.condition = 1;
-
-        delete from fencegate.record r
-         using unnest(tokens, keys, puts) with ordinality w(token, key, put, n)
-         where verdicts[w.token] = 'admit' and writable[w.n] and not w.put
-           and r.fence = fences[w.token] and r.key = w.key;
-        return query
-            select 'written', w.n::int, null::bigint, found_versions[w.n] is not null, null::bigint, null::text, null::text
-              from unnest(tokens, puts) with ordinality w(token, put, n)
-             where verdicts[w.token] = 'admit' and writable[w.n] and not w.put;
-    end if;
-
-    return query
-        insert into fencegate.record as r (fence, key, value, content_type, version, token)
-        select fences[w.token], w.key, w.content, w.content_type, now + w.replaced, numbers[w.token]
-          from unnest(tokens, keys, puts, contents, content_types, conditions, replaced)
-               with ordinality w(token, key, put, content, content_type, condition, replaced, n)
-         where verdicts[w.token] = 'admit' and (plain or (writable[w.n] and w.put and w.condition <> 1))
-         order by w.n
-        on conflict (fence, key) do update
-            set value = excluded.value, content_type = excluded.content_type,
-                -- The replaced puts have the versions just below.
-                version = greatest(excluded.version, r.version + 1 + (excluded.version - now)),
-                token = excluded.token, updated_at = clock_timestamp()
-        returning 'written', null::int, r.version, r.xmax <> 0, null::bigint, r.fence, r.key;
-end;
-$$;
-
-
---
--- Name: writers(bigint); Type: FUNCTION; Schema: fencegate; Owner: -
---
-
-CREATE FUNCTION fencegate.writers(key bigint, OUT pid integer, OUT transaction text) RETURNS SETOF record
-    LANGUAGE sql STABLE
-    BEGIN ATOMIC
- SELECT l.pid,
-     l.virtualtransaction
-    FROM pg_locks l
-   WHERE ((l.locktype = 'advisory'::text) AND (l.mode = 'ShareLock'::text) AND l.granted AND (l.objsubid = 1) AND (l.pid IS DISTINCT FROM pg_backend_pid()) AND ((((l.classid)::bigint << 32) | (l.objid)::bigint) = writers.key) AND (l.database = ( SELECT d.oid
-            FROM pg_database d
-           WHERE (d.datname = current_database()))));
-END;
-
-
---
--- Name: fences; Type: VIEW; Schema: fencegate; Owner: -
---
-
-CREATE VIEW fencegate.fences AS
- SELECT t.name,
-    t.number,
-    ((t.holder IS NOT NULL) AND COALESCE((t.expires_at > fencegate.clock()), true) AND
-        CASE
-            WHEN ((t.server_run = fencegate.server_run()) OR (current_setting('in_hot_standby'::text) = 'on'::text)) THEN true
-            ELSE (t.timeline = fencegate.timeline())
-        END) AS held,
-    t.service,
-    t.label,
-    t.granted_at,
-    t.ttl,
-    t.expires_at,
-    (t.granted_at + t.once) AS reserved_until
-   FROM fencegate.current_token t
-  WHERE (t.granted_at IS NOT NULL);
-
-
---
--- Name: idempotency_key; Type: TABLE; Schema: fencegate; Owner: -
---
-
-CREATE TABLE fencegate.idempotency_key (
-    scope bytea NOT NULL,
-    fingerprint bytea NOT NULL,
-    versions bigint[],
-    existed boolean[],
-    expires_at timestamp with time zone NOT NULL,
-    CONSTRAINT idempotency_key_fingerprint_check CHECK ((octet_length(fingerprint) = 32)),
-    CONSTRAINT idempotency_key_scope_check CHECK ((octet_length(scope) = 32))
-);
-
-
---
--- Name: TABLE idempotency_key; Type: COMMENT; Schema: fencegate; Owner: -
---
-
-COMMENT ON TABLE fencegate.idempotency_key IS 'Answers to requests with an idempotency key.';
-
-
---
--- Name: migration; Type: TABLE; Schema: fencegate; Owner: -
---
-
-CREATE TABLE fencegate.migration (
-    version bigint NOT NULL,
-    description text NOT NULL,
-    installed_on timestamp with time zone DEFAULT now() NOT NULL,
-    success boolean NOT NULL,
-    checksum bytea NOT NULL,
-    execution_time bigint NOT NULL
-);
-
-
---
--- Name: TABLE migration; Type: COMMENT; Schema: fencegate; Owner: -
---
-
-COMMENT ON TABLE fencegate.migration IS 'Migrated to 20261226000052';
-
-
---
--- Name: number_floor; Type: TABLE; Schema: fencegate; Owner: -
---
-
-CREATE TABLE fencegate.number_floor (
-    number bigint NOT NULL
-);
-
-ALTER TABLE ONLY fencegate.number_floor REPLICA IDENTITY FULL;
-
-
---
--- Name: TABLE number_floor; Type: COMMENT; Schema: fencegate; Owner: -
---
-
-COMMENT ON TABLE fencegate.number_floor IS 'The highest number that a deleted fence had.';
-
-
---
--- Name: protected_schema; Type: TABLE; Schema: fencegate; Owner: -
---
-
-CREATE TABLE fencegate.protected_schema (
-    name name NOT NULL,
-    fence text NOT NULL,
-    schema oid
-);
-
-
---
--- Name: TABLE protected_schema; Type: COMMENT; Schema: fencegate; Owner: -
---
-
-COMMENT ON TABLE fencegate.protected_schema IS 'Schemas whose definitions are protected.';
-
-
---
--- Name: record; Type: TABLE; Schema: fencegate; Owner: -
---
-
-CREATE TABLE fencegate.record (
-    fence text NOT NULL COLLATE pg_catalog."C",
-    key text NOT NULL COLLATE pg_catalog."C",
-    value bytea NOT NULL,
-    content_type text NOT NULL,
-    version bigint NOT NULL,
-    token bigint NOT NULL,
-    updated_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    CONSTRAINT record_key_check CHECK (((octet_length(key) >= 1) AND (octet_length(key) <= 1024)))
-)
-WITH (fillfactor='90');
-
-
---
--- Name: TABLE record; Type: COMMENT; Schema: fencegate; Owner: -
---
-
-COMMENT ON TABLE fencegate.record IS 'Records that clients write through the gateway.';
-
-
---
--- Name: rejection_id_seq; Type: SEQUENCE; Schema: fencegate; Owner: -
---
-
-ALTER TABLE fencegate.rejection ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
-    SEQUENCE NAME fencegate.rejection_id_seq
-    START WITH 1
-    INCREMENT BY 1
-    NO MINVALUE
-    NO MAXVALUE
-    CACHE 1
-);
-
-
---
--- Name: waiter; Type: TABLE; Schema: fencegate; Owner: -
---
-
-CREATE UNLOGGED TABLE fencegate.waiter (
-    fence text NOT NULL COLLATE pg_catalog."C",
-    nonce uuid NOT NULL,
-    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    expires_at timestamp with time zone NOT NULL
-)
-WITH (fillfactor='50');
-
-
---
--- Name: TABLE waiter; Type: COMMENT; Schema: fencegate; Owner: -
---
-
-COMMENT ON TABLE fencegate.waiter IS 'Clients that wait for a fence, in the order in which they came.';
-
-
---
--- Data for Name: current_token; Type: TABLE DATA; Schema: fencegate; Owner: -
---
-
-
-
---
--- Data for Name: idempotency_key; Type: TABLE DATA; Schema: fencegate; Owner: -
---
-
-
-
---
--- Data for Name: migration; Type: TABLE DATA; Schema: fencegate; Owner: -
---
-
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261217000000, 'create tables', now(), true, '\xb67afcafdbeb3183367b2f47248db8668ec0816710f1d05c979cc3de18bba2cd0c02d768d9101c108bfbf300e046a308', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261223000000, 'drop write records', now(), true, '\x94482b2f47a844cced104fbf36d1e3655d1c08056de5cad0fd59e6acc1acb3d5853187ef92b73e4cbc7d2824cfe25169', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261224000000, 'drop acquire', now(), true, '\x83928405883289d191b71b836a52a595894daaaaddc7a446d715fcbe69fb2c3f6094a4ce72a6475c834356671ab99f50', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261225000000, 'replicate number floor', now(), true, '\x76e901b15d43d67dec289f1ae77bdaa03c2933dfc1f961878fcd0e0d0760038c6b81a0af3c5f26cf19d13dc6c85cb90f', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261225000001, 'follow schemas', now(), true, '\x32a1c3d63c991ef70efe5024607247801e968d236f4d8cdb283fc4b485a70c067090dc437c652ef10cd3bcf8d635253e', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261226000010, 'reserve fences', now(), true, '\xc4af8eb3e81386297316c36981fc37d675657c50d9c0be1ca56508278449a69c4776566f12cf271837b776f66dd1cab0', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261226000011, 'drop renew', now(), true, '\x637d59cfa80a117430dc7576cca9ac6e8fb7284bda207c6f5b11226c652e5c8d1a05d6662d07a70d858881880630712e', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261226000030, 'index fences in use', now(), true, '\xc7bf03652c07de692891f4784bef11b7dabc2a00e1bf010eb711e780ec0f1bb5fba7b00b387c67d0e11b7ed73b2707b8', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261226000031, 'drop use token', now(), true, '\xeecffd31aaaf65a3a40a4d4cadeec691ae8bbbbe2fbd9e02131b22ce4945f642acf86e16adf8463f29cea7c8914b0a87', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261226000050, 'create waiters', now(), true, '\xc30ea2aae0cba02ba86bef3dc39823cc9c3ca17c25feb98aa26a579cc35a005123f0b6e45cbcda9cc07301cc56a427c3', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261226000051, 'drop release', now(), true, '\xc2c67f0a5d6a5ddbdb83586630837d2b607aeedc9c33112b18819d6c60b072959baa0fb8648afc493012cc8b53aa01a3', 0);
-INSERT INTO fencegate.migration (version, description, installed_on, success, checksum, execution_time) VALUES (20261226000052, 'drop acquire many', now(), true, '\xd2bac5e55a5910fd017881d13c48762dd6d8b920bdd86011b316b498ff3c697472cdfd3bc14486d358f6f55da4a20b53', 0);
-
-
---
--- Data for Name: number_floor; Type: TABLE DATA; Schema: fencegate; Owner: -
---
-
-INSERT INTO fencegate.number_floor (number) VALUES (0);
-
-
---
--- Data for Name: protected_schema; Type: TABLE DATA; Schema: fencegate; Owner: -
---
-
-
-
---
--- Data for Name: protected_table; Type: TABLE DATA; Schema: fencegate; Owner: -
---
-
-
-
---
--- Data for Name: record; Type: TABLE DATA; Schema: fencegate; Owner: -
---
-
-
-
---
--- Data for Name: rejection; Type: TABLE DATA; Schema: fencegate; Owner: -
---
-
-
-
---
--- Data for Name: waiter; Type: TABLE DATA; Schema: fencegate; Owner: -
---
-
-
-
---
--- Name: rejection_id_seq; Type: SEQUENCE SET; Schema: fencegate; Owner: -
---
-
-SELECT pg_catalog.setval('fencegate.rejection_id_seq', 1, false);
-
-
---
--- Name: current_token current_token_pkey; Type: CONSTRAINT; Schema: fencegate; Owner: -
---
-
-ALTER TABLE ONLY fencegate.current_token
-    ADD CONSTRAINT current_token_pkey PRIMARY KEY (name);
-
-
---
--- Name: idempotency_key idempotency_key_pkey; Type: CONSTRAINT; Schema: fencegate; Owner: -
---
-
-ALTER TABLE ONLY fencegate.idempotency_key
-    ADD CONSTRAINT idempotency_key_pkey PRIMARY KEY (scope);
-
-
---
--- Name: migration migration_pkey; Type: CONSTRAINT; Schema: fencegate; Owner: -
---
-
-ALTER TABLE ONLY fencegate.migration
-    ADD CONSTRAINT migration_pkey PRIMARY KEY (version);
-
-
---
--- Name: protected_schema protected_schema_pkey; Type: CONSTRAINT; Schema: fencegate; Owner: -
---
-
-ALTER TABLE ONLY fencegate.protected_schema
-    ADD CONSTRAINT protected_schema_pkey PRIMARY KEY (name);
-
-
---
--- Name: protected_table protected_table_pkey; Type: CONSTRAINT; Schema: fencegate; Owner: -
---
-
-ALTER TABLE ONLY fencegate.protected_table
-    ADD CONSTRAINT protected_table_pkey PRIMARY KEY (schema_name, table_name);
-
-
---
--- Name: record record_pkey; Type: CONSTRAINT; Schema: fencegate; Owner: -
---
-
-ALTER TABLE ONLY fencegate.record
-    ADD CONSTRAINT record_pkey PRIMARY KEY (fence, key);
-
-
---
--- Name: rejection rejection_pkey; Type: CONSTRAINT; Schema: fencegate; Owner: -
---
-
-ALTER TABLE ONLY fencegate.rejection
-    ADD CONSTRAINT rejection_pkey PRIMARY KEY (id);
-
-
---
--- Name: waiter waiter_pkey; Type: CONSTRAINT; Schema: fencegate; Owner: -
---
-
-ALTER TABLE ONLY fencegate.waiter
-    ADD CONSTRAINT waiter_pkey PRIMARY KEY (fence, nonce);
-
-
---
--- Name: current_token_in_use; Type: INDEX; Schema: fencegate; Owner: -
---
-
-CREATE INDEX current_token_in_use ON fencegate.current_token USING btree (name) WHERE ((holder IS NOT NULL) OR (once IS NOT NULL));
-
-
---
--- Name: idempotency_key_expires_at; Type: INDEX; Schema: fencegate; Owner: -
---
-
-CREATE INDEX idempotency_key_expires_at ON fencegate.idempotency_key USING btree (expires_at);
-
-
---
--- Name: number_floor_has_one_row; Type: INDEX; Schema: fencegate; Owner: -
---
-
-CREATE UNIQUE INDEX number_floor_has_one_row ON fencegate.number_floor USING btree ((true));
-
-
---
--- Name: rejection_fence; Type: INDEX; Schema: fencegate; Owner: -
---
-
-CREATE INDEX rejection_fence ON fencegate.rejection USING btree (fence, id);
-
-
---
--- Name: FUNCTION add_token(token text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.add_token(token text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION admits(fence text, hash bytea); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.admits(fence text, hash bytea) FROM PUBLIC;
-
-
---
--- Name: FUNCTION check_write(fence text, relation oid, is_report boolean); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.check_write(fence text, relation oid, is_report boolean) FROM PUBLIC;
-
-
---
--- Name: FUNCTION delete_idle_fences(idle interval); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.delete_idle_fences(idle interval) FROM PUBLIC;
-
-
---
--- Name: FUNCTION end_writers(holder bytea, seen fencegate.current_token); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.end_writers(holder bytea, seen fencegate.current_token) FROM PUBLIC;
-
-
---
--- Name: FUNCTION force_release(fence text, number bigint); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.force_release(fence text, number bigint) FROM PUBLIC;
-
-
---
--- Name: FUNCTION token_lock(holder bytea); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.token_lock(holder bytea) FROM PUBLIC;
-
-
---
--- Name: FUNCTION is_lone_enter(message text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.is_lone_enter(message text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION make_token(number bigint, nonce uuid, server_run text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.make_token(number bigint, nonce uuid, server_run text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION token_hash(token text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.token_hash(token text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION is_reserved(seen fencegate.current_token, nonce uuid); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.is_reserved(seen fencegate.current_token, nonce uuid) FROM PUBLIC;
-
-
---
--- Name: FUNCTION is_token(token text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.is_token(token text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION limit_idle_time(longest text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.limit_idle_time(longest text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION new_version(); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.new_version() FROM PUBLIC;
-
-
---
--- Name: FUNCTION other_fence(tokens text, OUT number text, OUT name text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.other_fence(tokens text, OUT number text, OUT name text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION prepare_handover(); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.prepare_handover() FROM PUBLIC;
-
-
---
--- Name: FUNCTION protect_schema(target regnamespace, fence text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.protect_schema(target regnamespace, fence text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION prune_rejections(keep bigint); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.prune_rejections(keep bigint) FROM PUBLIC;
-
-
---
--- Name: FUNCTION read_fence(fence text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.read_fence(fence text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION refuse(reason text, fence text, tokens text, current bigint, relation text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.refuse(reason text, fence text, tokens text, current bigint, relation text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION refuse_fence_column(relation oid, name name, is_report boolean); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.refuse_fence_column(relation oid, name name, is_report boolean) FROM PUBLIC;
-
-
---
--- Name: FUNCTION replace_token(seen fencegate.current_token, next fencegate.current_token); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.replace_token(seen fencegate.current_token, next fencegate.current_token) FROM PUBLIC;
-
-
---
--- Name: FUNCTION report_refusal(reason text, fence text, presented bigint, current bigint, relation text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.report_refusal(reason text, fence text, presented bigint, current bigint, relation text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION require_durable_commit(); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.require_durable_commit() FROM PUBLIC;
-
-
---
--- Name: FUNCTION require_once(once interval); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.require_once(once interval) FROM PUBLIC;
-
-
---
--- Name: FUNCTION require_token(fence text, token text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.require_token(fence text, token text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION require_ttl(ttl interval); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.require_ttl(ttl interval) FROM PUBLIC;
-
-
---
--- Name: PROCEDURE uninstall(IN delete_records boolean); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON PROCEDURE fencegate.uninstall(IN delete_records boolean) FROM PUBLIC;
-
-
---
--- Name: FUNCTION unprotect_schema(target regnamespace); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.unprotect_schema(target regnamespace) FROM PUBLIC;
-
-
---
--- Name: FUNCTION wait_for_renewal(fence text, hash bytea); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.wait_for_renewal(fence text, hash bytea) FROM PUBLIC;
-
-
---
--- Name: FUNCTION wait_for_writers(fence text, token text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.wait_for_writers(fence text, token text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION write_record(token_fence text, token_number bigint, token_holder bytea, record_key text, content bytea, record_type text, OUT outcome text, OUT item integer, OUT version bigint, OUT existed boolean, OUT current bigint, OUT fence text, OUT key text); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.write_record(token_fence text, token_number bigint, token_holder bytea, record_key text, content bytea, record_type text, OUT outcome text, OUT item integer, OUT version bigint, OUT existed boolean, OUT current bigint, OUT fence text, OUT key text) FROM PUBLIC;
-
-
---
--- Name: FUNCTION write_records(fences text[], numbers bigint[], holders bytea[], tokens integer[], keys text[], puts boolean[], contents bytea[], content_types text[], conditions smallint[], versions bigint[], replaced integer[], waits boolean); Type: ACL; Schema: fencegate; Owner: -
---
-
-REVOKE ALL ON FUNCTION fencegate.write_records(fences text[], numbers bigint[], holders bytea[], tokens integer[], keys text[], puts boolean[], contents bytea[], content_types text[], conditions smallint[], versions bigint[], replaced integer[], waits boolean) FROM PUBLIC;
-
-
---
--- Name: TABLE fences; Type: ACL; Schema: fencegate; Owner: -
---
-
-GRANT SELECT ON TABLE fencegate.fences TO PUBLIC;
-
-
---
--- PostgreSQL database dump complete
---
+$fencegate$;

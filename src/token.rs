@@ -104,7 +104,7 @@ fn parse_hex(text: &str) -> Option<[u8; 16]> {
 pub(crate) struct Secret(pub(crate) [u8; 16]);
 
 impl Secret {
-    /// Computes the secret of a request in one run of the database server, as `sql/make_token.sql` does. Because of the run, no later run
+    /// Computes the secret of a request in one run of the database server, as `sql/tokens/make_token.sql` does. Because of the run, no later run
     /// can grant the same token again.
     pub(crate) fn new(nonce: &Nonce, server_run: &str) -> Self {
         let hash = Sha256::new()

@@ -24,18 +24,18 @@ mod session;
 pub mod sqlite;
 
 /// Includes the files of a folder in `migrations/`, in order.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(feature = "sqlite")]
 macro_rules! include_migrations {
     ($folder:literal: $($name:literal)*) => {
         crate::database::migrator(&[$(($name, include_str!(concat!("../../migrations/", $folder, "/", $name, ".sql")))),*])
     };
 }
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(feature = "sqlite")]
 use include_migrations;
 
 /// Returns migrations from their names, such as `20261217000000_create_tables`, and their SQL. sqlx's own macro would
 /// compile sqlx with its databases once more.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(feature = "sqlite")]
 fn migrator(files: &[(&str, &'static str)]) -> sqlx::migrate::Migrator {
     use sqlx::{
         SqlSafeStr,

@@ -1,6 +1,6 @@
 //! Group commit of leases: tokens that are replaced at the same time share a transaction.
 //!
-//! `sql/replace_tokens.sql` waits for nothing. It leaves a fence alone whose last writers have to end first, and the caller then replaces that token
+//! `sql/leases/replace_tokens.sql` waits for nothing. It leaves a fence alone whose last writers have to end first, and the caller then replaces that token
 //! by itself. So no fence waits for another one.
 
 use std::{sync::Arc, time::Duration};

@@ -346,7 +346,7 @@ impl FenceAdmin for SqliteFences {
         rows.iter().map(|row| read_fence(row, self.file.run())).collect()
     }
 
-    /// Numbers do not start again: see `sql/delete_idle_fences.sql`. No transaction writes under an expired token meanwhile, because this one
+    /// Numbers do not start again: see `sql/leases/delete_idle_fences.sql`. No transaction writes under an expired token meanwhile, because this one
     /// has the file's write lock.
     async fn delete_idle(&self, idle: Duration) -> Result<u64, Error> {
         let mut transaction = self.file.begin().await?;

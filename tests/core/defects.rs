@@ -18,7 +18,7 @@ const TEST_TIME_LIMIT: Duration = Duration::from_secs(60);
 
 struct Defect {
     name: &'static str,
-    /// The file in `sql/`.
+    /// The file in one of the folders of `sql/`.
     file: &'static str,
     /// Occurs once in the file.
     text: &'static str,
@@ -92,7 +92,7 @@ defects! {
         "rows_of_statements::logical_replication_of_rows_is_refused";
     "replaced trigger goes unnoticed" broken_protections: "and t.tgtype = 2 + 32 + case when p.fence is null then 0 else expected.events end" => "",
         "protected_tables::broken_protections_are_listed";
-    "every role may call every function" grants: "revoke execute on all routines in schema fencegate from public;" => "grant execute on all routines in schema fencegate to public;",
+    "every role may call every function" revoke: "revoke execute on all routines in schema fencegate from public;" => "grant execute on all routines in schema fencegate to public;",
         "roles::program_cannot_get_around_the_rule";
     "record is written without the lock" write_record: "not pg_try_advisory_xact_lock_shared(fencegate.token_lock(token_holder))" => "false",
         "batches::handover_waits_for_a_write_that_has_passed_the_check";
@@ -164,10 +164,11 @@ defects! {
 
 /// Runs the test of a defect, and returns the message that it fails with. Returns an error if it passes.
 fn check(defect: &Defect, folder: &Path) -> Result<String, String> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("sql/{}.sql", defect.file));
-    let sql = std::fs::read_to_string(&source).unwrap();
+    let folders = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/sql")).unwrap();
+    let mut sources = folders.map(|folder| folder.unwrap().path().join(format!("{}.sql", defect.file)));
+    let sql = std::fs::read_to_string(sources.find(|source| source.exists()).unwrap()).unwrap();
     if sql.matches(defect.text).count() != 1 {
-        return Err(format!("its text is not once in sql/{}.sql", defect.file));
+        return Err(format!("its text is not once in {}.sql", defect.file));
     }
     let file = folder.join(defect.name.replace(' ', "-"));
     std::fs::write(&file, sql.replace(defect.text, defect.replacement)).unwrap();

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use fencegate::internal::database::{
-    schema::{SQL_FILES, migrate, migrations},
+    schema::{REVISION, SCRIPT, migrate},
     sqlite,
 };
 use sqlx::PgPool;
@@ -13,88 +13,67 @@ use crate::support::{
     postgres::{command, run},
 };
 
-/// Dumps the schema with its rows, as a script that installs it. It has no lines that differ between versions and runs of pg_dump.
-async fn dump(url: &str) -> String {
-    let mut session = Session::open(url).await;
+/// Runs a script by psql, with no option but the one that makes errors count. Returns its messages.
+fn psql(url: &str, script: &str) -> String {
+    let folder = folder("script");
+    let file = folder.path().join("script.sql");
+    std::fs::write(&file, script).unwrap();
+    let mut psql = command("psql");
+    psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1", url]);
+    let output = psql.stdin(std::fs::File::open(&file).unwrap()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn script_is_current() {
+    let generator = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/generate-schema");
+    run(std::process::Command::new(generator).arg("--check"));
+}
+
+#[tokio::test]
+async fn script_installs_the_schema_with_its_grants_and_can_run_again() {
+    let server = Postgres::start().await;
+    assert_eq!(psql(&server.url(), SCRIPT), "");
+    let mut session = Session::open(&server.url()).await;
+    let token = session.acquire("f").await;
+    assert_eq!(psql(&server.url(), SCRIPT), "");
+    assert_eq!(session.call("renew", "f", &token).await, Ok(true));
+
     session
-        .must("update fencegate.migration set installed_on = 'epoch', execution_time = 0")
+        .must("create role app login; grant usage on schema fencegate to app")
         .await;
-    let dump = run(command("pg_dump")
-        .env("PGTZ", "UTC")
-        .args(["--schema=fencegate", "--no-owner", "--column-inserts"])
-        .arg(url));
-    let (_settings, schema) = dump.split_once("CREATE SCHEMA fencegate;\n").unwrap();
-    let lines: Vec<_> = schema.lines().filter(|line| !line.starts_with('\\')).collect();
-    let schema = lines.join("\n").replace("'1970-01-01 00:00:00+00'", "now()");
-    format!("CREATE SCHEMA IF NOT EXISTS fencegate;\n{}\n", schema.trim_end())
-}
-
-/// The first lines of `sql/schema.sql`.
-const HEADER: &str = "\
--- Everything that `fencegate migrate` creates, for reading, and for installing without the program:
---
---   psql -v ON_ERROR_STOP=1 --single-transaction -f sql/schema.sql DATABASE
---
--- A later `fencegate migrate` continues from it. This file is generated: see tests/core/schema.rs.
-
--- Functions call others that are created after them.
-SET check_function_bodies = false;
-
-";
-
-/// `FENCEGATE_WRITE_SCHEMA=1` writes the file.
-#[tokio::test]
-async fn dumped_schema_is_current() {
-    let server = Postgres::start().await;
-    migrate(&PgPool::connect(&server.url()).await.unwrap())
-        .await
-        .unwrap();
-    let dumped = HEADER.to_owned() + &dump(&server.url()).await;
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("sql/schema.sql");
-    if std::env::var_os("FENCEGATE_WRITE_SCHEMA").is_some() {
-        std::fs::write(&file, &dumped).unwrap();
-    }
-    let stored = std::fs::read_to_string(&file).unwrap_or_default();
-    let difference = dumped
-        .lines()
-        .zip(stored.lines())
-        .find(|(dumped, stored)| dumped != stored);
-    assert!(
-        dumped == stored,
-        "sql/schema.sql is out of date: run this test with FENCEGATE_WRITE_SCHEMA=1; the first difference is {difference:?}"
-    );
+    let as_app = server.url().replace("postgres@", "app@");
+    let mut app = Session::open(&as_app).await;
+    app.acquire("g").await;
+    let forced = app.run("select fencegate.force_release('f')").await;
+    assert_eq!(forced, Err("42501".into()));
+    // A program may migrate at every start, also if an administrator has done it.
+    assert!(psql(&as_app, SCRIPT).contains("is current"));
 }
 
 #[tokio::test]
-async fn dumped_schema_is_the_same_by_psql_and_by_migrate() {
+async fn older_script_changes_nothing() {
     let server = Postgres::start().await;
-    let (by_psql, by_migrate) = (server.create_database().await, server.create_database().await);
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("sql/schema.sql");
-    let psql = |url: &str| {
-        let mut psql = command("psql");
-        psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "--single-transaction", url]);
-        psql.stdin(std::fs::File::open(&file).unwrap()).output().unwrap()
-    };
-    let applied = psql(&by_psql);
-    assert!(
-        applied.status.success() && applied.stderr.is_empty(),
-        "{applied:?}"
-    );
-    migrate(&PgPool::connect(&by_migrate).await.unwrap())
-        .await
-        .unwrap();
-    assert_eq!(dump(&by_psql).await, dump(&by_migrate).await);
+    psql(&server.url(), SCRIPT);
+    let older = SCRIPT
+        .replace(&format!(":= {};", *REVISION), &format!(":= {};", *REVISION - 1))
+        .replace("return sha256(convert_to(token, 'UTF8'))", "return null::bytea");
+    assert!(psql(&server.url(), &older).contains("newer than this script"));
+    let mut session = Session::open(&server.url()).await;
+    let hashes = "select fencegate.token_hash('x') is not null";
+    assert_eq!(session.text(hashes).await, "t");
+}
 
-    // `migrate` finds nothing to do, and the same checksums.
-    let (mut one, mut other) = (Session::open(&by_psql).await, Session::open(&by_migrate).await);
-    let pool = PgPool::connect(&by_psql).await.unwrap();
-    migrate(&pool).await.unwrap();
-    let applied = "select string_agg(version || description || checksum::text, ' ' order by version) from fencegate.migration";
-    assert_eq!(one.text(applied).await, other.text(applied).await);
-    assert_eq!(dump(&by_psql).await, dump(&by_migrate).await);
-    let token = one.acquire("f").await;
-    migrate(&pool).await.unwrap();
-    assert_eq!(one.call("renew", "f", &token).await, Ok(true));
+/// Migration tools run the script between statements of their own.
+#[tokio::test]
+async fn script_leaves_the_settings_of_its_transaction() {
+    let server = Postgres::start().await;
+    psql(
+        &server.url(),
+        &format!("begin; {SCRIPT} create table t (); commit"),
+    );
+    Session::open(&server.url()).await.must("table public.t").await;
 }
 
 #[tokio::test]
@@ -146,12 +125,7 @@ async fn dump_without_data_is_migrated() {
     let server = Postgres::start().await;
     let (original, copy) = (server.create_database().await, server.create_database().await);
     migrate(&PgPool::connect(&original).await.unwrap()).await.unwrap();
-    let folder = folder("dump");
-    let file = folder.path().join("dump.sql");
-    std::fs::write(&file, run(command("pg_dump").args(["--schema-only", &original]))).unwrap();
-    let mut psql = command("psql");
-    psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1", &copy]);
-    run(psql.stdin(std::fs::File::open(&file).unwrap()));
+    psql(&copy, &run(command("pg_dump").args(["--schema-only", &original])));
     migrate(&PgPool::connect(&copy).await.unwrap()).await.unwrap();
 
     // The numbers of deleted fences are not granted again.
@@ -177,13 +151,7 @@ async fn functions_are_applied_again() {
 }
 
 #[test]
-fn every_file_is_applied() {
-    let files = |folder: &str| {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
-        std::fs::read_dir(folder).unwrap().count()
-    };
-    // One more: the generated schema.sql.
-    assert_eq!(files("sql"), SQL_FILES.len() + 1);
-    assert_eq!(files("migrations/postgres"), migrations().iter().count());
-    assert_eq!(files("migrations/sqlite"), sqlite::migrations().iter().count());
+fn every_migration_of_sqlite_is_applied() {
+    let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations/sqlite"));
+    assert_eq!(files.unwrap().count(), sqlite::migrations().iter().count());
 }

@@ -166,18 +166,9 @@ async fn error_tells_a_gateway_with_tls_from_one_without() {
     );
 }
 
-#[tokio::test]
-async fn error_names_the_cause_and_the_setting() {
-    let (server, mut terminal) = (Postgres::start().await, Terminal::new());
-    terminal.set("DATABASE_URL", &server.url());
-    terminal.run("fencegate migrate");
-    let mut session = Session::open(&server.url()).await;
-    session
-        .must("insert into fencegate.migration values (20990101000000, 'future', now(), true, '', 1)")
-        .await;
-    let error = terminal.fail(1, "fencegate migrate");
-    assert!(error.contains("made by a newer version of fencegate"), "{error}");
-
+#[test]
+fn error_names_the_cause_and_the_setting() {
+    let mut terminal = Terminal::new();
     terminal.set("DATABASE_URL", "postgres://127.0.0.1:1/app");
     let error = terminal.fail(69, "fencegate status");
     assert!(error.contains("DATABASE_URL names this database"), "{error}");

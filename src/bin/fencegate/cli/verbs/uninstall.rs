@@ -37,7 +37,7 @@ impl UninstallCommand {
         let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
         let mut connection = postgres::acquire(&pool).await?;
         // A schema from an older version does not have it yet.
-        let create = sqlx::raw_sql(include_str!("../../../../../sql/uninstall.sql"));
+        let create = sqlx::raw_sql(include_str!("../../../../../sql/install/uninstall.sql"));
         match create
             .execute(&mut *connection)
             .await

@@ -1,0 +1,4 @@
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.record_rejections(text, text[], text[], text[], bigint[], bigint[], bigint[], bigint[])
+to public;

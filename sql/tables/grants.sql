@@ -1,0 +1,13 @@
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.protect(regclass, text, name, text, text),
+    fencegate.unprotect(regclass),
+    fencegate.remember_protection(regclass, text, name, text, text[]),
+    fencegate.broken_protections(),
+    fencegate.is_fence_column(oid, name),
+    fencegate.has_parent(regclass),
+    fencegate.has_new_partition(regclass),
+    fencegate.check_row(),
+    fencegate.check_rows(),
+    fencegate.check_statement()
+to public;

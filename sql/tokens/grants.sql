@@ -1,0 +1,11 @@
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.enter(text, text),
+    fencegate.is_guarded(text),
+    fencegate.try_enter(text, text),
+    fencegate.refusal(text, bytea),
+    fencegate.require_fence_name(text),
+    fencegate.is_fence_name(text),
+    fencegate.server_run(),
+    fencegate.timeline()
+to public;
