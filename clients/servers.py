@@ -2,6 +2,7 @@
 """Runs a command with private servers on loopback, and stops them at its end.
 
     clients/servers.py python3 -m pytest clients/python
+    clients/servers.py --locks etcd --secure sh
 
 The command gets these variables:
 
@@ -9,12 +10,29 @@ The command gets these variables:
     RESTART_POSTGRES    a shell command that crashes this Postgres, and starts it again
     PGBOUNCER_URL       the same database, through PgBouncer in transaction mode with three connections
     REDIS_URL           Redis
+
+With --locks:
+
+    LOCKS_URL           etcd or ZooKeeper, as `fencegate --locks` takes it
+    GATEWAY_URL         a gateway for this database and this lock service
+    OTHER_GATEWAY_URL   a second one
+
+With --secure:
+
+    GATEWAY_API_KEY     the key that both gateways demand, which has every right
+    GATEWAY_CA          the file of the authority that signed their certificate
+
+FENCEGATE_TEST_POSTGRES=/path/to/bin chooses another Postgres, FENCEGATE_TEST_PROGRAM another `fencegate` than
+target/debug/fencegate.
 """
 
 from __future__ import annotations
 
+import argparse
 import glob
 import os
+import re
+import secrets
 import shlex
 import shutil
 import signal
@@ -23,16 +41,33 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
-SCHEMA = Path(__file__).resolve().parent.parent / "sql/schema.sql"
+ROOT = Path(__file__).resolve().parent.parent
+START_TIMEOUT = 120
+ZOOKEEPER_JARS = ["/usr/share/java/zookeeper.jar", "/usr/share/java/slf4j-simple.jar"]
+
+Variables = dict[str, str]
 
 
 def program(name: str) -> str:
     """Path of an installed program. Debian keeps those of servers out of PATH."""
-    folders = [*sorted(glob.glob("/usr/lib/postgresql/*/bin"), reverse=True), "/usr/sbin", "/usr/local/sbin"]
-    found = shutil.which(name, path=os.pathsep.join([os.environ.get("PATH", os.defpath), *folders]))
+    folders = [
+        os.environ.get("FENCEGATE_TEST_POSTGRES"),
+        os.environ.get("PATH", os.defpath),
+        *sorted(glob.glob("/usr/lib/postgresql/*/bin"), reverse=True),
+        "/usr/sbin",
+        "/usr/local/sbin",
+    ]
+    found = shutil.which(name, path=os.pathsep.join(filter(None, folders)))
     return found or sys.exit(f"{name} is missing: tools/install-dependencies test")
+
+
+def fencegate() -> str:
+    path = Path(os.environ.get("FENCEGATE_TEST_PROGRAM", ROOT / "target/debug/fencegate")).resolve()
+    return str(path) if path.is_file() else sys.exit(f"{path} is missing: cargo build")
 
 
 def as_user(command: list[str]) -> list[str]:
@@ -40,67 +75,187 @@ def as_user(command: list[str]) -> list[str]:
     return ["runuser", "-u", "postgres", "--", *command] if os.getuid() == 0 else command
 
 
-def free_port() -> int:
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return int(listener.getsockname()[1])
+def accepts_connections(port: int) -> bool:
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), 1):
+        return True
+    return False
 
 
-def wait_for(port: int) -> None:
-    for _ in range(300):
-        try:
-            socket.create_connection(("127.0.0.1", port), 1).close()
-            return
-        except OSError:
-            time.sleep(0.1)
-    sys.exit(f"no server answers on port {port}")
+def answers(port: int, request: bytes, expected: bytes) -> bool:
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), 5) as connection:
+        connection.sendall(request)
+        return expected in connection.makefile("rb").read()
+    return False
 
 
-def run(command: list[str]) -> int:
-    with tempfile.TemporaryDirectory(prefix="fencegate-", ignore_cleanup_errors=True) as name:
-        folder = Path(name)
-        folder.chmod(0o777)
-        data, port, bouncer_port, redis_port = (str(folder / "data"), free_port(), free_port(), free_port())
-        subprocess.run(as_user([program("initdb"), "-D", data, "-A", "trust", "-U", "postgres"]), check=True, stdout=subprocess.DEVNULL)
-        options = f"-p {port} -c listen_addresses=127.0.0.1 -c unix_socket_directories= -c max_connections=300"
-        control = as_user([program("pg_ctl"), "-D", data, "-s", "-w", "-m", "immediate", "-l", f"{data}.log", "-o", options])
-        (folder / "users").write_text('"postgres" ""\n')
-        (folder / "pgbouncer.ini").write_text(
-            f"[databases]\npostgres = host=127.0.0.1 port={port}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {bouncer_port}\n"
-            f"unix_socket_dir =\nauth_type = trust\nauth_file = {folder}/users\npool_mode = transaction\ndefault_pool_size = 3\n"
+def stop(server: subprocess.Popen[bytes]) -> None:
+    with suppress(ProcessLookupError):
+        os.killpg(server.pid, signal.SIGKILL)
+    server.wait()
+
+
+class Servers(ExitStack):
+    """Starts servers in one folder, and stops them in reverse order. Each method returns its variables."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        folder = tempfile.TemporaryDirectory(prefix="fencegate-", ignore_cleanup_errors=True)
+        self.folder = Path(self.enter_context(folder))
+        self.folder.chmod(0o777)
+
+    def free_port(self) -> int:
+        """Reserves a TCP port by the UDP port of the same number, as the tests in Rust do.
+
+        It is below the ports of outgoing connections, which could take it while its server restarts.
+        """
+        while True:
+            port = 10000 + secrets.randbelow(20000)
+            with suppress(OSError), socket.socket() as listener:
+                listener.bind(("127.0.0.1", port))
+                self.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind(("127.0.0.1", port))
+                return port
+
+    def run(self, command: list[str]) -> str:
+        result = subprocess.run(command, cwd=self.folder, capture_output=True, text=True)
+        if result.returncode != 0:
+            sys.exit(f"{shlex.join(command)} failed:\n{result.stdout}{result.stderr}")
+        return result.stdout
+
+    def start(self, name: str, command: list[str], is_ready: Callable[[], bool]) -> None:
+        log = self.folder / f"{name}.log"
+        # The settings of the user's own servers must not reach these.
+        foreign = ("FENCEGATE_", "ETCD_", "DATABASE_URL")
+        environment = {key: value for key, value in os.environ.items() if not key.startswith(foreign)}
+        with log.open("wb") as file:
+            server = subprocess.Popen(
+                command, cwd=self.folder, env=environment, stdout=file, stderr=file, start_new_session=True
+            )
+        self.callback(stop, server)
+        deadline = time.monotonic() + START_TIMEOUT
+        while not is_ready():
+            if server.poll() is not None or time.monotonic() > deadline:
+                sys.exit(f"{name} did not start:\n{log.read_text()}")
+            time.sleep(0.05)
+
+    def postgres(self, schema: Path) -> Variables:
+        data, port = str(self.folder / "data"), self.free_port()
+        initdb = [program("initdb"), "-D", data, "-A", "trust", "-U", "postgres", "--no-sync"]
+        self.run(as_user([*initdb, "-E", "UTF8", "--no-locale"]))
+        options = f"-p {port} -c listen_addresses=127.0.0.1 -c unix_socket_directories= -N 300"
+        pg_ctl = [program("pg_ctl"), "-D", data, "-s", "-w", "-m", "immediate", "-l", f"{data}.log"]
+        control = as_user([*pg_ctl, "-o", options])
+        self.callback(subprocess.run, [*control, "stop"], cwd=self.folder)
+        self.run([*control, "start"])
+        url = f"postgres://postgres@127.0.0.1:{port}/postgres"
+        psql = [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "--single-transaction"]
+        self.run([*psql, "-f", str(schema.resolve()), url])
+        restart = shlex.join([*control, "restart"])
+        return {"DATABASE_URL": url, "RESTART_POSTGRES": restart, **self.pgbouncer(port)}
+
+    def pgbouncer(self, postgres_port: int) -> Variables:
+        port = self.free_port()
+        (self.folder / "users").write_text('"postgres" ""\n')
+        (self.folder / "pgbouncer.ini").write_text(
+            f"[databases]\npostgres = host=127.0.0.1 port={postgres_port}\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
+            "auth_type = trust\nauth_file = users\npool_mode = transaction\ndefault_pool_size = 3\n"
         )
-        servers: list[subprocess.Popen[bytes]] = []
-        with open(folder / "log", "wb") as log:
-            try:
-                subprocess.run([*control, "start"], check=True)
-                servers = [
-                    subprocess.Popen(server, stdout=log, stderr=log, start_new_session=True)
-                    for server in (
-                        as_user([program("pgbouncer"), str(folder / "pgbouncer.ini")]),
-                        [program("redis-server"), "--bind", "127.0.0.1", "--port", str(redis_port), "--save", "", "--dir", name],
-                    )
-                ]
-                url = f"postgres://postgres@127.0.0.1:{port}/postgres"
-                psql = [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "--single-transaction", "-f", str(SCHEMA), url]
-                subprocess.run(psql, check=True, stdout=subprocess.DEVNULL)
-                wait_for(bouncer_port)
-                wait_for(redis_port)
-                variables = {
-                    "DATABASE_URL": url,
-                    "RESTART_POSTGRES": shlex.join([*control, "restart"]),
-                    "PGBOUNCER_URL": f"postgres://postgres@127.0.0.1:{bouncer_port}/postgres",
-                    "REDIS_URL": f"redis://127.0.0.1:{redis_port}",
-                }
-                return subprocess.run(command, env={**os.environ, **variables}).returncode
-            finally:
-                for server in servers:
-                    os.killpg(server.pid, 15)
-                    server.wait()
-                subprocess.run([*control, "stop"])
+        command = as_user([program("pgbouncer"), "pgbouncer.ini"])
+        self.start("pgbouncer", command, lambda: accepts_connections(port))
+        return {"PGBOUNCER_URL": f"postgres://postgres@127.0.0.1:{port}/postgres"}
+
+    def redis(self) -> Variables:
+        port = self.free_port()
+        command = [program("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+        self.start("redis", command, lambda: accepts_connections(port))
+        return {"REDIS_URL": f"redis://127.0.0.1:{port}"}
+
+    def etcd(self) -> Variables:
+        port = self.free_port()
+        client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{self.free_port()}"
+        command = [
+            program("etcd"),
+            f"--listen-client-urls={client}",
+            f"--advertise-client-urls={client}",
+            f"--listen-peer-urls={peer}",
+            f"--initial-advertise-peer-urls={peer}",
+            f"--initial-cluster=default={peer}",
+            # With these, etcd grants a TTL of one second.
+            "--heartbeat-interval=50",
+            "--election-timeout=500",
+        ]
+        self.start("etcd", command, lambda: answers(port, b"GET /health HTTP/1.0\r\n\r\n", b'"true"'))
+        return {"LOCKS_URL": f"etcd://127.0.0.1:{port}"}
+
+    def zookeeper(self) -> Variables:
+        if not all(map(os.path.exists, ZOOKEEPER_JARS)):
+            sys.exit("ZooKeeper is missing: tools/install-dependencies test")
+        port = self.free_port()
+        (self.folder / "zoo.cfg").write_text(
+            f"clientPortAddress=127.0.0.1\nclientPort={port}\ndataDir={self.folder}/zookeeper\n"
+            "tickTime=200\nmaxSessionTimeout=60000\nadmin.enableServer=false\npreAllocSize=1024\n"
+        )
+        java = [program("java"), "-Xmx128m", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
+        server = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+        command = [*java, "-cp", os.pathsep.join(ZOOKEEPER_JARS), server, "./zoo.cfg"]
+        self.start("zookeeper", command, lambda: answers(port, b"srvr", b"\nMode: "))
+        return {"LOCKS_URL": f"zookeeper://127.0.0.1:{port}"}
+
+    def credentials(self) -> Variables:
+        """Writes the clients file and the certificate of the gateways."""
+        printed = self.run([fencegate(), "key", "new", "tests"])
+        key, keys = re.findall(r"fgk_\w+|keys = .*", printed)
+        rights = 'rights = { "*" = ["lease", "write", "read", "admin"] }'
+        (self.folder / "clients.toml").write_text(f"[clients.tests]\n{keys}\n{rights}\n")
+        (self.folder / "tls.cnf").write_text(
+            "[req]\ndistinguished_name = req\n"
+            "[ca]\nbasicConstraints = critical, CA:true\nkeyUsage = keyCertSign\n"
+            "subjectKeyIdentifier = hash\n"
+            "[gateway]\nsubjectAltName = IP:127.0.0.1\nauthorityKeyIdentifier = keyid\n"
+        )
+        request = "req -config tls.cnf -newkey rsa:2048 -nodes"
+        for arguments in (
+            f"{request} -x509 -extensions ca -subj /CN=authority -keyout ca.key -out ca.pem",
+            f"{request} -subj /CN=gateway -keyout tls.key -out tls.csr",
+            "x509 -req -in tls.csr -CA ca.pem -CAkey ca.key -set_serial 1 -sha256"
+            " -extfile tls.cnf -extensions gateway -out tls.pem",
+        ):
+            self.run([program("openssl"), *arguments.split()])
+        return {"GATEWAY_API_KEY": key, "GATEWAY_CA": str(self.folder / "ca.pem")}
+
+    def gateway(self, variable: str, store: str, locks: str, is_secure: bool) -> Variables:
+        port = self.free_port()
+        url = f"{'https' if is_secure else 'http'}://127.0.0.1:{port}"
+        command = [fencegate(), "serve", f"--listen=127.0.0.1:{port}", f"--advertise={url}"]
+        command += [f"--store={store}", f"--locks={locks}", "--allow-force-release"]
+        if is_secure:
+            command += ["--clients=clients.toml", "--tls-certificate=tls.pem", "--tls-key=tls.key"]
+        self.start(f"gateway-{port}", command, lambda: accepts_connections(port))
+        return {variable: url}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--locks", choices=["etcd", "zookeeper"], help="start it, and two gateways")
+    parser.add_argument("--secure", action="store_true", help="the gateways demand TLS and an API key")
+    parser.add_argument("--schema", type=Path, default=ROOT / "sql/schema.sql", help="the script to install")
+    parser.add_argument("command", nargs=argparse.REMAINDER)
+    options = parser.parse_args()
+    if not options.command:
+        sys.exit(parser.format_help())
+    if options.secure and not options.locks:
+        parser.error("--secure is about the gateways, so it needs --locks")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # Stops the servers, too.
+    with Servers() as servers:
+        variables = servers.postgres(options.schema) | servers.redis()
+        if options.locks:
+            variables |= servers.etcd() if options.locks == "etcd" else servers.zookeeper()
+            variables |= servers.credentials() if options.secure else {}
+            store, locks = variables["DATABASE_URL"], variables["LOCKS_URL"]
+            for name in ("GATEWAY_URL", "OTHER_GATEWAY_URL"):
+                variables |= servers.gateway(name, store, locks, options.secure)
+        return subprocess.run(options.command, env={**os.environ, **variables}).returncode
 
 
 if __name__ == "__main__":
-    if len(sys.argv) < 2:
-        sys.exit(__doc__)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # Stops the servers, too.
-    sys.exit(run(sys.argv[1:]))
+    sys.exit(main())
