@@ -1,26 +1,34 @@
 //! `fencegate demo`.
 
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::{
+    fs::PermissionsExt,
+    process::{CommandExt, ExitStatusExt},
+};
 
-use rustix::process::Signal;
+use regex::Regex;
+use rustix::process::{Signal, geteuid, kill_process_group};
 
 use crate::{
     support::{
-        Etcd, Postgres, Redis, Session, ZooKeeper,
+        Etcd, Postgres, Process, Redis, Session, ZooKeeper,
         backend::etcd_url,
         eventually,
         eventually::CONDITION_TIMEOUT,
-        process::{descendants, is_alive},
+        process::{descendants, is_alive, pid},
     },
     terminal::Terminal,
 };
 
 /// Steps of the run with tokens, and of the one without.
-const DEMO_STEPS: [&str; 10] = [
+const DEMO_STEPS: [&str; 14] = [
     "A acquires the lock",
     "B acquires the lock",
     "B writes [B]\n",
+    "< 201 Created\n",
     "A writes [A]: REFUSED",
+    "> PUT /v1/fences/demo:",
+    "> Fencing-Token: ",
+    "< 412 Precondition Failed\n",
     "A writes [B, A]\n",
     "The list is [B, A]: both updates are there.",
     "THE SAME WITHOUT TOKENS",
@@ -38,14 +46,23 @@ pub fn play(arguments: &str) -> Terminal {
         terminal.set(variable, "postgres://127.0.0.1:1/production");
     }
     let text = terminal.run(&format!("fencegate demo {arguments} >output && cat output"));
-    let mut rest = text.as_str();
+    assert_has_all_steps(&text);
+    terminal
+}
+
+#[track_caller]
+fn assert_has_all_steps(text: &str) {
+    assert!(
+        !Regex::new("[0-9a-f]{32}").unwrap().is_match(text),
+        "a secret: {text}"
+    );
+    let mut rest = text;
     for step in DEMO_STEPS {
         let found = rest.split_once(step);
         rest = found
             .unwrap_or_else(|| panic!("no {step:?} in its place: {text}"))
             .1;
     }
-    terminal
 }
 
 #[test]
@@ -65,6 +82,11 @@ async fn stale_writer_is_refused_with_every_server() {
     let (etcd, redis, zookeeper) = tokio::join!(Etcd::start(), Redis::start(), ZooKeeper::start());
     let store = postgres.url();
     play(&format!("--store {store}"));
+    let mut session = Session::open(&store).await;
+    let old_fence = "select fencegate.release('old', fencegate.acquire('old', '1 minute'));
+        update fencegate.current_token set granted_at = '2020-01-01', expires_at = '2020-01-01'
+        where name = 'old'";
+    session.must(old_fence).await;
     for locks in [
         etcd_url(&etcd),
         redis.url(),
@@ -72,8 +94,81 @@ async fn stale_writer_is_refused_with_every_server() {
     ] {
         play(&format!("--store {store} --locks {locks}"));
     }
-    let mut session = Session::open(&store).await;
     assert_eq!(session.text("select count(*) from fencegate.record").await, "0");
+    // Other gateways delete idle fences.
+    let old_fences = "select count(*) from fencegate.current_token where name = 'old'";
+    assert_eq!(session.text(old_fences).await, "1");
+}
+
+/// Starts `tools/demo`, as `make demo` does, with `tmp` as its folder for temporary files. If the tests run
+/// as root, `is_ordinary_user` starts it as nobody.
+fn start_with_private_servers(terminal: &Terminal, arguments: &str, is_ordinary_user: bool) -> Process {
+    // Copies, since another user may not reach the repository.
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/demo");
+    terminal.run(&format!(
+        "cp {script} $(command -v fencegate) . && mkdir -m 1777 tmp"
+    ));
+    std::fs::set_permissions(terminal.file("."), PermissionsExt::from_mode(0o755)).unwrap();
+    let mut command = terminal.command(&format!("exec ./demo ./fencegate {arguments}"));
+    command.env("TMPDIR", terminal.file("tmp"));
+    if is_ordinary_user && geteuid().is_root() {
+        command.uid(65534).gid(65534);
+    }
+    // It stops its servers after SIGTERM.
+    Process::spawn_ended_by(Signal::TERM, "tools/demo", command, &terminal.file("log"))
+}
+
+#[tokio::test]
+async fn token_has_the_number_that_a_private_lock_service_reports() {
+    for (service, number, is_ordinary_user) in
+        [("etcd", "create revision", true), ("zookeeper", "czxid", false)]
+    {
+        let terminal = Terminal::new();
+        let arguments = format!("{service} --scenario force-release --ttl 20s");
+        let mut demo = start_with_private_servers(&terminal, &arguments, is_ordinary_user);
+        eventually(CONDITION_TIMEOUT * 3, async || demo.ended().is_some()).await;
+        let text = demo.log();
+        assert!(demo.ended().unwrap().success(), "{text}");
+        assert_has_all_steps(&text);
+        let reported = Regex::new(&format!(r"token (\d+)\n.* has the {number} (\d+)\n")).unwrap();
+        let numbers: Vec<_> = reported
+            .captures_iter(&text)
+            .map(|found| found.extract().1)
+            .collect();
+        assert_eq!(numbers.len(), 2, "{text}");
+        for [token, reported] in numbers {
+            assert_eq!(token, reported, "{text}");
+            assert!(text.contains(&format!("Fencing-Token: {token}-")), "{text}");
+        }
+        assert_eq!(terminal.run("ls -A tmp"), "");
+    }
+}
+
+#[tokio::test]
+async fn ctrl_c_leaves_no_private_server_and_no_file() {
+    for moment in ["Starting", "B wants the lock"] {
+        let terminal = Terminal::new();
+        let mut demo = start_with_private_servers(&terminal, "etcd --ttl 60s", false);
+        eventually(CONDITION_TIMEOUT * 2, async || {
+            demo.log().contains(moment) && !descendants(demo.id()).is_empty()
+        })
+        .await;
+        let processes = descendants(demo.id());
+        kill_process_group(pid(demo.id()), Signal::INT).unwrap();
+        eventually(CONDITION_TIMEOUT, async || demo.ended().is_some()).await;
+        assert_eq!(
+            demo.ended().unwrap().signal(),
+            Some(Signal::INT.as_raw()),
+            "{}",
+            demo.log()
+        );
+        assert!(!demo.log().contains("Traceback"), "{}", demo.log());
+        assert_eq!(terminal.run("ls -A tmp"), "");
+        eventually(CONDITION_TIMEOUT, async || {
+            !processes.iter().any(|id| is_alive(*id))
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

@@ -2,30 +2,27 @@
 //! lock without noticing, and writes all the same. With the fence its write is refused; without it an update
 //! is lost.
 //!
-//! Everything really happens: the writers are processes of their own, and one of them is stopped with
-//! SIGSTOP.
+//! Everything really happens: the writers are processes of their own, they send HTTP requests to a gateway,
+//! and one of them is stopped with SIGSTOP.
 
+mod gateway;
+mod lock_observer;
 mod screen;
 mod writer;
 
-use std::{process::Stdio, sync::Arc, time::Duration};
+use std::{process::Stdio, time::Duration};
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use fencegate::{
-    AcquireOptions, ConnectError, FenceName, Locks,
-    internal::{
-        connect,
-        store::{Change, Store},
-    },
-};
+use fencegate::{AcquireOptions, FenceName, client::WriteOptions};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
-use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout, Command},
 };
 
+pub use gateway::DemoGateway;
+pub use lock_observer::LockObserver;
 pub use screen::Screen;
 pub use writer::WriterTask;
 
@@ -41,28 +38,23 @@ pub enum Scenario {
     ForceRelease,
 }
 
-/// The servers, the same for all processes of the demo.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct ServerUrls {
-    pub store: String,
-    pub locks: Option<String>,
-}
-
-impl ServerUrls {
-    pub async fn open(&self) -> Result<(Locks, Arc<dyn Store>), ConnectError> {
-        connect::open(&self.store, self.locks.as_deref()).await
-    }
+/// The servers, the same for both runs of the demo.
+pub struct Servers {
+    pub gateway: DemoGateway,
+    /// Only for a lock service that numbers its locks.
+    pub observer: Option<LockObserver>,
 }
 
 /// Plays a scenario once, and prints each step when it happens.
 pub async fn play(
-    servers: &ServerUrls,
+    servers: &Servers,
     scenario: Scenario,
     ttl: Duration,
     is_fenced: bool,
     screen: &mut Screen,
 ) -> anyhow::Result<()> {
-    let (locks, store) = servers.open().await?;
+    let client = servers.gateway.access.client()?;
+    let observer = servers.observer.as_ref().filter(|_| is_fenced);
     let suffix = if is_fenced { "fenced" } else { "unfenced" };
     let fence: FenceName = format!("demo:{}:{suffix}", std::process::id()).parse()?;
     screen.start_clock();
@@ -71,10 +63,10 @@ pub async fn play(
         fence: fence.to_string(),
         ttl,
         is_fenced,
-        servers: servers.clone(),
+        gateway: servers.gateway.access.clone(),
     };
     let mut a = Writer::start(&writer('A')).await?;
-    a.print_until(screen, writer::READ_STEP).await?;
+    a.print_until_read(screen, observer, &fence).await?;
     match scenario {
         Scenario::Pause => {
             a.stop().await?;
@@ -82,11 +74,12 @@ pub async fn play(
             screen.step('B', "wants the lock, and waits until A's lease has expired")?;
         }
         Scenario::ForceRelease => {
-            locks.force_release(&fence).await?;
+            client.force_release(&fence).await?;
             screen.step('A', "loses its lock: an operator releases it by force")?;
         }
     }
     let mut b = Writer::start(&writer('B')).await?;
+    b.print_until_read(screen, observer, &fence).await?;
     b.print_all(screen).await?;
     if scenario == Scenario::Pause {
         screen.step('A', "is woken (SIGCONT), and still believes that it has the lock")?;
@@ -94,7 +87,7 @@ pub async fn play(
     }
     a.print_all(screen).await?;
 
-    let list = writer::read_list(&*store, &fence).await?;
+    let list = writer::read_list(&client, &fence).await?;
     let (is_lost, list) = (!list.iter().any(|name| name == "B"), writer::format_list(&list));
     match is_lost {
         false => screen.result(&format!("The list is {list}: both updates are there."), false)?,
@@ -106,9 +99,11 @@ pub async fn play(
         wait: STEP_TIMEOUT,
         ..AcquireOptions::default()
     };
-    let grant = locks.acquire_grant(&fence, options).await?;
-    writer::change_list(&*store, &grant, Change::Delete).await?;
-    locks.release(&fence, &grant.token).await?;
+    let token = client.acquire_grant(&fence, &options).await?.token;
+    client
+        .delete(&fence, &token, &writer::list_key(), &WriteOptions::default())
+        .await?;
+    client.release(&fence, &token).await?;
     Ok(())
 }
 
@@ -148,12 +143,22 @@ impl Writer {
         })
     }
 
-    /// Prints the writer's steps up to one that begins with `last`.
-    async fn print_until(&mut self, screen: &mut Screen, last: &str) -> anyhow::Result<()> {
+    /// Prints the writer's steps until it has read the list, and what the lock service says of its lock.
+    async fn print_until_read(
+        &mut self,
+        screen: &mut Screen,
+        observer: Option<&LockObserver>,
+        fence: &FenceName,
+    ) -> anyhow::Result<()> {
         while let Some(step) = self.next_step().await? {
             screen.step(self.name, &step)?;
-            if step.starts_with(last) {
+            if step.starts_with(writer::READ_STEP) {
                 return Ok(());
+            }
+            if let Some(observer) = observer
+                && let Some(lock) = observer.describe_lock(fence).await?
+            {
+                screen.detail(&lock)?;
             }
         }
         anyhow::bail!("writer {} ended too early", self.name)
@@ -163,7 +168,10 @@ impl Writer {
     async fn print_all(&mut self, screen: &mut Screen) -> anyhow::Result<()> {
         self.input = None;
         while let Some(step) = self.next_step().await? {
-            screen.step(self.name, &step)?;
+            match step.strip_prefix(writer::DETAIL_PREFIX) {
+                Some(detail) => screen.detail(detail)?,
+                None => screen.step(self.name, &step)?,
+            }
         }
         let status = self.process.wait().await?;
         ensure!(status.success(), "writer {} failed", self.name);

@@ -7,6 +7,7 @@ use std::{
 
 const GREEN_CODE: &str = "32";
 const RED_CODE: &str = "1;31";
+const FAINT_CODE: &str = "2";
 
 pub struct Screen {
     has_colours: bool,
@@ -34,6 +35,16 @@ impl Screen {
         let seconds = self.started.elapsed().as_secs_f32();
         let colour = text.contains("REFUSED").then_some(RED_CODE);
         self.line(&format!("{seconds:>6.2} s  {writer} {text}"), colour)
+    }
+
+    /// Prints a line that belongs to the last step, such as a header of its request.
+    pub fn detail(&self, text: &str) -> io::Result<()> {
+        let colour = if text.starts_with("< 412") {
+            RED_CODE
+        } else {
+            FAINT_CODE
+        };
+        self.line(&format!("{:12}{text}", ""), Some(colour))
     }
 
     pub fn result(&self, text: &str, is_bad: bool) -> io::Result<()> {

@@ -1,29 +1,33 @@
-//! A writer of the demo: a process that reads a list, adds its name and writes it back, under a lock.
+//! A writer of the demo: a process that reads a list, adds its name and writes it back, under a lock. It
+//! talks to the gateway only.
 
 use std::time::Duration;
 
+use anyhow::ensure;
 use fencegate::{
-    AcquireOptions, FenceName,
-    internal::{
-        lease::LeaseGrant,
-        store::{Change, Condition, Store, StoreError, Value, Write},
-    },
+    AcquireOptions, FenceName, RecordKey,
+    client::{Client, ProblemDetails, path},
+    internal::lease::LeaseGrant,
 };
+use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use super::ServerUrls;
+use super::gateway::GatewayAccess;
 
 /// The step after which a writer waits for the end of its input.
 pub const READ_STEP: &str = "reads";
 
-/// The task of a writer process. It is passed on standard input, because the URLs may contain passwords.
+/// Begins a line of a writer's output that belongs to the step before it.
+pub const DETAIL_PREFIX: &str = "  ";
+
+/// The task of a writer process. It is passed on standard input, because it contains the API key.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct WriterTask {
     pub name: char,
     pub fence: String,
     pub ttl: Duration,
     pub is_fenced: bool,
-    pub servers: ServerUrls,
+    pub gateway: GatewayAccess,
 }
 
 impl WriterTask {
@@ -33,7 +37,7 @@ impl WriterTask {
 
     /// Prints a line for each step. If its write is refused, the writer begins again, as a program should.
     pub async fn run(self) -> anyhow::Result<()> {
-        let (locks, store) = self.servers.open().await?;
+        let client = self.gateway.client()?;
         let fence = &self.fence.parse()?;
         let options = AcquireOptions {
             ttl: self.ttl,
@@ -42,41 +46,49 @@ impl WriterTask {
             nonce: None,
         };
         loop {
-            let mut lease = locks.acquire_grant(fence, options.clone()).await?;
-            println!(
-                "acquires the lock for {} s: token {}",
-                lease.term.ttl.as_secs_f32(),
-                lease.token
-            );
-            let mut list = read_list(&*store, fence).await?;
+            let mut lease = client.acquire_grant(fence, &options).await?;
+            let seconds = lease.term.ttl.as_secs_f32();
+            println!("acquires the lock for {seconds} s: token {}", lease.token);
+            let mut list = read_list(&client, fence).await?;
             println!("{READ_STEP} {}", format_list(&list));
             read_line()?;
             list.push(self.name.to_string());
-            let new_list = Change::Put(Value {
-                bytes: serde_json::to_vec(&list)?,
-                content_type: "application/json".into(),
-            });
             if !self.is_fenced {
                 // A database without fencing accepts each write. To show that, each write gets a new token.
-                locks.release(fence, &lease.token).await?;
-                lease = locks.acquire_grant(fence, options.clone()).await?;
+                client.release(fence, &lease.token).await?;
+                lease = client.acquire_grant(fence, &options).await?;
             }
-            match change_list(&*store, &lease, new_list).await {
-                Ok(()) => {
-                    println!("writes {}", format_list(&list));
-                    locks.release(fence, &lease.token).await?;
-                    return Ok(());
-                }
-                Err(StoreError::Refused(refusal)) => {
-                    let (token, current) = (refusal.presented, refusal.current.unwrap_or_default());
-                    println!(
-                        "writes {}: REFUSED, the current token is {current}, not {token}",
-                        format_list(&list)
-                    );
-                }
-                Err(error) => return Err(error.into()),
+            if self.write_list(&lease, &list).await? {
+                return Ok(client.release(fence, &lease.token).await?);
             }
         }
+    }
+
+    /// Writes the list, and prints request and response. Returns `false` if the token is stale.
+    async fn write_list(&self, lease: &LeaseGrant, list: &[String]) -> anyhow::Result<bool> {
+        let (path, token) = (path::record(&lease.fence, &list_key()), &lease.token);
+        let http = reqwest::Client::builder().no_proxy().build()?;
+        let request = http
+            .put(format!("{}{path}", self.gateway.url))
+            .bearer_auth(&self.gateway.api_key)
+            .header("Fencing-Token", token.expose());
+        let response = request.json(list).send().await?;
+        let (status, list) = (response.status(), format_list(list));
+        if status.is_success() {
+            println!("writes {list}");
+        } else {
+            let problem: ProblemDetails = response.json().await?;
+            ensure!(status == StatusCode::PRECONDITION_FAILED, "{}", problem.detail);
+            let current = problem.current.unwrap_or_default();
+            println!("writes {list}: REFUSED, the current token is {current}, not {token}");
+        }
+        if self.is_fenced {
+            println!("{DETAIL_PREFIX}> PUT {path}");
+            // The rest of a token is secret.
+            println!("{DETAIL_PREFIX}> Fencing-Token: {token}-...");
+            println!("{DETAIL_PREFIX}< {status}");
+        }
+        Ok(status.is_success())
     }
 }
 
@@ -86,24 +98,17 @@ fn read_line() -> std::io::Result<String> {
     Ok(line)
 }
 
+pub fn list_key() -> RecordKey {
+    "list".parse().expect("a valid key")
+}
+
 pub fn format_list(list: &[String]) -> String {
     format!("[{}]", list.join(", "))
 }
 
-pub async fn read_list(store: &dyn Store, fence: &FenceName) -> anyhow::Result<Vec<String>> {
-    match store.read(fence, &"list".parse()?).await? {
+pub async fn read_list(client: &Client, fence: &FenceName) -> anyhow::Result<Vec<String>> {
+    match client.read(fence, &list_key()).await? {
         Some(record) => Ok(serde_json::from_slice(&record.value.bytes)?),
         None => Ok(Vec::new()),
     }
-}
-
-pub async fn change_list(store: &dyn Store, lease: &LeaseGrant, change: Change) -> Result<(), StoreError> {
-    let write = Write {
-        fence: lease.fence.clone(),
-        token: lease.token.digest(),
-        key: "list".parse().expect("a valid key"),
-        change,
-        condition: Condition::Always,
-    };
-    store.write(write).await.map(drop)
 }

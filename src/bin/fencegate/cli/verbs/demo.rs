@@ -9,20 +9,21 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
+use fencegate::internal::connect;
 use rustix::process::Signal;
 
 use crate::{
     cli::{args::values, help::FIRST_STEPS, signals::exit_code},
-    demo::{Scenario, Screen, ServerUrls, play},
+    demo::{DemoGateway, LockObserver, Scenario, Screen, Servers, play},
 };
 
 const INTRODUCTION_TEXT: &str = "\
-Two processes, A and B, add their names to a list in a database. Each acquires a
-lock first, reads the list, and writes it back. But A loses its lock in between,
-and does not know it.
+Two processes, A and B, add their names to a list in a database, through an HTTP
+gateway. Each acquires a lock first, reads the list, and writes it back. But A
+loses its lock in between, and does not know it.
 
-WITH FENCEGATE: each lock comes with a numbered token. The database accepts writes with
-the newest one only: that is the current token.
+WITH FENCEGATE: each lock comes with a numbered token, which each write sends along.
+The database accepts the newest one only: that is the current token.
 ";
 
 const WITHOUT_FENCE: &str = "
@@ -36,18 +37,21 @@ Now with a table of yours:
 /// Has no settings: they may name a production database, which the run without tokens must not reach.
 #[derive(Args)]
 #[command(
-    after_help = "Without --store the demo uses a temporary SQLite file. A database that is named gets \
-        fencegate's tables, and keeps a few fences with names that begin with demo:."
+    after_help = "The demo starts a gateway of its own. Without --store it uses a temporary SQLite file. A \
+        database that is named gets fencegate's tables, and keeps a few fences with names that begin with \
+        demo:."
 )]
 pub struct DemoCommand {
     /// How A loses its lock
     #[arg(long, value_name = "SCENARIO", default_value = "pause")]
     scenario: Scenario,
     /// Database: postgres://user@host:5432/database or sqlite:FILE [default: a temporary file]
-    #[arg(long, value_name = "URL")]
+    ///
+    /// file:FILE reads the URL from a file.
+    #[arg(long, value_name = "URL", value_parser = values::secret)]
     store: Option<String>,
     /// Lock service, such as etcd://host:2379 [default: the database]
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = values::secret)]
     locks: Option<String>,
     /// How long a lease lasts
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = values::duration)]
@@ -74,12 +78,17 @@ impl DemoCommand {
     async fn show(&self) -> anyhow::Result<()> {
         let folder = tempfile::tempdir()?;
         let file = format!("sqlite:{}", folder.path().join("demo.db").display());
-        let servers = ServerUrls {
-            store: self.store.clone().unwrap_or(file),
-            locks: self.locks.clone(),
-        };
-        let (_, store) = servers.open().await?;
+        let url = self.store.as_ref().unwrap_or(&file);
+        let (locks, store) = connect::open(url, self.locks.as_deref()).await?;
         store.migrate().await.with_context(|| store.describe())?;
+        // Fails with the name of a lock service that does not answer, before a writer waits for it.
+        locks.status(&"demo:check".parse()?).await?;
+        let observer = match &self.locks {
+            Some(url) => LockObserver::connect(url).await?,
+            None => None,
+        };
+        let gateway = DemoGateway::start(locks, store, folder.path()).await?;
+        let servers = Servers { gateway, observer };
 
         let has_colours =
             io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
@@ -88,6 +97,7 @@ impl DemoCommand {
         play(&servers, self.scenario, self.ttl, true, &mut screen).await?;
         screen.print(WITHOUT_FENCE)?;
         play(&servers, self.scenario, self.ttl, false, &mut screen).await?;
+        servers.gateway.stop().await?;
         Ok(screen.print(&format!("{NEXT_STEPS}{FIRST_STEPS}"))?)
     }
 }
