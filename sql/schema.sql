@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 2;
+    revision constant int := 3;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -341,7 +341,7 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 2$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 3$$;
 
 
 -- sql/history/prune_rejections.sql
@@ -2315,7 +2315,8 @@ execute $file$
 -- changes that were committed while this transaction waited for the lock. Above read committed the snapshot may be older than the lock. There the
 -- row lock fails with 40001 if the token was replaced since; renewals do not conflict with it. Transactions that only read cannot lock the row.
 create or replace function fencegate.admits(fence text, hash bytea) returns boolean
-    language plpgsql volatile
+    -- A plan from the time when the table had one page would read all rows, until the next analyze.
+    language plpgsql volatile set enable_seqscan = off
 as $$
 begin
     -- Few expressions, because each transaction prepares them anew. The lock is null only if `hash` is.
@@ -2334,7 +2335,8 @@ $file$;
 -- sql/tokens/enter.sql
 execute $file$
 -- Lets this transaction write under the fence. Returns true, or raises an error: until the commit no newer holder can write, or even
--- acquire the fence. Pass the token as a bind parameter, because a literal ends up in logs.
+-- acquire the fence. Pass the token as a bind parameter, because a literal ends up in logs. Of several tokens, separated by spaces, it takes
+-- the fence's own.
 --
 --   begin; select fencegate.enter('billing', $1); update invoice set paid = true where id = 7; commit;
 --   update invoice set paid = true where id = 7 and fencegate.enter('billing', $1);
@@ -2353,10 +2355,57 @@ begin
         return fencegate.add_token(token) is not null;
     end if;
     perform fencegate.require_fence_name(fence);
-    perform fencegate.require_token(fence, token);
+    if fencegate.is_token_list(token) then
+        if fencegate.token_for(fence, token) is not null then
+            return fencegate.enter(fence, fencegate.token_for(fence, token));
+        end if;
+    else
+        perform fencegate.require_token(fence, token);
+    end if;
     refusal := fencegate.refusal(fence, fencegate.token_hash(token));
     -- Null if the lease was renewed meanwhile.
     return fencegate.refuse(coalesce(refusal.reason, 'not-renewed'), fence, token collate "C", refusal.current, null) is null;
+end;
+$$;
+$file$;
+
+-- sql/tokens/enter_session.sql
+execute $file$
+-- Lets this session write under the fence until fencegate.leave_session, for a statement that spans
+-- transactions: a procedure that commits, `create index concurrently`. Returns true, or raises an error as
+-- fencegate.enter does. Until then, the next holder disconnects the session even if it is idle.
+--
+-- Call both outside a transaction block. Behind a pooler in transaction mode they guard nothing, and the next
+-- client of the connection would write with the token.
+create or replace function fencegate.enter_session(fence text, token text) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    -- With the whole text, even if the connection has it already: leave_session takes one copy away.
+    tokens text := rtrim(token || ' ' || coalesce(current_setting('fencegate.token', true), ''));
+begin
+    perform fencegate.enter(fence, token);
+    -- The session shares the lock of each token, so leave_session need not know which one was the fence's.
+    perform pg_advisory_lock_shared(fencegate.token_lock(fencegate.token_hash(t)))
+       from string_to_table(token, ' ') t;
+    return set_config('fencegate.token', tokens, false) is not null;
+end;
+$$;
+
+-- Ends what fencegate.enter_session began. Returns whether the session had entered the fence.
+create or replace function fencegate.leave_session(fence text, token text) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    tokens text := current_setting('fencegate.token', true) || ' ';
+    place int := strpos(tokens, token || ' ');
+begin
+    if place > 0 then
+        tokens := rtrim(overlay(tokens placing '' from place for length(token) + 1));
+        perform set_config('fencegate.token', tokens, false);
+    end if;
+    return (select bool_and(pg_advisory_unlock_shared(fencegate.token_lock(fencegate.token_hash(t))))
+              from string_to_table(token, ' ') t);
 end;
 $$;
 $file$;
@@ -2419,6 +2468,15 @@ create or replace function fencegate.is_token(token text) returns boolean
         and translate(right(token, 32), '0123456789abcdef', '') = ''
         and translate(left(token, length(token) - 33), '0123456789', '') = '' and left(token, 1) <> '0'
         and (length(token) < 52 or left(token, 19) collate "C" <= '9223372036854775807'), false);
+$file$;
+
+-- sql/tokens/is_token_list.sql
+execute $file$
+-- Returns whether a text consists of several tokens, separated by spaces: those of a lease of several fences.
+create or replace function fencegate.is_token_list(tokens text) returns boolean
+    language sql immutable parallel safe
+    return strpos(tokens collate "C", ' ') > 0
+       and (select bool_and(fencegate.is_token(token)) from string_to_table(tokens collate "C", ' ') token);
 $file$;
 
 -- sql/tokens/other_fence.sql
@@ -2561,6 +2619,40 @@ end;
 $$;
 $file$;
 
+-- sql/tokens/token_for.sql
+execute $file$
+-- Of several tokens, separated by spaces, returns the one that a fence's row names, or null. It only finds
+-- the token: fencegate.admits decides whether it may write.
+create or replace function fencegate.token_for(fence text, tokens text) returns text
+    language plpgsql volatile set enable_seqscan = off
+as $$
+declare
+    holder bytea := (select t.holder from fencegate.current_token t where t.name = fence collate "C");
+    token text;
+begin
+    if holder is null then
+        return null;
+    end if;
+    -- The newest ones come first.
+    foreach token in array string_to_array(left(coalesce(tokens, ''), 500), ' ') loop
+        if fencegate.token_hash(token) = holder then
+            return token;
+        end if;
+    end loop;
+    -- Thousands of tokens are hashed once in a transaction, and not once for each of their fences.
+    if tokens is distinct from current_setting('fencegate.hashed_tokens', true) then
+        perform set_config('fencegate.hashed_tokens', tokens, true),
+                set_config('fencegate.token_hashes',
+                           string_agg(fencegate.token_lock(fencegate.token_hash(t)) || '=' || t, ' '), true)
+           from string_to_table(tokens, ' ') t;
+    end if;
+    token := split_part(current_setting('fencegate.token_hashes'), fencegate.token_lock(holder) || '=', 2);
+    token := split_part(token, ' ', 1);
+    return case when fencegate.token_hash(token) = holder then token end;
+end;
+$$;
+$file$;
+
 -- sql/tokens/try_enter.sql
 execute $file$
 -- Like fencegate.enter, but returns false if the token may not write: for programs that then ask fencegate.refusal for the reason.
@@ -2570,6 +2662,8 @@ as $$
 begin
     if fencegate.admits(fence, fencegate.token_hash(token)) then
         return fencegate.add_token(token) is not null;
+    elsif fencegate.is_token_list(token) then
+        return fencegate.try_enter(fence, fencegate.token_for(fence, token));
     end if;
     return false;
 end;
@@ -2732,6 +2826,8 @@ execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
     fencegate.enter(text, text),
+    fencegate.enter_session(text, text),
+    fencegate.leave_session(text, text),
     fencegate.is_guarded(text),
     fencegate.try_enter(text, text),
     fencegate.refusal(text, bytea),

@@ -5,7 +5,8 @@
 -- changes that were committed while this transaction waited for the lock. Above read committed the snapshot may be older than the lock. There the
 -- row lock fails with 40001 if the token was replaced since; renewals do not conflict with it. Transactions that only read cannot lock the row.
 create or replace function fencegate.admits(fence text, hash bytea) returns boolean
-    language plpgsql volatile
+    -- A plan from the time when the table had one page would read all rows, until the next analyze.
+    language plpgsql volatile set enable_seqscan = off
 as $$
 begin
     -- Few expressions, because each transaction prepares them anew. The lock is null only if `hash` is.

@@ -1,5 +1,6 @@
 -- Lets this transaction write under the fence. Returns true, or raises an error: until the commit no newer holder can write, or even
--- acquire the fence. Pass the token as a bind parameter, because a literal ends up in logs.
+-- acquire the fence. Pass the token as a bind parameter, because a literal ends up in logs. Of several tokens, separated by spaces, it takes
+-- the fence's own.
 --
 --   begin; select fencegate.enter('billing', $1); update invoice set paid = true where id = 7; commit;
 --   update invoice set paid = true where id = 7 and fencegate.enter('billing', $1);
@@ -18,7 +19,13 @@ begin
         return fencegate.add_token(token) is not null;
     end if;
     perform fencegate.require_fence_name(fence);
-    perform fencegate.require_token(fence, token);
+    if fencegate.is_token_list(token) then
+        if fencegate.token_for(fence, token) is not null then
+            return fencegate.enter(fence, fencegate.token_for(fence, token));
+        end if;
+    else
+        perform fencegate.require_token(fence, token);
+    end if;
     refusal := fencegate.refusal(fence, fencegate.token_hash(token));
     -- Null if the lease was renewed meanwhile.
     return fencegate.refuse(coalesce(refusal.reason, 'not-renewed'), fence, token collate "C", refusal.current, null) is null;

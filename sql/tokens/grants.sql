@@ -1,6 +1,8 @@
 -- The functions of this folder that programs may call.
 grant execute on function
     fencegate.enter(text, text),
+    fencegate.enter_session(text, text),
+    fencegate.leave_session(text, text),
     fencegate.is_guarded(text),
     fencegate.try_enter(text, text),
     fencegate.refusal(text, bytea),

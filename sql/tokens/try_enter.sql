@@ -5,6 +5,8 @@ as $$
 begin
     if fencegate.admits(fence, fencegate.token_hash(token)) then
         return fencegate.add_token(token) is not null;
+    elsif fencegate.is_token_list(token) then
+        return fencegate.try_enter(fence, fencegate.token_for(fence, token));
     end if;
     return false;
 end;
