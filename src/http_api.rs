@@ -143,6 +143,19 @@ fn raw_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Ra
     Box::<RawValue>::deserialize(deserializer).map(Some)
 }
 
+/// A line of a bulk write that failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[non_exhaustive]
+pub struct FailedLine {
+    /// Number of the line, from 1.
+    pub line: usize,
+    /// Type of the problem, without its prefix: `version-mismatch`, for example.
+    pub problem: String,
+    /// What happened, and what to do.
+    pub detail: String,
+}
+
 /// Answer to a transaction.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema))]
@@ -226,6 +239,15 @@ pub struct ProblemDetails {
     /// The holder, if another client holds the fence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<HolderInfo>,
+    /// Of an interrupted bulk write: the number of lines that were executed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub written: Option<usize>,
+    /// Of an interrupted bulk write: the lines that failed, in their order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed: Option<Vec<FailedLine>>,
+    /// Of an interrupted bulk write: the last line that was tried, or 0. No later line was executed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_line: Option<usize>,
     /// Whether nothing was changed and the same request may succeed later.
     #[serde(default)]
     pub retryable: bool,

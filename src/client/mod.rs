@@ -48,7 +48,7 @@ mod request;
 mod transaction;
 
 pub use crate::http_api::{
-    DependencyHealth, FenceInfo, FenceStatus, GatewayHealth, HolderInfo, OperationResult, ProblemDetails,
+    DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HolderInfo, OperationResult, ProblemDetails,
     RecordEntry, RejectionInfo,
 };
 pub use crate::store::{Condition, Record, Value, Version};

@@ -62,6 +62,7 @@ async fn lost_lease_ends_the_request(client: &HttpClient, token: &str) {
         "POST /v1/fences/a/records HTTP/1.1\r\nHost: localhost\r\nFencing-Token: {token}\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n"
     );
     upload.write_all(head.as_bytes()).await.unwrap();
+    upload.write_all(b"5\r\nNaN\n\n\r\n").await.unwrap();
     upload.write_all(&chunk("before")).await.unwrap();
     eventually(CONDITION_TIMEOUT, async || {
         client.read("a", "before").await.status == 200
@@ -73,9 +74,11 @@ async fn lost_lease_ends_the_request(client: &HttpClient, token: &str) {
     let problem = answer.problem(412, "token-stale");
     let detail = problem["detail"].as_str().unwrap();
     assert!(
-        detail.starts_with("line 2: ") && detail.contains("1 were executed"),
+        detail.starts_with("line 4: ") && detail.contains("1 were executed"),
         "{detail}"
     );
+    let failed = json!([{"line": 1, "problem": "body-malformed"}, {"line": 4, "problem": "token-stale"}]);
+    assert_json(&problem, &json!({"written": 1, "failed": failed, "last_line": 4}));
     client.read("a", "after").await.expect(404);
     write(client, token, "").await.problem(412, "token-stale");
 }
@@ -109,4 +112,36 @@ async fn body_that_breaks_off_is_no_complete_one() {
         detail.contains("line 2: ") && detail.contains("1 were executed"),
         "{detail}"
     );
+}
+
+#[tokio::test]
+async fn blank_lines_are_skipped_and_keep_their_numbers() {
+    let client = sqlite_client().await;
+    let token = client.acquire("a").await;
+    // More blank lines than may fail, as a Windows program saves them, and a line in Latin-1.
+    let body = [
+        b"\xef\xbb\xbf\r\n".as_slice(),
+        &b" \t\r\n".repeat(1500),
+        b"{\"key\":\"k1\",\"value\":\"\xe4\"}\r\n{\"key\":\"k2\",\"value\":2}\r\n\n",
+    ];
+    let answer = write(&client, &token, body.concat()).await.expect(200).json();
+    let failed = json!([{"line": 1502, "problem": "body-malformed"}]);
+    assert_json(&answer, &json!({"written": 1, "failed": failed}));
+    client.read("a", "k1").await.expect(404);
+    assert_eq!(client.read("a", "k2").await.json(), json!(2));
+}
+
+#[tokio::test]
+async fn interrupted_request_accounts_for_the_lines_after_the_error() {
+    let backend = GatewayBackend::postgres().await;
+    let client = backend.client().await;
+    let token = client.acquire("a").await;
+    // Line 1001 is one failure too many. The lines after it are already under way.
+    let records = (1002..=1400).map(|n| format!("{{\"key\":\"k{n}\",\"value\":1}}\n"));
+    let body = "x\n".repeat(1001) + &records.collect::<String>();
+    let problem = write(&client, &token, body).await.problem(400, "body-malformed");
+    let stored = client.get("/v1/fences/a/records?limit=1000").await.json();
+    let stored = stored["records"].as_array().unwrap().len();
+    assert_json(&problem, &json!({"written": stored, "last_line": 1001 + stored}));
+    assert_eq!(problem["failed"].as_array().unwrap().len(), 1001);
 }

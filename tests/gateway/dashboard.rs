@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
-    in_process_gateway::{sqlite_client, sqlite_gateway},
+    in_process_gateway::{GatewayBackend, sqlite_client, sqlite_gateway},
     support::{
-        Process, eventually,
+        Process, Session, eventually,
         eventually::CONDITION_TIMEOUT,
         folder,
         gateway::{ClientsFile, HttpClient},
@@ -177,4 +177,17 @@ async fn dashboard_asks_for_a_key_until_it_is_right() {
     browser.click("//button[text()='Sign in']").await;
     browser.shows("No lock was acquired yet.").await;
     browser.shows("Choose a fence to see its own.").await;
+}
+
+#[tokio::test]
+async fn held_fence_is_shown_after_many_free_and_reserved_ones() {
+    let backend = GatewayBackend::postgres().await;
+    let client = backend.client().await;
+    let mut session = Session::open(&backend.store).await;
+    let reserve = "select fencegate.release('invoice:' || n, fencegate.acquire('invoice:' || n, '1 min', \
+                   once => '1 h')) from generate_series(1, 1100) n";
+    session.must(reserve).await;
+    client.lease("payroll", json!({"label": "worker-7"})).await.expect(201);
+    let browser = Browser::open(&client).await;
+    browser.shows("1 held, 1000+ free\npayroll\nworker-7").await;
 }

@@ -2,12 +2,12 @@
 
 use std::{
     collections::{HashSet, VecDeque},
-    io,
+    future, io,
     sync::Arc,
 };
 
 use axum::{
-    body::Body,
+    body::{Body, Bytes},
     extract::State,
     http::{HeaderMap, header},
     response::Response,
@@ -15,7 +15,7 @@ use axum::{
 use futures::{Stream, StreamExt, TryStreamExt, future::join_all};
 use serde::Serialize;
 use tokio_util::{
-    codec::{FramedRead, LinesCodec, LinesCodecError},
+    codec::{AnyDelimiterCodec, AnyDelimiterCodecError, FramedRead},
     io::StreamReader,
 };
 use utoipa::ToSchema;
@@ -30,7 +30,8 @@ use crate::{
         openapi::*,
         problem::{ApiError, types::*},
     },
-    http_api::OperationRequest,
+    http_api::{FailedLine, OperationRequest},
+    name::FenceName,
     store::Operation,
 };
 
@@ -46,28 +47,23 @@ const MAX_FAILED_LINES: usize = 1000;
 /// Problems of a line that say nothing about the next one.
 const LINE_PROBLEMS: &[ProblemType] = &[BODY_MALFORMED, NAME_MALFORMED, VERSION_MISMATCH, STORE_BUSY];
 
-#[derive(Serialize, ToSchema)]
+/// The lines that were tried so far.
+#[derive(Default, Serialize, ToSchema)]
 struct BulkWriteResult {
     /// Number of lines that were executed.
     written: usize,
-    /// The other lines, in their order.
+    /// The other lines, in their order. Blank lines are skipped.
     failed: Vec<FailedLine>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct FailedLine {
-    /// Number of the line, from 1.
-    line: usize,
-    /// Type of the problem, without its prefix: `version-mismatch`, for example.
-    problem: &'static str,
-    detail: String,
+    /// Number of the last line that was tried.
+    #[serde(skip)]
+    last_line: usize,
 }
 
 /// Write many records of one fence
 ///
-/// Each line of the body is an operation, as in a transaction, without `fence`. Operations on the same record are executed in their
-/// order. Lines that fail stop no others. If the lease is lost or the database fails, the request ends with that problem, which
-/// says how many lines were executed.
+/// Each line of the body is an operation, as in a transaction, without `fence`. Operations on the same record
+/// are executed in their order. Lines that fail stop no others. If the lease is lost or the database fails,
+/// the request ends with that problem. Its `written`, `failed` and `last_line` account for every line.
 #[utoipa::path(
     post, path = "/v1/fences/{fence}/records", operation_id = "writeRecords", tag = "records",
     params(parameters::Fence, parameters::Token),
@@ -90,81 +86,115 @@ pub(super) async fn write(
         "give each line its if_match or if_none_match",
     )?;
     let token = FencingToken::Lease(gateway.check_token(&client, &fence, &token).await?);
-    let mut chunks = std::pin::pin!(lines(&gateway, body).ready_chunks(MAX_CONCURRENT_WRITES));
-    let (mut number, mut written, mut failed) = (0, 0, Vec::new());
-    while let Some(mut lines) = chunks.next().await {
-        let read_error = lines.pop_if(|line| line.is_err()).and_then(Result::err);
-        let length = lines.iter().flatten().map(String::len).sum();
-        let _memory = gateway.body_memory.reserve(length).await?;
-        let parse = |line: String| {
-            let operation: OperationRequest = parse_json(line.as_bytes())?;
-            parse_operation(operation, Some(&fence), gateway.config.max_value)
-        };
-        let mut lines: VecDeque<_> = lines.into_iter().flatten().map(parse).collect();
-        while !lines.is_empty() {
-            let mut records = HashSet::new();
-            let is_other_record = |line: &&Result<Operation, _>| {
-                let record = line.as_ref().map(|operation| operation.key.clone());
-                record.map_or(true, |record| records.insert(record))
-            };
-            // Without group commit, the last of many writes would give up before its turn.
-            let longest = if gateway.store.has_group_commit() {
-                lines.len()
-            } else {
-                1
-            };
-            let count = lines.iter().take(longest).take_while(is_other_record).count();
-            let writes = lines.drain(..count).map(async |operation| {
-                let request = WriteRequest::single(client.clone(), token.clone(), operation?);
-                gateway.write_now(request).await
-            });
-            let results = join_all(writes).await;
-            written += results.iter().filter(|result| result.is_ok()).count();
-            for result in results {
-                number += 1;
-                let Err(error) = result else { continue };
-                let problem = error.problem().name;
-                let is_of_line = LINE_PROBLEMS.iter().any(|of_line| of_line.name == problem);
-                if !is_of_line || failed.len() == MAX_FAILED_LINES {
-                    return Err(error.line(number, written));
-                }
-                failed.push(FailedLine {
-                    line: number,
-                    problem,
-                    detail: error.detail().to_owned(),
-                });
-            }
-        }
-        if let Some(error) = read_error {
-            return Err(error.line(number + 1, written));
-        }
+    let mut result = BulkWriteResult::default();
+    match write_lines(&gateway, &client, &fence, &token, body, &mut result).await {
+        Ok(()) => Ok(uncached(result)),
+        Err(error) => Err(error.interrupted(result.written, result.failed, result.last_line)),
     }
-    Ok(uncached(BulkWriteResult { written, failed }))
 }
 
-/// Returns the lines of a body. An error is the last item.
-fn lines(gateway: &Gateway, body: Body) -> impl Stream<Item = Result<String, ApiError>> {
-    let timeout = gateway.config.body_timeout;
-    let reader = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
-    let lines = FramedRead::new(reader, LinesCodec::new_with_max_length(MAX_LINE_LENGTH));
-    futures::stream::try_unfold(lines, move |mut lines| async move {
-        match tokio::time::timeout(timeout, lines.next()).await {
-            Ok(None) => Ok(None),
-            Ok(Some(Ok(line))) => Ok(Some((line, lines))),
-            Ok(Some(Err(LinesCodecError::MaxLineLengthExceeded))) => Err(ApiError::new(
-                BODY_TOO_LARGE,
-                format!("a line may have at most {MAX_LINE_LENGTH} bytes: write a larger record with PUT"),
-            )),
-            Ok(Some(Err(LinesCodecError::Io(_)))) => Err(malformed_body(
-                "the connection ended before the body was complete",
-            )),
-            Err(_) => {
-                let timeout = humantime::format_duration(timeout);
-                Err(ApiError::new(
-                    BODY_TIMEOUT,
-                    format!("the next line did not arrive within {timeout}"),
-                ))
+/// Writes the lines of a body, and adds each line that it tries to `result`.
+async fn write_lines(
+    gateway: &Gateway,
+    client: &Principal,
+    fence: &FenceName,
+    token: &FencingToken,
+    body: Body,
+    result: &mut BulkWriteResult,
+) -> Result<(), ApiError> {
+    let parse = |(number, line): (usize, Bytes)| {
+        let operation = parse_json::<OperationRequest>(&line)
+            .and_then(|operation| parse_operation(operation, Some(fence), gateway.config.max_value));
+        (number, operation)
+    };
+    let mut chunks = std::pin::pin!(lines(gateway, body).ready_chunks(MAX_CONCURRENT_WRITES));
+    while let Some(mut lines) = chunks.next().await {
+        let read_error = lines.pop_if(|line| line.is_err()).and_then(Result::err);
+        let length = lines.iter().flatten().map(|(_, line)| line.len()).sum();
+        let _memory = gateway.body_memory.reserve(length).await?;
+        let mut lines: VecDeque<_> = lines.into_iter().flatten().map(parse).collect();
+        while !lines.is_empty() {
+            // Without group commit, the last of many writes would give up before its turn.
+            let count = match gateway.store.has_group_commit() {
+                true => count_distinct_records(&lines),
+                false => 1,
+            };
+            let writes = lines.drain(..count).map(async |(number, operation)| {
+                let write = async {
+                    let request = WriteRequest::single(client.clone(), token.clone(), operation?);
+                    gateway.write_now(request).await.map(drop)
+                };
+                (number, write.await)
+            });
+            result.add(join_all(writes).await)?;
+        }
+        if let Some(error) = read_error {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// Returns how many of the first lines can be written at the same time, because no two have the same record.
+fn count_distinct_records(lines: &VecDeque<(usize, Result<Operation, ApiError>)>) -> usize {
+    let mut keys = HashSet::new();
+    let distinct = lines.iter().take_while(|(_, operation)| match operation {
+        Ok(operation) => keys.insert(&operation.key),
+        Err(_) => true,
+    });
+    distinct.count()
+}
+
+impl BulkWriteResult {
+    /// Adds lines that were written at the same time, and returns the first error that ends the request.
+    /// The lines after that error count too, because they may have been executed.
+    fn add(&mut self, outcomes: Vec<(usize, Result<(), ApiError>)>) -> Result<(), ApiError> {
+        let mut end = None;
+        for (line, outcome) in outcomes {
+            self.last_line = line;
+            let Err(error) = outcome else {
+                self.written += 1;
+                continue;
+            };
+            let problem = error.problem().name;
+            self.failed.push(FailedLine {
+                line,
+                problem: problem.into(),
+                detail: error.detail().into(),
+            });
+            let is_of_line = LINE_PROBLEMS.iter().any(|of_line| of_line.name == problem);
+            if !is_of_line || self.failed.len() > MAX_FAILED_LINES {
+                end.get_or_insert_with(|| error.line(line));
             }
         }
-    })
+        end.map_or(Ok(()), Err)
+    }
+}
+
+/// Returns the lines of a body that are not blank, with their numbers from 1. An error is the last item.
+fn lines(gateway: &Gateway, body: Body) -> impl Stream<Item = Result<(usize, Bytes), ApiError>> {
+    let timeout = gateway.config.body_timeout;
+    let reader = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
+    // Bytes, not text: a line that is not UTF-8 fails by itself.
+    let codec = AnyDelimiterCodec::new_with_max_length(b"\n".into(), Vec::new(), MAX_LINE_LENGTH);
+    let start = (FramedRead::new(reader, codec), 1);
+    let lines = futures::stream::try_unfold(start, move |(mut lines, number)| async move {
+        let error = match tokio::time::timeout(timeout, lines.next()).await {
+            Ok(None) => return Ok(None),
+            Ok(Some(Ok(line))) => return Ok(Some(((number, line), (lines, number + 1)))),
+            Ok(Some(Err(AnyDelimiterCodecError::MaxChunkLengthExceeded))) => ApiError::new(
+                BODY_TOO_LARGE,
+                format!("a line may have at most {MAX_LINE_LENGTH} bytes: write a larger record with PUT"),
+            ),
+            Ok(Some(Err(AnyDelimiterCodecError::Io(_)))) => {
+                malformed_body("the connection ended before the body was complete")
+            }
+            Err(_) => {
+                let timeout = humantime::format_duration(timeout);
+                ApiError::new(BODY_TIMEOUT, format!("it did not arrive within {timeout}"))
+            }
+        };
+        Err(error.line(number))
+    });
+    lines.try_filter(|(_, line)| future::ready(!without_surroundings(line).is_empty()))
 }

@@ -8,12 +8,12 @@ use axum::{
     http::header,
     response::{IntoResponse, Response},
 };
-use serde::Serialize;
-use utoipa::ToSchema;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
 use crate::{
     error::Error,
-    fence::Fence,
+    fence::{Fence, Fences},
     gateway::{
         Gateway,
         auth::*,
@@ -23,6 +23,29 @@ use crate::{
     },
     http_api::{FenceInfo, FenceStatus},
 };
+
+/// How many fences in use are read from the database at once.
+const IN_USE_PAGE_LENGTH: u32 = 1000;
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct FenceQuery {
+    /// Prefix of the names to list.
+    #[serde(default)]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    prefix: String,
+    /// The `next` of the previous page.
+    #[serde(default)]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    after: String,
+    /// Maximum length of the page. Defaults to 100.
+    #[param(value_type = Option<u32>, minimum = 1, maximum = 1000)]
+    limit: Option<String>,
+    /// Only fences that are held. A page may then be shorter than `limit`, though another one follows.
+    #[serde(default)]
+    held: bool,
+}
 
 #[derive(Serialize, ToSchema)]
 struct FenceList {
@@ -44,22 +67,25 @@ struct TokenCheck<'a> {
 /// All fences that were ever acquired, ordered by name, with their holders.
 #[utoipa::path(
     get, path = "/v1/fences", operation_id = "listFences", tag = "fences",
-    params(ListQuery),
+    params(FenceQuery),
     responses((status = 200, description = "A page", body = FenceList), responses::ListFences),
 )]
 pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,
     client: Principal,
-    query: Result<StrictQuery<ListQuery>, ApiError>,
+    query: Result<StrictQuery<FenceQuery>, ApiError>,
 ) -> Result<Response, ApiError> {
     let StrictQuery(query) = query?;
-    let limit = query.limit()?;
+    check_names(&query.prefix, &query.after)?;
+    let limit = page_limit(query.limit.as_deref())?;
     // One more, to know whether there is a next page.
     let mut fences = gateway
         .read(readable_fences(&gateway, &client, &query, limit + 1))
         .await?;
     let next = next_page(&mut fences, limit, |fence| &fence.name);
     gateway.locks.update_locks(&mut fences).await;
+    // The lock service may know that a lock has ended.
+    fences.retain(|fence| fence.is_held || !query.held);
     let fences = fences.into_iter().map(FenceInfo::from).collect();
     Ok(uncached(FenceList { fences, next }))
 }
@@ -69,12 +95,15 @@ pub(super) async fn list(
 async fn readable_fences(
     gateway: &Gateway,
     client: &Principal,
-    query: &ListQuery,
+    query: &FenceQuery,
     limit: u32,
 ) -> Result<Vec<Fence>, Error> {
     let (fences, mut found) = (gateway.locks.fences(), Vec::new());
     for pattern in client.rights().fences(Right::Read, &query.prefix) {
         match pattern {
+            FencePattern::Prefix(prefix) if query.held => {
+                found.extend(held_fences(&**fences, &prefix, &query.after, limit).await?)
+            }
             FencePattern::Prefix(prefix) => found.extend(fences.fences(&prefix, &query.after, limit).await?),
             FencePattern::Name(name) if name.as_str() > query.after.as_str() => {
                 found.extend(fences.fence(&name).await?)
@@ -82,11 +111,26 @@ async fn readable_fences(
             FencePattern::Name(_) => {}
         }
     }
+    found.retain(|fence| fence.is_held || !query.held);
     // Patterns may overlap.
     found.sort_by(|a, b| a.name.cmp(&b.name));
     found.dedup_by(|a, b| a.name == b.name);
     found.truncate(limit as usize);
     Ok(found)
+}
+
+/// Returns the first held fences with a prefix: at least `limit`, if there are as many.
+async fn held_fences(fences: &dyn Fences, prefix: &str, after: &str, limit: u32) -> Result<Vec<Fence>, Error> {
+    let (mut held, mut after) = (Vec::new(), after.to_owned());
+    while held.len() < limit as usize {
+        // Reserved fences are in use, too, and may fill whole pages.
+        let page = fences.fences_in_use(prefix, &after, IN_USE_PAGE_LENGTH).await?;
+        let last = page.get(IN_USE_PAGE_LENGTH as usize - 1).map(|last| last.name.to_string());
+        held.extend(page.into_iter().filter(|fence| fence.is_held));
+        let Some(last) = last else { break };
+        after = last;
+    }
+    Ok(held)
 }
 
 /// Show a fence

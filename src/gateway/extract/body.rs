@@ -237,7 +237,7 @@ pub fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
 }
 
 /// Returns JSON without white space around it, and without the byte order mark of files that Windows programs write.
-fn without_surroundings(bytes: &[u8]) -> &[u8] {
+pub fn without_surroundings(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes).trim_ascii()
 }
 

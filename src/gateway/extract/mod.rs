@@ -10,7 +10,7 @@ pub mod token;
 pub use self::{
     body::{
         BodyMemory, BodyPermit, JsonDuration, OptionalJson, PlainBody, count_response, discard,
-        malformed_body, parse_json, read_body,
+        malformed_body, parse_json, read_body, without_surroundings,
     },
     conditions::entity_tag,
     headers::{
@@ -18,6 +18,6 @@ pub use self::{
         refuse,
     },
     path::{PathFence, PathRecord, route_not_found},
-    query::{ListQuery, NoQuery, StrictQuery, malformed_query, next_page, page_limit},
+    query::{ListQuery, NoQuery, StrictQuery, check_names, malformed_query, next_page, page_limit},
     token::{FENCING_TOKEN, FencingToken, LeaseToken},
 };

@@ -68,15 +68,21 @@ pub struct ListQuery {
 impl ListQuery {
     /// Returns the maximum length of the page.
     pub fn limit(&self) -> Result<u32, ApiError> {
-        for name in [&self.prefix, &self.after] {
-            if name.len() > RecordKey::MAX_LENGTH || name.chars().any(char::is_control) {
-                return Err(malformed_query(
-                    "prefix and after have at most 1024 bytes and no control characters",
-                ));
-            }
-        }
+        check_names(&self.prefix, &self.after)?;
         page_limit(self.limit.as_deref())
     }
+}
+
+/// Checks the parameters `prefix` and `after` of a list.
+pub fn check_names(prefix: &str, after: &str) -> Result<(), ApiError> {
+    for name in [prefix, after] {
+        if name.len() > RecordKey::MAX_LENGTH || name.chars().any(char::is_control) {
+            return Err(malformed_query(
+                "prefix and after have at most 1024 bytes and no control characters",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Parses the maximum length of a page.

@@ -37,7 +37,7 @@ pub(super) async fn handle(State(gateway): State<Arc<Gateway>>, request: Request
     let error = response.extensions_mut().remove::<ApiError>();
     if let Some(error) = &error {
         let headers = std::mem::take(response.headers_mut());
-        response = error.render(entry.fence(), &entry.request_id, headers);
+        response = error.render(entry.fence(), Some(&entry.request_id), headers);
     }
     if let Ok(id) = HeaderValue::from_str(&entry.request_id) {
         response.headers_mut().insert(REQUEST_ID, id);

@@ -11,7 +11,7 @@ use std::fmt;
 
 use axum::http::HeaderName;
 
-use crate::{error::LockHolder, name::FenceName};
+use crate::{error::LockHolder, http_api::FailedLine, name::FenceName};
 pub(super) use types::ProblemType;
 
 /// An error of a request. Boxed, because every handler returns it.
@@ -31,6 +31,10 @@ struct ErrorParts {
     current: Option<i64>,
     /// The client that holds the lock.
     holder: Option<LockHolder>,
+    /// What an interrupted bulk write had done.
+    written: Option<usize>,
+    failed: Option<Vec<FailedLine>>,
+    last_line: Option<usize>,
     header: Option<(HeaderName, &'static str)>,
 }
 
@@ -44,6 +48,9 @@ impl ApiError {
             presented: None,
             current: None,
             holder: None,
+            written: None,
+            failed: None,
+            last_line: None,
             header: None,
         }))
     }
@@ -81,12 +88,28 @@ impl ApiError {
         self
     }
 
-    /// Names the line of a bulk write that ended the request.
-    pub(super) fn line(mut self, number: usize, written: usize) -> Self {
-        self.0.detail = format!(
-            "line {number}: {}. Of the lines before it, {written} were executed; later ones may have been",
-            self.0.detail
-        );
+    /// Names the line of a bulk write that the error is about.
+    pub(super) fn line(mut self, number: usize) -> Self {
+        self.0.detail = format!("line {number}: {}", self.0.detail);
+        self
+    }
+
+    /// Adds what a bulk write had done when the error ended it.
+    pub(super) fn interrupted(mut self, written: usize, failed: Vec<FailedLine>, last_line: usize) -> Self {
+        let progress = match last_line {
+            0 => "No line was executed".into(),
+            _ => format!(
+                "Of the lines up to {last_line}, {written} were executed, and `failed` lists the others. No \
+                 later line was executed"
+            ),
+        };
+        self.0.detail = format!("{}. {progress}", self.0.detail);
+        // A retryable problem promises that nothing was changed.
+        let is_unknown = |line: &FailedLine| line.problem == types::OUTCOME_UNKNOWN.name;
+        self.0.problem.is_retryable &= written == 0 && !failed.iter().any(is_unknown);
+        self.0.written = Some(written);
+        self.0.failed = Some(failed);
+        self.0.last_line = Some(last_line);
         self
     }
 

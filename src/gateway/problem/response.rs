@@ -13,7 +13,7 @@ impl ApiError {
     pub(in crate::gateway) fn render(
         &self,
         fence: Option<&str>,
-        request_id: &str,
+        request_id: Option<&str>,
         headers: HeaderMap,
     ) -> Response {
         let (parts, problem) = (&self.0, &self.0.problem);
@@ -26,8 +26,11 @@ impl ApiError {
             presented: parts.presented.map(|number| number.to_string()),
             current: parts.current.map(|number| number.to_string()),
             holder: parts.holder.as_ref().map(HolderInfo::from),
+            written: parts.written,
+            failed: parts.failed.clone(),
+            last_line: parts.last_line,
             retryable: problem.is_retryable,
-            request_id: Some(request_id.into()),
+            request_id: request_id.map(str::to_owned),
             retry_after: None,
         };
         // Serializing plain fields cannot fail. If it did, the status would still be right.
