@@ -1,4 +1,4 @@
-//! An HTTP handler that writes under the token of its client, which holds the lease.
+//! An HTTP handler that writes under the token of its caller, which holds the lease.
 //!
 //!     cargo run --example axum_handler -- postgres://postgres@localhost/postgres 127.0.0.1:3000
 //!     curl -X POST -H "Fencing-Token: $TOKEN" http://127.0.0.1:3000/invoices/1/pay
@@ -6,14 +6,11 @@
 use axum::{
     Router,
     extract::{Path, State},
-    http::{HeaderMap, StatusCode},
+    http::StatusCode,
     routing::post,
 };
-use backon::{ExponentialBuilder, Retryable};
-use fencegate::{Error, FenceName, FencedTransaction, Isolation, Token, TokenError};
+use fencegate::{CallerToken, Error};
 use sqlx::PgPool;
-
-const FENCE: &str = "invoices:2026-11";
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -34,38 +31,17 @@ pub fn router(pool: PgPool) -> Router {
 async fn pay(
     State(pool): State<PgPool>,
     Path(id): Path<i32>,
-    headers: HeaderMap,
-) -> Result<StatusCode, (StatusCode, String)> {
-    let header = headers.get("Fencing-Token").and_then(|value| value.to_str().ok());
-    let token: Token = header
-        .ok_or((
-            StatusCode::PRECONDITION_REQUIRED,
-            "send the lease's Fencing-Token".to_owned(),
-        ))?
-        .parse()
-        .map_err(|error: TokenError| (StatusCode::BAD_REQUEST, error.to_string()))?;
-    let fence: FenceName = FENCE.parse().expect("a valid name");
-
-    let pay = async || {
-        let mut transaction =
-            FencedTransaction::begin(&pool, &fence, &token, Isolation::Serializable).await?;
-        let paid = sqlx::query("update invoice set paid_by = 'http' where id = $1 and paid_by is null")
-            .bind(id)
-            .execute(&mut *transaction)
-            .await?
-            .rows_affected();
-        transaction.commit().await?;
-        Ok::<_, Error>(paid)
-    };
-    // Another transaction may be in the way.
-    match pay
-        .retry(ExponentialBuilder::default().with_jitter())
-        .when(Error::is_retryable)
-        .await
-    {
-        Ok(0) => Err((StatusCode::CONFLICT, "there is no such unpaid invoice".into())),
-        Ok(_) => Ok(StatusCode::NO_CONTENT),
-        Err(error @ Error::Refused(_)) => Err((StatusCode::PRECONDITION_FAILED, error.to_string())),
-        Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
-    }
+    token: CallerToken,
+) -> Result<StatusCode, Error> {
+    // The service names the fence. A caller that has lost it gets a 412.
+    let mut transaction = token.begin(&pool, "invoices:2026-11").await?;
+    let paid = sqlx::query("update invoice set paid_by = 'http' where id = $1 and paid_by is null")
+        .bind(id)
+        .execute(&mut *transaction)
+        .await?;
+    transaction.commit().await?;
+    Ok(match paid.rows_affected() {
+        0 => StatusCode::CONFLICT,
+        _ => StatusCode::NO_CONTENT,
+    })
 }

@@ -21,6 +21,7 @@
 //! - [`connect`] opens a database and a lock service. [`Locks`] acquires leases, and a [`Lease`] renews itself.
 //! - [`Lease::begin`] begins a fenced transaction, and [`enter`] fences one that you have begun.
 //! - [`FencedTransaction::begin`] does the same under the token of a lease that another process renews.
+//! - [`CallerToken`] does the same in an axum handler, under the token in the header `Fencing-Token`.
 //! - [`migrate`] creates fencegate's tables and functions in Postgres. An [`SqliteFile`] has them from the beginning.
 //! - [`client`] has a typed client of the gateway, for programs that do not connect to the database.
 
@@ -78,6 +79,8 @@ pub use error::{Error, LockHolder, Refusal, RefusalReason};
 #[cfg(feature = "postgres")]
 pub use fence::postgres::enter;
 pub use fence::{Database, FencedTransaction, Isolation};
+#[cfg(feature = "gateway")]
+pub use gateway::CallerToken;
 pub use lease::{AcquireOptions, DEFAULT_TTL, Lease, LeaseGroup, Locks};
 pub use lock::LockStatus;
 pub use name::{FenceName, NameError, RecordKey};

@@ -48,8 +48,8 @@ mod request;
 mod transaction;
 
 pub use crate::http_api::{
-    DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HolderInfo, OperationResult, ProblemDetails,
-    RecordEntry, RejectionInfo,
+    DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HolderInfo, OperationResult,
+    ProblemDetails, RecordEntry, RejectionInfo,
 };
 pub use crate::store::{Condition, Record, Value, Version};
 pub use builder::ClientBuilder;

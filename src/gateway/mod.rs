@@ -8,6 +8,7 @@
 
 mod api;
 pub mod auth;
+mod caller_token;
 mod cleanup;
 mod config;
 mod connection_limit;
@@ -29,6 +30,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub use caller_token::CallerToken;
 pub use config::Config;
 pub use gateway_url::GatewayUrl;
 pub use referenced_file::ReferencedFileError;

@@ -187,7 +187,10 @@ async fn held_fence_is_shown_after_many_free_and_reserved_ones() {
     let reserve = "select fencegate.release('invoice:' || n, fencegate.acquire('invoice:' || n, '1 min', \
                    once => '1 h')) from generate_series(1, 1100) n";
     session.must(reserve).await;
-    client.lease("payroll", json!({"label": "worker-7"})).await.expect(201);
+    client
+        .lease("payroll", json!({"label": "worker-7"}))
+        .await
+        .expect(201);
     let browser = Browser::open(&client).await;
     browser.shows("1 held, 1000+ free\npayroll\nworker-7").await;
 }

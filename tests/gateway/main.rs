@@ -12,6 +12,7 @@ mod api_key_hashes;
 mod authentication;
 mod body_and_header_limits;
 mod bulk_writes;
+mod caller_token;
 mod certificate_names;
 mod clients_file;
 mod dashboard;

@@ -120,12 +120,19 @@ async fn readable_fences(
 }
 
 /// Returns the first held fences with a prefix: at least `limit`, if there are as many.
-async fn held_fences(fences: &dyn Fences, prefix: &str, after: &str, limit: u32) -> Result<Vec<Fence>, Error> {
+async fn held_fences(
+    fences: &dyn Fences,
+    prefix: &str,
+    after: &str,
+    limit: u32,
+) -> Result<Vec<Fence>, Error> {
     let (mut held, mut after) = (Vec::new(), after.to_owned());
     while held.len() < limit as usize {
         // Reserved fences are in use, too, and may fill whole pages.
         let page = fences.fences_in_use(prefix, &after, IN_USE_PAGE_LENGTH).await?;
-        let last = page.get(IN_USE_PAGE_LENGTH as usize - 1).map(|last| last.name.to_string());
+        let last = page
+            .get(IN_USE_PAGE_LENGTH as usize - 1)
+            .map(|last| last.name.to_string());
         held.extend(page.into_iter().filter(|fence| fence.is_held));
         let Some(last) = last else { break };
         after = last;

@@ -39,6 +39,11 @@ impl FencingToken {
 
 /// Reads the token of a request. A header that cannot be read is an error, never a missing token.
 pub fn read(headers: &HeaderMap) -> Result<Option<FencingToken>, ApiError> {
+    Ok(read_text(headers)?.map(FencingToken::parse).transpose()?)
+}
+
+/// Returns the text of the header.
+pub(in crate::gateway) fn read_text(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     let mut values = headers
         .get_all(FENCING_TOKEN)
         .iter()
@@ -59,10 +64,10 @@ pub fn read(headers: &HeaderMap) -> Result<Option<FencingToken>, ApiError> {
             "the token is empty: the answer to the lease request had none, perhaps because the lock is held";
         return Err(ApiError::new(TOKEN_MALFORMED, detail));
     }
-    Ok(Some(FencingToken::parse(text)?))
+    Ok(Some(text))
 }
 
-fn required<T>(token: Option<T>) -> Result<T, ApiError> {
+pub(in crate::gateway) fn required<T>(token: Option<T>) -> Result<T, ApiError> {
     token.ok_or_else(|| {
         ApiError::new(
             TOKEN_REQUIRED,
