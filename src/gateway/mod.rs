@@ -37,9 +37,9 @@ pub use referenced_file::ReferencedFileError;
 pub use server::{ServeError, serve};
 #[doc(hidden)]
 pub use {
+    api::OPENAPI_JSON,
     extract::{conditions, path, token},
     metrics::{METRICS, Metric, MetricKind},
-    openapi::OPENAPI_JSON,
     problem::types::PROBLEM_TYPES,
 };
 

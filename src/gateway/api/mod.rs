@@ -10,21 +10,29 @@ mod records;
 mod rejections;
 mod transactions;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use axum::Router;
+use axum::{
+    Router,
+    http::header,
+    response::{IntoResponse, Response},
+};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{
-    Gateway, openapi,
+    Gateway,
+    openapi::{self, responses},
     problem::{ApiError, types::*},
 };
 use crate::gateway::extract::route_not_found;
 
 pub(super) use health::{HealthState, LIVEZ_PATH, METRICS_PATH, READYZ_PATH, is_probe, monitor_health};
 
+/// The description that the gateway serves.
+pub static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| openapi::to_json(described_routes()));
+
 /// All routes, with their descriptions.
-pub(super) fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
+fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
     openapi::router()
         .routes(routes!(leases::acquire, leases::renew, leases::release))
         .routes(routes!(fences::list))
@@ -41,8 +49,22 @@ pub(super) fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
         .routes(routes!(rejections::list))
         .routes(routes!(events::listen))
         .merge(probes())
-        .routes(routes!(openapi::describe))
+        .routes(routes!(describe))
         .routes(routes!(dashboard::show))
+}
+
+/// This description
+#[utoipa::path(
+    get, path = "/openapi.json", operation_id = "describe", tag = "monitoring",
+    responses((status = 200, description = "OpenAPI 3.1", body = Object, content_type = "application/json"),
+              responses::Describe),
+)]
+async fn describe() -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, "application/json"),
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    (headers, OPENAPI_JSON.as_str()).into_response()
 }
 
 fn probes() -> OpenApiRouter<Arc<Gateway>> {

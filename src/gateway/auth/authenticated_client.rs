@@ -12,7 +12,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// A client with a verified credential.
 #[derive(Clone)]
 pub(in crate::gateway) struct AuthenticatedClient {
-    pub(super) client: Principal,
+    pub(in crate::gateway) client: Principal,
     /// `None` if the credential does not expire.
     pub(super) expires_at: Option<SystemTime>,
     /// Cancelled when the gateway reloads its clients.

@@ -1,6 +1,7 @@
 //! Middleware around every route: request id, access log, trace span, and the rendering of errors and panics.
 
 pub(super) mod access_log;
+mod authentication;
 pub(super) mod origin_check;
 mod trace_context;
 mod unread_body;
@@ -17,14 +18,9 @@ use axum::{
 use futures::FutureExt;
 use tracing::Instrument;
 
-use super::{
-    Gateway,
-    api::is_probe,
-    auth::{Principal, authenticate},
-    extract::count_response,
-    problem::ApiError,
-};
+use super::{Gateway, api::is_probe, auth::Principal, extract::count_response, problem::ApiError};
 use access_log::REQUEST_ID;
+use authentication::authenticate;
 
 /// Runs a request. All of this is one middleware, because each further one costs every request a dozen allocations.
 pub(super) async fn handle(State(gateway): State<Arc<Gateway>>, request: Request, next: Next) -> Response {

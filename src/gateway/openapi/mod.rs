@@ -5,17 +5,13 @@
 pub(super) mod parameters;
 pub(super) mod responses;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-use axum::{
-    http::header,
-    response::{IntoResponse, Response},
-};
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{Gateway, api};
+use super::Gateway;
 use crate::http_api::ProblemDetails;
 
 #[derive(OpenApi)]
@@ -40,26 +36,12 @@ pub(super) fn router() -> OpenApiRouter<Arc<Gateway>> {
     OpenApiRouter::with_openapi(ApiDescription::openapi())
 }
 
-/// The text that the gateway serves.
-pub static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| {
+/// Returns the whole description of these routes.
+pub(super) fn to_json(routes: OpenApiRouter<Arc<Gateway>>) -> String {
     // Serializing plain fields cannot fail.
-    let mut api = serde_json::to_value(api::described_routes().into_openapi()).unwrap_or_default();
+    let mut api = serde_json::to_value(routes.into_openapi()).unwrap_or_default();
     complete(&mut api);
     format!("{api:#}\n")
-});
-
-/// This description
-#[utoipa::path(
-    get, path = "/openapi.json", operation_id = "describe", tag = "monitoring",
-    responses((status = 200, description = "OpenAPI 3.1", body = Object, content_type = "application/json"),
-              responses::Describe),
-)]
-pub(in crate::gateway) async fn describe() -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, "application/json"),
-        (header::CACHE_CONTROL, "no-cache"),
-    ];
-    (headers, OPENAPI_JSON.as_str()).into_response()
 }
 
 fn complete(api: &mut Value) {
