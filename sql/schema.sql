@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 3;
+    revision constant int := 4;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -328,6 +328,112 @@ $file$)
 drop function if exists fencegate.acquire_many(text[], interval, text, uuid, boolean);
 drop function if exists fencegate.acquire_many_as_owner(text[], interval, text, uuid, boolean);
 $file$)
+,(20261227000000, 'note outside leases',
+  '396ba451d3a64fa16ba69dbfadc091b72b56157c3e3a6f30a863556e0f140c72833cebc72eb979508f8d38f839dd12d3', $file$
+-- Each transaction under a token keeps current_token from being changed until it ends, and all others would
+-- wait behind this statement. So it waits for a moment only, and lets them pass before it tries again.
+do $$
+declare
+    give_up timestamptz := clock_timestamp() + interval '1 min';
+    present text := current_setting('lock_timeout');
+begin
+    loop
+        begin
+            perform set_config('lock_timeout', '200ms', true);
+            -- All at once: a client that has one of them and waits for another would cause a deadlock later.
+            if to_regclass('fencegate.fences') is not null then
+                lock table fencegate.fences;
+            end if;
+            lock table fencegate.waiter, fencegate.current_token;
+            perform set_config('lock_timeout', present, true);
+            return;
+        exception when lock_not_available then
+            if clock_timestamp() > give_up then
+                raise exception 'a transaction has used the table fencegate.current_token for a minute'
+                    using errcode = 'lock_not_available',
+                          hint = 'Migrate again after its end: see pg_stat_activity.';
+            end if;
+            perform pg_sleep(0.3);
+        end;
+    end loop;
+end;
+$$;
+
+alter table fencegate.current_token
+    -- The ttl of a lock in another service, if its holder named it. Then expires_at is set, too.
+    -- The column ttl stays null, which programs read as "the lock is in another service".
+    add column lock_ttl interval,
+    -- Postgres parses these again for each statement. Only functions write the table, and they check names.
+    drop constraint current_token_name_check,
+    drop constraint current_token_number_check,
+    drop constraint current_token_holder_check;
+
+alter table fencegate.waiter
+    -- How many waiters were ahead of this one when it came, and since when the fence was held then.
+    add column first_ahead int,
+    add column held_since timestamptz,
+    -- Of a client that waits for one of so many slots. Its `fence` is a fencegate.slot_queue.
+    add column slots int;
+$file$)
+,(20261227000001, 'create history',
+  '51a4ada643c83e1b856af9085f2b559c4b672351db820ce4a0a092798c2b59005b827b80f48785a494df2e2b67a08b38', $file$
+-- Leases that have ended. fencegate.record_lease writes and prunes it; people read the view fencegate.history.
+create table fencegate.ended_lease (
+    id             bigint generated always as identity,
+    fence          text collate "C" not null,
+    number         bigint not null,
+    service        text,
+    label          text,
+    granted_at     timestamptz not null,
+    ended_at       timestamptz not null,
+    -- released, failed, expired or forced.
+    outcome        text not null,
+    exit_code      int,
+    job            boolean not null,
+    taken_over_at  timestamptz,
+    -- For fencegate.record_late_release: SHA-256 of the token, and until when its release may still arrive.
+    holder         bytea,
+    release_due_at timestamptz,
+    primary key (job, id)
+);
+
+create index ended_lease_fence on fencegate.ended_lease (fence, outcome, id);
+create index ended_lease_trouble on fencegate.ended_lease (id) where outcome <> 'released';
+
+comment on table fencegate.ended_lease is 'The newest leases that have ended.';
+$file$)
+,(20261227000002, 'drop lease functions',
+  '05f7d34ace7533a7fd2e99640f5eded82dfe260ae920a5ea22114973c7f5f9ff49e91f0abf9938b35c31e8b6ca1bb25b', $file$
+-- They have more arguments since, and the old ones would make calls ambiguous. One that a user's view or
+-- function depends on stays under another name, and goes on working: it calls the new `_as_owner` function.
+do $$
+declare
+    signature text;
+    old regprocedure;
+begin
+    foreach signature in array array[
+        'take(text, bigint, bigint, text, uuid, text, text, uuid, interval)',
+        'take_as_owner(text, bigint, bigint, text, uuid, text, text, uuid, interval)',
+        'acquire_many(text[], interval, text, uuid, boolean, bigint)',
+        'acquire_many_as_owner(text[], interval, text, uuid, boolean, bigint)',
+        'release(text, text, boolean, boolean)',
+        'release_as_owner(text, text, boolean, boolean)',
+        'replace_tokens(text[], text[], bigint[], text[], uuid[], text[], text[], uuid[])'
+    ] loop
+        old := to_regprocedure('fencegate.' || signature);
+        continue when old is null;
+        begin
+            execute format('drop function %s', old);
+        exception when dependent_objects_still_exist then
+            if split_part(signature, '(', 1) not in ('take', 'acquire_many', 'release') then
+                raise;
+            end if;
+            execute format('alter function %s rename to %I', old, split_part(signature, '(', 1) || '_v1');
+        end;
+    end loop;
+end;
+$$;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -341,8 +447,143 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 3$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 4$$;
 
+
+-- sql/leases/lease_end.sql
+execute $file$
+-- Returns when a lease expires. Null for a token from fencegate.take without a ttl.
+--
+-- A lock of another service outlives an outage of Postgres, during which its holder cannot extend the time in
+-- the row. So it has one ttl after the start of the server.
+create or replace function fencegate.lease_end(t fencegate.current_token) returns timestamptz
+    language sql stable parallel safe
+    return greatest(t.expires_at, pg_postmaster_start_time() + t.lock_ttl);
+$file$;
+
+-- sql/leases/clock.sql
+execute $file$
+-- Like clock_timestamp(), and declared stable, for the view fencegate.fences.
+create or replace function fencegate.clock() returns timestamptz
+    language plpgsql stable parallel safe
+as $$
+begin
+    return clock_timestamp();
+end;
+$$;
+$file$;
+
+-- sql/tokens/server_run.sql
+execute $file$
+-- Identifies this run of the database server, on this copy of the table. A restart, a promotion, a restore, a copy and
+-- `vacuum full` each change it.
+create or replace function fencegate.server_run() returns text
+    language sql stable parallel safe
+    return extract(epoch from pg_postmaster_start_time()) || ' ' || pg_relation_filepath('fencegate.current_token');
+$file$;
+
+-- sql/tokens/timeline.sql
+execute $file$
+-- Identifies the history of the database: a restart keeps it, a promotion, a restore and a copy change it, because commits may then be
+-- lost. Where the server does not name its timeline, as on Aurora, or never changes it, as on Neon, each run of the server counts as one.
+create or replace function fencegate.timeline() returns text
+    language plpgsql stable
+as $$
+begin
+    if current_setting('neon.timeline_id', true) <> '' or to_regprocedure('pg_catalog.aurora_version()') is not null then
+        return fencegate.server_run();
+    end if;
+    -- pg_control_checkpoint() still names the old timeline for some seconds after a promotion.
+    return concat_ws(' ', (pg_control_system()).system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8),
+                     pg_relation_filepath('fencegate.current_token'));
+exception when insufficient_privilege or feature_not_supported or undefined_function then
+    return fencegate.server_run();
+end;
+$$;
+$file$;
+
+-- sql/leases/is_held.sql
+execute $file$
+-- Returns whether a fence has a living lease, of any lock service.
+--
+-- A lease from before a failover or a restore is over, even before it expires: see fencegate.renew. A standby
+-- cannot tell, and shows what its primary stored.
+--
+-- It calls no volatile function, such as pg_is_in_recovery: Postgres would then read and sort all rows for
+-- the first page of the view fencegate.fences.
+create or replace function fencegate.is_held(t fencegate.current_token) returns boolean
+    language sql stable
+    return t.holder is not null and coalesce(fencegate.lease_end(t) > fencegate.clock(), true)
+       and case when t.server_run = fencegate.server_run() or current_setting('in_hot_standby') = 'on'
+                then true else t.timeline = fencegate.timeline() end;
+$file$;
+
+-- sql/history/history.sql
+execute $file$
+-- Who held each fence, from when to when, and how the lease ended. The present holder is included.
+-- fencegate.record_lease says which leases are left out, and fencegate.prune_history how many are kept.
+create or replace view fencegate.history as
+    select e.fence, e.number, e.service, e.label, e.granted_at, e.ended_at, e.outcome, e.exit_code, e.job,
+           e.taken_over_at
+      from fencegate.ended_lease e
+    union all
+    select t.name, t.number, t.service, t.label, t.granted_at,
+           case when not fencegate.is_held(t) then least(fencegate.lease_end(t), fencegate.clock()) end,
+           case when fencegate.is_held(t) then 'held' else 'expired' end, null, t.once is not null, null
+      from fencegate.current_token t
+     where t.holder is not null;
+$file$;
+
+-- sql/history/is_brief.sql
+execute $file$
+-- Returns whether the history leaves this lease out if it is released now, in order and not as a job.
+create or replace function fencegate.is_brief(t fencegate.current_token) returns boolean
+    language sql volatile
+    return t.once is null and t.granted_at > clock_timestamp() - interval '1 s';
+$file$;
+
+-- sql/history/prune_history.sql
+execute $file$
+-- Keeps the history bounded, and waits for no lock.
+--
+-- A fence keeps its newest 100 leases of each outcome. So a busy fence does not push out a quiet one, and
+-- failures do not push out the last success.
+--
+-- That is no bound where fences are named after orders or files. So with `all_fences` the newest 50,000 jobs
+-- stay, and the newest 50,000 other leases. That reads the whole index, and is done for every 1,000th entry.
+create or replace function fencegate.prune_history(fence text, outcome text, all_fences boolean) returns void
+    language plpgsql volatile set plan_cache_mode = force_generic_plan set enable_seqscan = off
+    set enable_bitmapscan = off set enable_hashjoin = off set enable_mergejoin = off set jit = off
+as $$
+declare
+    is_job boolean;
+    newest_to_go bigint;
+begin
+    select e.id into newest_to_go from fencegate.ended_lease e
+     where e.fence = prune_history.fence collate "C" and e.outcome = prune_history.outcome
+     order by e.id desc offset 100 limit 1;
+    if found then
+        delete from fencegate.ended_lease
+         where ctid = any (array(
+            select e.ctid from fencegate.ended_lease e
+             where e.fence = prune_history.fence collate "C" and e.outcome = prune_history.outcome
+               and e.id <= newest_to_go
+               for update skip locked));
+    end if;
+    if not all_fences then
+        return;
+    end if;
+    foreach is_job in array array[false, true] loop
+        select e.id into newest_to_go from fencegate.ended_lease e
+         where e.job = is_job order by e.id desc offset 50000 limit 1;
+        delete from fencegate.ended_lease
+         where ctid = any (array(
+            select e.ctid from fencegate.ended_lease e where e.job = is_job and e.id <= newest_to_go
+               for update skip locked));
+    end loop;
+end;
+$$;
+$file$;
 
 -- sql/history/prune_rejections.sql
 execute $file$
@@ -355,6 +596,72 @@ begin atomic
                    where r.id <= (select max(newest.id) from fencegate.rejection newest) - keep
                    order by r.id limit 5000 for update skip locked);
 end;
+$file$;
+
+-- sql/history/record_late_release.sql
+execute $file$
+-- Corrects the history for a release that finds its token replaced.
+--
+-- The holder of a lock in another service releases that lock and its token at the same time. The next holder
+-- of the lock may reach the database first, which looks like a takeover. It was none if the release arrives
+-- within two seconds, and before the lease would have expired.
+create or replace function fencegate.record_late_release(
+    fence text, hash bytea, outcome text, exit_code int, job boolean
+) returns void
+    language plpgsql volatile
+as $$
+declare
+    ended fencegate.current_token;
+    was_job boolean;
+begin
+    delete from fencegate.ended_lease e
+     where e.fence = record_late_release.fence collate "C" and e.outcome = 'expired' and e.holder = hash
+       and e.release_due_at > clock_timestamp()
+    returning e.fence, e.number, e.holder, e.service, e.label, e.granted_at, e.job
+         into ended.name, ended.number, ended.holder, ended.service, ended.label, ended.granted_at, was_job;
+    if found then
+        perform fencegate.record_lease(ended, outcome, exit_code, job or was_job);
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/history/record_lease.sql
+execute $file$
+-- Adds a lease to the history, in the transaction that ends it. `ended` is the fence's row from before. It
+-- does nothing if that has no holder, or if there is no outcome.
+--
+-- `successor` is the lock service of the client that has taken the fence over, or '' if it named none.
+create or replace function fencegate.record_lease(
+    ended fencegate.current_token, outcome text, exit_code int default null, job boolean default false,
+    successor text default null
+) returns void
+    language plpgsql volatile
+as $$
+declare
+    now timestamptz := clock_timestamp();
+    is_job boolean := job is true or exit_code is not null or ended.once is not null;
+    release_due_at timestamptz;
+    entry bigint;
+begin
+    if ended.holder is null or outcome is null
+       or outcome = 'released' and not is_job and fencegate.is_brief(ended) then
+        return;
+    end if;
+    if ended.ttl is null and ended.service = successor then
+        -- See fencegate.record_late_release.
+        release_due_at := least(fencegate.lease_end(ended), now + interval '2 s');
+    end if;
+    insert into fencegate.ended_lease (fence, number, service, label, granted_at, ended_at, outcome, exit_code,
+                                       job, taken_over_at, holder, release_due_at)
+    values (ended.name, ended.number, ended.service, ended.label, ended.granted_at,
+            case when outcome in ('expired', 'forced') then least(fencegate.lease_end(ended), now) else now end,
+            outcome, exit_code, is_job, case when successor is not null then now end,
+            case when release_due_at > now then ended.holder end, release_due_at)
+    returning id into entry;
+    perform fencegate.prune_history(ended.name, outcome, entry % 1000 = 0);
+end;
+$$;
 $file$;
 
 -- sql/history/record_rejections.sql
@@ -376,6 +683,36 @@ begin atomic
 end;
 $file$;
 
+-- sql/history/rejections.sql
+execute $file$
+-- The newest refused writes, for roles that may not read the table.
+create or replace view fencegate.rejections as
+    select r.id, r.at, r.fence, r.reason, r.presented, r.current, r.late, r.source, r.client, r.relation, r.count
+      from fencegate.rejection r;
+$file$;
+
+-- sql/history/troubled_fences.sql
+execute $file$
+-- Fences with trouble in the last 24 hours, and the newest trouble of each: failed, expired, forced or
+-- refused. Each part reads a limited number of rows, so it is as quick with a million fences as with ten.
+create or replace view fencegate.troubled_fences as
+    select distinct on (t.name) t.name, t.at, t.trouble
+      from ((select e.fence, coalesce(e.taken_over_at, e.ended_at), e.outcome from fencegate.ended_lease e
+              where e.outcome <> 'released' order by e.id desc limit 5000)
+            union all
+            (select r.fence, r.at, 'refused' from fencegate.rejection r
+              where r.fence <> '' order by r.id desc limit 5000)
+            union all
+            -- The holder is gone, and no other client has come yet.
+            select f.name, least(f.expires_at, fencegate.clock()), 'expired'
+              from (select c.name, fencegate.lease_end(c) as expires_at, fencegate.is_held(c) as held
+                      from fencegate.current_token c where c.holder is not null order by c.name limit 10000) f
+             where not f.held
+           ) t (name, at, trouble)
+     where t.at > fencegate.clock() - interval '24 hours'
+     order by t.name, t.at desc;
+$file$;
+
 -- sql/leases/acquire.sql
 execute $file$
 -- The work of fencegate.acquire. Where the owner of the schema may not end a session that still writes, it raises 55P03.
@@ -384,6 +721,7 @@ create or replace function fencegate.acquire_as_owner(
     over bigint, once interval
 ) returns text
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off set jit = off
 as $$
 declare
     run text := fencegate.server_run();
@@ -391,11 +729,7 @@ declare
     next fencegate.current_token;
     token text;
 begin
-    if nonce is null then
-        raise exception 'the nonce is null' using errcode = 'null_value_not_allowed', hint = 'Leave it out, or pass a random UUID.';
-    end if;
-    perform fencegate.require_ttl(ttl);
-    perform fencegate.require_once(once);
+    perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     loop
         seen := fencegate.read_fence(fence);
         token := fencegate.make_token(seen.number, nonce, run);
@@ -405,10 +739,8 @@ begin
                 return token;
             end if;
         end if;
-        -- A lease of another timeline is over, even before it expires: see fencegate.renew.
-        if seen.holder is not null and (seen.ttl is null or seen.expires_at > clock_timestamp())
-           and (seen.server_run = run or seen.timeline = fencegate.timeline()) then
-            if seen.ttl is null then
+        if fencegate.is_held(seen) then
+            if seen.expires_at is null then
                 raise exception '% is held by a lock in %: acquire it there, or release it by force', fence,
                     coalesce(seen.service, 'another service')
                     using errcode = 'ZF007', hint = 'If its holder is gone: select fencegate.force_release(...)';
@@ -423,11 +755,13 @@ begin
         token := fencegate.make_token(next.number, nonce, run);
         next.holder := fencegate.token_hash(token);
         next.ttl := ttl;
+        next.lock_ttl := null;
         next.once := once;
         next.service := 'postgres';
         next.label := left(label, 200);
         -- If another request has changed the row since, look again: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
+            perform fencegate.record_lease(seen, 'expired', successor => 'postgres');
             return token;
         end if;
     end loop;
@@ -435,7 +769,7 @@ end;
 $$;
 
 -- Acquires a fence: returns its token, or null while another client holds it. The lease lasts for `ttl` unless it is renewed.
--- Raises an error if the holder has a lock of another service: this database does not learn when that lock expires.
+-- Raises an error if the holder called fencegate.take without a ttl: nothing tells when its lock expires.
 --
 -- A request that is repeated with the same nonce, because its answer was lost, returns the same token.
 --
@@ -451,15 +785,67 @@ create or replace function fencegate.acquire(
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
+    token text;
     writers text;
 begin
-    return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
-exception when lock_not_available then
-    get stacked diagnostics writers = pg_exception_detail;
-    if not fencegate.end_own_sessions(writers) then
-        raise;
+    if over is null and once is null then
+        token := fencegate.acquire_free(fence, ttl, label, nonce, false);
+        if token is not null then
+            return token;
+        end if;
     end if;
-    return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
+    begin
+        return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
+    exception when lock_not_available then
+        get stacked diagnostics writers = pg_exception_detail;
+        if not fencegate.end_own_sessions(writers) then
+            raise;
+        end if;
+        return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
+    end;
+end;
+$$;
+$file$;
+
+-- sql/leases/acquire_free.sql
+execute $file$
+-- The fast path of fencegate.acquire and fencegate.acquire_many: a fence that was released in this run of the
+-- server, and is not reserved. With `takes_turns` it must have no waiters either. In all other cases, bad
+-- arguments included, it returns null, and the caller takes the general path.
+--
+-- The steps are those of fencegate.replace_token. A fence without a holder has no writers to wait for.
+create or replace function fencegate.acquire_free(
+    fence text, ttl interval, label text, nonce uuid, takes_turns boolean
+) returns text
+    language plpgsql volatile security definer
+    set search_path = pg_catalog, pg_temp set lock_timeout = '5s' set enable_seqscan = off
+as $$
+declare
+    run text := fencegate.server_run();
+    free record;
+begin
+    if (nonce is not null and fencegate.is_ttl(ttl)) is not true then
+        return null;
+    elsif takes_turns then
+        perform from fencegate.waiter w where w.fence = acquire_free.fence collate "C" limit 1;
+        if found then
+            return null;
+        end if;
+    end if;
+    -- Postgres computes the columns before it locks the row, and checks the conditions again afterwards.
+    select fencegate.make_token(t.number + 1, nonce, run) as token, fencegate.prepare_handover() into free
+      from fencegate.current_token t
+     where t.name = fence collate "C" and t.holder is null and t.once is null and t.server_run = run
+       for update skip locked;
+    if not found then
+        return null;
+    end if;
+    update fencegate.current_token t
+       set number = t.number + 1, holder = fencegate.token_hash(free.token), ttl = acquire_free.ttl,
+           expires_at = clock_timestamp() + acquire_free.ttl, service = 'postgres',
+           label = left(acquire_free.label, 200), granted_at = clock_timestamp()
+     where t.name = fence collate "C";
+    return free.token;
 end;
 $$;
 $file$;
@@ -469,37 +855,34 @@ execute $file$
 -- The work of fencegate.acquire_many. `writers`: for fencegate.end_own_sessions.
 create or replace function fencegate.acquire_many_as_owner(
     fences text[], ttl interval, label text, nonce uuid, waits boolean, over bigint,
-    out tokens text[], out pause interval, out writers text
+    once interval default null, out tokens text[], out pause interval, out writers text
 )
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
 as $$
 declare
     wanted text;
     request uuid;
     token text;
     acquired jsonb := '{}';
-    joined timestamptz;
-    ahead bigint;
+    ahead int := 0;
+    seen fencegate.current_token;
 begin
     if coalesce(array_ndims(fences), 0) <> 1 or array_position(fences, null) is not null then
         raise exception 'fences is not a list of names' using errcode = 'invalid_parameter_value';
     end if;
+    -- Also for a client that has to queue.
+    perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     begin
         -- In the same order for every client: requests for the same fences wait for each other's rows.
         for wanted in select distinct f collate "C" from unnest(fences) f order by 1 loop
-            -- With the nonce itself, several fences would have the same token.
-            request := case cardinality(fences) when 1 then nonce
-                else encode(substr(sha256(uuid_send(nonce) || convert_to(wanted, 'UTF8')), 1, 16), 'hex')::uuid end;
-            joined := (select w.since from fencegate.waiter w where w.fence = wanted and w.nonce = acquire_many_as_owner.nonce);
-            ahead := (select count(*) from fencegate.waiter w
-                       where w.fence = wanted and w.nonce <> acquire_many_as_owner.nonce and w.expires_at > clock_timestamp()
-                         and (joined is null or (w.since, w.nonce) < (joined, acquire_many_as_owner.nonce)));
+            request := case cardinality(fences) when 1 then nonce else fencegate.fence_nonce(nonce, wanted) end;
+            ahead := fencegate.waiters_ahead(wanted, nonce);
+            select * into seen from fencegate.current_token t where t.name = wanted;
             -- A client whose answer was lost has the fence already.
-            token := case when ahead = 0 or exists (
-                    select from fencegate.current_token t
-                     where t.name = wanted and t.expires_at > clock_timestamp()
-                       and t.holder = fencegate.token_hash(fencegate.make_token(t.number, request, t.server_run)))
-                then fencegate.acquire_as_owner(wanted, ttl, label, request, over, null) end;
+            token := case
+                when ahead = 0 or seen.expires_at > clock_timestamp() and fencegate.is_granted_to(seen, request)
+                then fencegate.acquire_as_owner(wanted, ttl, label, request, over, once) end;
             if token is null then
                 exit when acquired = '{}';
                 -- Gives the others back.
@@ -514,39 +897,48 @@ begin
     end;
     if token is not null then
         tokens := array(select acquired ->> f from unnest(fences) with ordinality a(f, n) order by n);
-        delete from fencegate.waiter w
-         where w.fence = any (fences) and (w.nonce = acquire_many_as_owner.nonce or w.expires_at < clock_timestamp() - interval '1 min');
     elsif waits then
-        -- The first one looks often. Behind it there is more time, and so there is for a lock that is held for long.
-        pause := least((0.01 + 0.04 * random()) * (ahead + 1) * greatest(1, extract(epoch from clock_timestamp() - joined) / 10), 2) * interval '1 s';
-        insert into fencegate.waiter as w (fence, nonce, expires_at) values (wanted, nonce, clock_timestamp() + pause + interval '1 s')
-            on conflict on constraint waiter_pkey do update set expires_at = excluded.expires_at
-            where w.expires_at < excluded.expires_at - interval '0.5 s';
-    else
-        delete from fencegate.waiter w where w.fence = any (fences) and w.nonce = acquire_many_as_owner.nonce;
+        pause := fencegate.join_queue(wanted, nonce, ahead, seen.granted_at);
+        return;
     end if;
+    perform fencegate.leave_queues(fences, nonce);
 end;
 $$;
 
--- Acquires several fences, or one: all or none, so that two clients cannot wait for each other. Returns their tokens in the same order. While
--- another client holds one of them, `tokens` is null: call again after `pause`, with the same nonce.
+-- Acquires several fences, or one: all or none, so that two clients cannot wait for each other. Returns their
+-- tokens in the same order. While another client holds or has reserved one of them, `tokens` is null: call
+-- again after `pause`, with the same nonce.
 --
--- Waiters get a fence in the order in which they came. A client has a place in the queue of the fence that it could not get, until it fails to
--- call again. Pass `waits => false` to ask only once, and with the last call before giving up.
+-- Waiters get a fence in the order in which they came. A client has a place in the queue of the fence that it
+-- could not get, until it fails to call again. Pass `waits => false` to ask only once, and with the last call
+-- before giving up.
 --
--- With `over`, a single fence has to have this number still: see fencegate.acquire.
+-- `over` is for a single fence. It and `once` are as in fencegate.acquire.
 create or replace function fencegate.acquire_many(
-    fences text[], ttl interval default '30 s', label text default null, nonce uuid default gen_random_uuid(), waits boolean default true,
-    over bigint default null, out tokens text[], out pause interval
+    fences text[], ttl interval default '30 s', label text default null, nonce uuid default gen_random_uuid(),
+    waits boolean default true, over bigint default null, once interval default null,
+    out tokens text[], out pause interval
 )
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
     writers text;
 begin
+    if cardinality(fences) = 1 and over is null and once is null then
+        begin
+            tokens := array[fencegate.acquire_free(fences[1], ttl, label, nonce, true)];
+        exception when lock_not_available then
+            -- The whole table was locked for five seconds.
+            pause := case when waits then interval '50 ms' end;
+            return;
+        end;
+        if tokens[1] is not null then
+            return;
+        end if;
+    end if;
     loop
         select a.tokens, a.pause, a.writers into tokens, pause, writers
-          from fencegate.acquire_many_as_owner(fences, ttl, label, nonce, waits, over) a;
+          from fencegate.acquire_many_as_owner(fences, ttl, label, nonce, waits, over, once) a;
         -- The next call finds the fence free.
         exit when fencegate.end_own_sessions(writers) is not true or waits;
     end loop;
@@ -554,14 +946,121 @@ end;
 $$;
 $file$;
 
--- sql/leases/clock.sql
+-- sql/leases/acquire_slot.sql
 execute $file$
--- Like clock_timestamp(), and declared stable, for the view fencegate.fences.
-create or replace function fencegate.clock() returns timestamptz
-    language plpgsql stable parallel safe
+-- The work of fencegate.acquire_slot. `writers`: for fencegate.end_own_sessions.
+create or replace function fencegate.acquire_slot_as_owner(
+    name text, slots int, ttl interval, label text, nonce uuid, waits boolean,
+    out fence text, out token text, out pause interval, out writers text
+)
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+    set enable_hashjoin = off set enable_mergejoin = off
+as $$
+declare
+    prefix text := name || '.slot-';
+    queue text := fencegate.slot_queue(prefix);
+    own int;
+    free int[];
+    lowest int;
+    held_since timestamptz;
+    ahead int;
+    slot int;
+begin
+    if (slots between 1 and 1000) is not true then
+        raise exception 'slots is from 1 to 1000, not %', coalesce(slots::text, 'null')
+            using errcode = 'invalid_parameter_value';
+    end if;
+    perform fencegate.require_fence_name(name), fencegate.require_fence_name(prefix || slots),
+            fencegate.require_ttl(ttl), fencegate.require_nonce(nonce);
+    -- A request that is sent twice must not get two slots.
+    perform pg_advisory_xact_lock(hashtextextended(queue || nonce, 7411));
+
+    -- Released slots come first, since the holder of an expired one may only be slow. The others are in random
+    -- order, so that a writer that cannot be disconnected does not block every call.
+    select min(s.n) filter (where s.is_own), min(s.n) filter (where s.is_free), max(s.granted_at),
+           array_agg(s.n order by case when s.holder is not null then random() end nulls first, s.n)
+               filter (where s.is_free)
+      into own, lowest, held_since, free
+      from (select n, t.holder, t.granted_at,
+                   fencegate.is_held(t)
+                       and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name)) as is_own,
+                   (fencegate.is_held(t) or fencegate.is_reserved(t, null)) is not true as is_free
+              from generate_series(1, slots) n
+              left join fencegate.current_token t on t.name = (prefix || n) collate "C") s;
+    ahead := fencegate.waiters_ahead(queue, nonce, lowest);
+
+    -- One free slot is left for each waiter ahead.
+    foreach slot in array case when own is null then coalesce(free[ahead + 1:], '{}') else array[own] end loop
+        begin
+            token := fencegate.acquire_as_owner(prefix || slot, ttl, label,
+                                                fencegate.fence_nonce(nonce, prefix || slot), null, null);
+            if token is null then
+                -- Unlocks the slot's row: two clients that each kept one could wait for each other.
+                raise exception using errcode = 'ZF007';
+            end if;
+            fence := prefix || slot;
+            exit;
+        exception
+            when sqlstate 'ZF007' then
+                -- Another client was faster.
+                null;
+            when lock_not_available then
+                get stacked diagnostics writers = pg_exception_detail;
+                exit;
+        end;
+    end loop;
+
+    if token is null and waits then
+        pause := fencegate.join_queue(queue, nonce, ahead, held_since, slots);
+        return;
+    end if;
+    perform fencegate.leave_queues(array[queue], nonce);
+    -- Two releases in a row have woken the same waiter.
+    if token is not null and cardinality(free) > 1 then
+        perform fencegate.wake_next(fence);
+    end if;
+end;
+$$;
+
+-- Acquires one of the fences `NAME.slot-1` to `NAME.slot-N`, so that at most N clients work at once. Returns
+-- that fence and its token. While all are held, both are null: call again after `pause`, with the same nonce.
+--
+-- All slots of a name have one queue, and the first waiter gets whichever slot is free first. `waits` is as in
+-- fencegate.acquire_many.
+create or replace function fencegate.acquire_slot(
+    name text, slots int, ttl interval default '30 s', label text default null,
+    nonce uuid default gen_random_uuid(), waits boolean default true,
+    out fence text, out token text, out pause interval
+)
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    writers text;
+begin
+    loop
+        select a.fence, a.token, a.pause, a.writers into fence, token, pause, writers
+          from fencegate.acquire_slot_as_owner(name, slots, ttl, label, nonce, waits) a;
+        -- The next call finds the slot free.
+        exit when fencegate.end_own_sessions(writers) is not true or waits;
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/leases/count_waiters.sql
+execute $file$
+-- Returns how many clients wait for a fence. Null on a standby, which cannot read an unlogged table.
+create or replace function fencegate.count_waiters(fence text) returns int
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp
 as $$
 begin
-    return clock_timestamp();
+    if pg_is_in_recovery() then
+        return null;
+    end if;
+    return (select count(*) from fencegate.waiter w
+             where w.fence in (count_waiters.fence collate "C", fencegate.slot_queue(count_waiters.fence))
+               and w.expires_at > clock_timestamp());
 end;
 $$;
 $file$;
@@ -579,8 +1078,9 @@ execute $file$
 --   2. The new row has another generation. So a client that read the fence's state before, and comes late, is refused by fencegate.take.
 --   3. No transaction writes under the old token. After a release none does. An expired token may still write, so its advisory lock is taken
 --      exclusively first; a fence whose lock is not free stays.
---   4. A living lease stays, and so does a fence that is reserved. One of another lock service has no expiry in this table. Its row stays until the lease is released, or until its
---      holder has not renewed it for a while after a restart of the server.
+--   4. A living lease stays, and so does a fence that is reserved. A token from fencegate.take without a ttl
+--      has no expiry. Its row stays until it is released, or until its holder has not renewed it for a while
+--      after a restart of the server.
 create or replace function fencegate.delete_idle_fences(idle interval default '30 days') returns bigint
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
 as $$
@@ -588,7 +1088,7 @@ declare
     before timestamptz := clock_timestamp() - idle;
     -- Without the table's file, which `vacuum full` changes.
     started text := split_part(fencegate.server_run(), ' ', 1);
-    seen record;
+    seen fencegate.current_token;
     highest bigint := 0;
     deleted bigint := 0;
     token_locks int := 0;
@@ -600,9 +1100,9 @@ begin
         return 0;
     end if;
     for seen in
-        select t.name, t.number, t.holder from fencegate.current_token t
+        select * from fencegate.current_token t
          where case when t.holder is null then coalesce(t.granted_at, t.expires_at, '-infinity')
-                    when t.ttl is not null then t.expires_at
+                    when t.expires_at is not null then fencegate.lease_end(t)
                     when split_part(t.server_run, ' ', 1) <> started then pg_postmaster_start_time() end < before
            and (t.granted_at + t.once > clock_timestamp()) is not true
            for update skip locked
@@ -610,6 +1110,7 @@ begin
         if seen.holder is not null then
             continue when not pg_try_advisory_xact_lock(fencegate.token_lock(seen.holder));
             token_locks := token_locks + 1;
+            perform fencegate.record_lease(seen, 'expired');
         end if;
         delete from fencegate.current_token t where t.name = seen.name;
         highest := greatest(highest, seen.number);
@@ -633,7 +1134,7 @@ execute $file$
 -- Ends the sessions that still write under a replaced lease, as far as the caller may: each role may end its own. `key` is that of the token's
 -- advisory lock, from the error of fencegate.end_writers. Returns whether a session was ended.
 create or replace function fencegate.end_own_sessions(key text) returns boolean
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
+    language plpgsql volatile strict set search_path = pg_catalog, pg_temp
 as $$
 declare
     writer int;
@@ -724,11 +1225,21 @@ end;
 $$;
 $file$;
 
+-- sql/leases/fence_nonce.sql
+execute $file$
+-- Returns the nonce for one fence of a request that names several. With the request's own nonce, two fences
+-- could have the same token.
+create or replace function fencegate.fence_nonce(nonce uuid, fence text) returns uuid
+    language sql stable parallel safe
+    return encode(substr(sha256(uuid_send(nonce) || convert_to(fence, 'UTF8')), 1, 16), 'hex')::uuid;
+$file$;
+
 -- sql/leases/fence_state.sql
 execute $file$
 -- Returns the state that fencegate.take compares. Call it before you acquire or renew the lock.
 create or replace function fencegate.fence_state(fence text, out number bigint, out server_run text, out generation uuid)
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off set jit = off
 as $$
 declare
     seen fencegate.current_token;
@@ -745,48 +1256,14 @@ end;
 $$;
 $file$;
 
--- sql/tokens/server_run.sql
-execute $file$
--- Identifies this run of the database server, on this copy of the table. A restart, a promotion, a restore, a copy and
--- `vacuum full` each change it.
-create or replace function fencegate.server_run() returns text
-    language sql stable parallel safe
-    return extract(epoch from pg_postmaster_start_time()) || ' ' || pg_relation_filepath('fencegate.current_token');
-$file$;
-
--- sql/tokens/timeline.sql
-execute $file$
--- Identifies the history of the database: a restart keeps it, a promotion, a restore and a copy change it, because commits may then be
--- lost. Where the server does not name its timeline, as on Aurora, or never changes it, as on Neon, each run of the server counts as one.
-create or replace function fencegate.timeline() returns text
-    language plpgsql stable
-as $$
-begin
-    if current_setting('neon.timeline_id', true) <> '' or to_regprocedure('pg_catalog.aurora_version()') is not null then
-        return fencegate.server_run();
-    end if;
-    -- pg_control_checkpoint() still names the old timeline for some seconds after a promotion.
-    return concat_ws(' ', (pg_control_system()).system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8),
-                     pg_relation_filepath('fencegate.current_token'));
-exception when insufficient_privilege or feature_not_supported or undefined_function then
-    return fencegate.server_run();
-end;
-$$;
-$file$;
-
 -- sql/leases/fences.sql
 execute $file$
--- The holder of each fence that was ever acquired. Before `reserved_until` no other client can acquire it, also if it is not held.
---
--- A lease from before a failover or a restore is over, as in fencegate.acquire. A standby cannot tell: it shows what its primary stored.
---
--- With a volatile function, such as pg_is_in_recovery, Postgres would read and sort all rows for the first page.
+-- The holder of each fence that was ever acquired. Before `reserved_until` no other client can acquire it,
+-- also if it is not held. `waiting` counts the clients in the queue of fencegate.acquire_many.
 create or replace view fencegate.fences as
-    select t.name, t.number,
-           t.holder is not null and coalesce(t.expires_at > fencegate.clock(), true)
-               and case when t.server_run = fencegate.server_run() or current_setting('in_hot_standby') = 'on' then true
-                        else t.timeline = fencegate.timeline() end as held,
-           t.service, t.label, t.granted_at, t.ttl, t.expires_at, t.granted_at + t.once as reserved_until
+    select t.name, t.number, fencegate.is_held(t) as held, t.service, t.label, t.granted_at, t.ttl,
+           fencegate.lease_end(t) as expires_at, t.granted_at + t.once as reserved_until, t.lock_ttl,
+           fencegate.count_waiters(t.name) as waiting
       from fencegate.current_token t
      where t.granted_at is not null;
 $file$;
@@ -800,6 +1277,7 @@ execute $file$
 -- then keeps its lease.
 create or replace function fencegate.force_release(fence text, number bigint default null) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off set jit = off
 as $$
 declare
     seen fencegate.current_token;
@@ -809,14 +1287,20 @@ begin
         seen := fencegate.read_fence(fence);
         if number <> seen.number then
             update fencegate.current_token t set generation = gen_random_uuid() where t.name = fence collate "C";
+            -- The next holder of the deleted lock was faster: see fencegate.record_late_release.
+            update fencegate.ended_lease e set outcome = 'forced'
+             where e.fence = force_release.fence collate "C" and e.outcome = 'expired'
+               and e.number = force_release.number and e.release_due_at > clock_timestamp();
             return false;
         end if;
         next := seen;
         next.holder := null;
         next.ttl := null;
+        next.lock_ttl := null;
         next.once := null;
         next.generation := gen_random_uuid();
         if fencegate.replace_token(seen, next) then
+            perform fencegate.record_lease(seen, 'forced'), fencegate.wake_next(fence);
             return seen.holder is not null;
         end if;
     end loop;
@@ -841,6 +1325,40 @@ create or replace function fencegate.make_token(number bigint, nonce uuid, serve
     return number || '-' || left(encode(sha256(uuid_send(nonce) || convert_to(server_run, 'UTF8')), 'hex'), 32);
 $file$;
 
+-- sql/leases/is_granted_to.sql
+execute $file$
+-- Returns whether a request with this nonce has acquired the fence. Its client asks again if the answer was
+-- lost.
+create or replace function fencegate.is_granted_to(t fencegate.current_token, nonce uuid) returns boolean
+    language sql stable
+    return t.holder is not null
+       and t.holder = fencegate.token_hash(fencegate.make_token(t.number, nonce, t.server_run));
+$file$;
+
+-- sql/leases/is_held_elsewhere.sql
+execute $file$
+-- Returns whether the holder of a lock in this service has to wait: another service has granted a lease that
+-- still lives. Between two holders of one service, that service has decided already.
+--
+-- A token without an expiry keeps no lock holder waiting, because nothing would end the wait if its own
+-- holder had died.
+create or replace function fencegate.is_held_elsewhere(t fencegate.current_token, service text)
+    returns boolean
+    language sql stable
+    return (t.ttl is not null or t.lock_ttl is not null and t.service is distinct from left(service, 200))
+       and fencegate.is_held(t);
+$file$;
+
+-- sql/leases/is_renewable.sql
+execute $file$
+-- Returns whether the holder of a fence may renew its lease. fencegate.renew gives the reasons.
+create or replace function fencegate.is_renewable(t fencegate.current_token, run text) returns boolean
+    language sql stable
+    return case when t.server_run = run then true
+                else t.timeline = fencegate.timeline()
+                     and (t.ttl is null or t.expires_at > pg_postmaster_start_time() - interval '10 min') end;
+$file$;
+
 -- sql/leases/is_reserved.sql
 execute $file$
 -- Returns whether a fence is reserved: its last holder has acquired it with `once`, and that time is not over. The request that reserved it may
@@ -848,7 +1366,71 @@ execute $file$
 create or replace function fencegate.is_reserved(seen fencegate.current_token, nonce uuid) returns boolean
     language sql volatile
     return seen.granted_at + seen.once > clock_timestamp()
-           and seen.holder is distinct from fencegate.token_hash(fencegate.make_token(seen.number, nonce, seen.server_run));
+           and fencegate.is_granted_to(seen, nonce) is not true;
+$file$;
+
+-- sql/leases/is_ttl.sql
+execute $file$
+-- Returns whether a lease can last for so long.
+create or replace function fencegate.is_ttl(ttl interval) returns boolean
+    language sql immutable parallel safe
+    return ttl between '100 ms' and '1 day';
+$file$;
+
+-- sql/leases/join_queue.sql
+execute $file$
+-- Gives a client a place in a queue, or keeps its place. Returns the pause before its next call, after which
+-- the place lasts for another second. `held_since`: when the present holder acquired the fence.
+--
+-- The pause follows the pace of the queue, so that a waiter asks shortly before its turn. It is at most 10 to
+-- 50 ms for each place. That limit grows after ten seconds of waiting, up to two seconds.
+create or replace function fencegate.join_queue(
+    queue text, nonce uuid, ahead int, held_since timestamptz, slots int default null
+) returns interval
+    language plpgsql volatile
+as $$
+declare
+    now timestamptz := clock_timestamp();
+    place fencegate.waiter;
+    -- In seconds: the time that each holder has taken since the client came, and the longest pause.
+    pace float8;
+    longest float8;
+    pause interval;
+begin
+    select * into place from fencegate.waiter w
+     where w.fence = queue collate "C" and w.nonce = join_queue.nonce;
+    pace := date_part('epoch', now - coalesce(place.held_since, held_since, now))
+            / greatest(place.first_ahead - ahead + 1, 1);
+    longest := (0.01 + 0.04 * random()) * (ahead + 1)
+               * greatest(1, date_part('epoch', now - place.since) / 10);
+    pause := make_interval(
+        secs => least(greatest(pace * (0.2 + 0.6 * ahead), 0.001 * (ahead + 1)), longest, 2));
+    -- Most calls write nothing.
+    if place.expires_at is null or place.expires_at < now + pause + interval '0.5 s' then
+        insert into fencegate.waiter (fence, nonce, expires_at, first_ahead, held_since, slots)
+        values (queue, nonce, now + pause + interval '1 s', ahead, coalesce(held_since, now), slots)
+            on conflict on constraint waiter_pkey do update set expires_at = excluded.expires_at;
+    end if;
+    return pause;
+end;
+$$;
+$file$;
+
+-- sql/leases/leave_queues.sql
+execute $file$
+-- Removes a client from these queues, and with it the waiters that gave up more than a minute ago.
+create or replace function fencegate.leave_queues(queues text[], nonce uuid) returns void
+    language plpgsql volatile
+as $$
+begin
+    delete from fencegate.waiter gone
+     using (select w.fence, w.nonce from fencegate.waiter w
+             where w.fence = any (queues collate "C")
+               and (w.nonce = leave_queues.nonce or w.expires_at < clock_timestamp() - interval '1 min')
+               for update skip locked) w
+     where gone.fence = w.fence and gone.nonce = w.nonce;
+end;
+$$;
 $file$;
 
 -- sql/leases/limit_idle_time.sql
@@ -933,11 +1515,20 @@ $file$;
 
 -- sql/leases/release.sql
 execute $file$
--- The work of fencegate.release. Where the owner of the schema may not end a session that still writes, it raises 55P03.
-create or replace function fencegate.release_as_owner(fence text, token text, end_writers boolean, unused boolean) returns boolean
+-- The work of fencegate.release. Where the owner of the schema may not end a session that still writes, it
+-- raises 55P03.
+create or replace function fencegate.release_as_owner(
+    fence text, token text, end_writers boolean, unused boolean,
+    failed boolean default false, exit_code int default null, job boolean default false
+) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off
 as $$
 declare
+    hash bytea := fencegate.token_hash(token);
+    -- Null for a lease that was not used: it must not count as a run that succeeded.
+    outcome text := case when failed or exit_code <> 0 then 'failed'
+                         when unused is not true then 'released' end;
     seen fencegate.current_token;
     next fencegate.current_token;
 begin
@@ -946,42 +1537,94 @@ begin
         perform fencegate.wait_for_writers(fence, token);
     end if;
     loop
-        select * into seen from fencegate.current_token t where t.name = fence collate "C" and t.holder = fencegate.token_hash(token);
+        select * into seen from fencegate.current_token t where t.name = fence collate "C" and t.holder = hash;
         if not found then
             perform fencegate.require_durable_commit();
+            perform fencegate.record_late_release(fence, hash, outcome, exit_code, job);
             return false;
         end if;
         next := seen;
         next.holder := null;
         next.ttl := null;
-        next.once := case when not unused then seen.once end;
+        next.lock_ttl := null;
+        next.once := case when unused is not true then seen.once end;
         if fencegate.replace_token(seen, next) then
+            perform fencegate.record_lease(seen, outcome, exit_code, job), fencegate.wake_next(fence);
             return true;
         end if;
     end loop;
 end;
 $$;
 
--- Releases a fence: after the commit nothing is written under the token any more, not even by a delayed duplicate of an old request.
--- Returns false if the lease was over already.
+-- Releases a fence: after the commit nothing is written under the token any more, not even by a delayed
+-- duplicate of an old request. Returns false if the lease was over already.
 --
--- A fence that was acquired with `once` stays reserved, unless it was `unused`: then the job has not begun, and another client may run it.
+-- A fence that was acquired with `once` stays reserved, unless it was `unused`: then the job has not begun,
+-- and another client may run it.
 --
--- A transaction that still writes under the token is disconnected after half a second. With `end_writers => false` it stays, and the call
--- fails with object_in_use: the client has forgotten to commit.
-create or replace function fencegate.release(fence text, token text, end_writers boolean default true, unused boolean default false) returns boolean
+-- A transaction that still writes under the token is disconnected after half a second. With
+-- `end_writers => false` it stays, and the call fails with object_in_use: the client has forgotten to commit.
+--
+-- `failed`, `exit_code` and `job` are for the view fencegate.history. An exit code implies a job, and one
+-- other than 0 a failure.
+create or replace function fencegate.release(
+    fence text, token text, end_writers boolean default true, unused boolean default false,
+    failed boolean default false, exit_code int default null, job boolean default false
+) returns boolean
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
     writers text;
 begin
-    return fencegate.release_as_owner(fence, token, end_writers, unused);
-exception when lock_not_available then
-    get stacked diagnostics writers = pg_exception_detail;
-    if not fencegate.end_own_sessions(writers) then
-        raise;
+    if (unused or failed or job) is not true and exit_code is null then
+        if fencegate.release_idle(fence, token) then
+            return true;
+        end if;
     end if;
-    return fencegate.release_as_owner(fence, token, end_writers, unused);
+    begin
+        return fencegate.release_as_owner(fence, token, end_writers, unused, failed, exit_code, job);
+    exception when lock_not_available then
+        get stacked diagnostics writers = pg_exception_detail;
+        if not fencegate.end_own_sessions(writers) then
+            raise;
+        end if;
+        return fencegate.release_as_owner(fence, token, end_writers, unused, failed, exit_code, job);
+    end;
+end;
+$$;
+$file$;
+
+-- sql/leases/release_idle.sql
+execute $file$
+-- The fast path of fencegate.release: the token is current, and no transaction writes under it. In all other
+-- cases it returns false, and the caller takes the general path.
+--
+-- The steps are those of fencegate.replace_token. Server run and timeline stay: they matter only while there
+-- is a holder.
+create or replace function fencegate.release_idle(fence text, token text) returns boolean
+    language plpgsql volatile security definer
+    set search_path = pg_catalog, pg_temp set lock_timeout = '5s' set enable_seqscan = off
+as $$
+declare
+    hash bytea := fencegate.token_hash(token);
+    seen record;
+begin
+    -- Postgres computes the columns before it locks the row, and checks the conditions again afterwards.
+    select fencegate.is_brief(t) as is_brief, fencegate.prepare_handover() into seen
+      from fencegate.current_token t
+     where t.name = fence collate "C"
+       and case when t.holder = hash then pg_try_advisory_xact_lock(fencegate.token_lock(hash)) end
+       for update;
+    if not found then
+        return false;
+    elsif not seen.is_brief then
+        perform fencegate.record_lease(t, 'released')
+           from fencegate.current_token t where t.name = fence collate "C";
+    end if;
+    update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
+     where t.name = fence collate "C";
+    perform fencegate.wake_next(fence);
+    return true;
 end;
 $$;
 $file$;
@@ -995,10 +1638,13 @@ execute $file$
 -- A data folder that was put back from a copy looks like a restart. There expiry ends the leases of then: after a restart, a lease is renewed only
 -- if the server started within ten minutes of its end.
 --
--- For a lock of another service, renew that lock first, then call this: after a restart of the database the token writes again. If the lock was
--- lost and has been acquired again, pass `regained => true`: a client that had it in between, and comes late, is then refused by fencegate.take.
+-- For a lock of another service, renew that lock first, then call this. It extends the time for which clients
+-- of other services wait, and after a restart of the database the token writes again. If the lock was lost and
+-- has been acquired again, pass `regained => true`: fencegate.take then refuses a client that had it in
+-- between, and comes late.
 create or replace function fencegate.renew(fence text, token text, ttl interval default null, regained boolean default false) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off
 as $$
 declare
     hash bytea := fencegate.token_hash(token);
@@ -1007,7 +1653,8 @@ begin
     perform fencegate.require_token(fence, token);
     perform fencegate.require_ttl(coalesce(ttl, '30 s'));
     perform from fencegate.current_token t
-      where t.name = fence collate "C" and t.holder = hash and t.ttl is null and t.server_run = run and not regained;
+      where t.name = fence collate "C" and t.holder = hash and t.expires_at is null and t.server_run = run
+        and not regained;
     if found then
         return true;
     end if;
@@ -1020,21 +1667,62 @@ begin
     perform fencegate.require_durable_commit();
     update fencegate.current_token t
        set ttl = case when t.ttl is not null then coalesce(renew.ttl, t.ttl) end,
-           expires_at = case when t.ttl is not null then clock_timestamp() + coalesce(renew.ttl, t.ttl) end,
+           lock_ttl = case when t.lock_ttl is not null then coalesce(renew.ttl, t.lock_ttl) end,
+           expires_at = case when t.expires_at is not null
+                             then clock_timestamp() + coalesce(renew.ttl, t.ttl, t.lock_ttl) end,
            generation = case when regained then gen_random_uuid() else t.generation end, server_run = run
-     where t.name = fence collate "C" and t.holder = hash
-       and (t.server_run = run
-            or t.timeline = fencegate.timeline()
-               and (t.ttl is null or t.expires_at > pg_postmaster_start_time() - interval '10 min'));
+     where t.name = fence collate "C" and t.holder = hash and fencegate.is_renewable(t, run);
     return found;
+end;
+$$;
+$file$;
+
+-- sql/leases/renew_many.sql
+execute $file$
+-- Renews up to 1,000 leases in one commit, each for its own ttl, and returns their places, from 1. The
+-- conditions are those of fencegate.renew.
+--
+-- It waits for no row, so one fence cannot hold up the others. A lease whose place is missing may therefore
+-- still live: ask fencegate.renew.
+create or replace function fencegate.renew_many(fences text[], tokens text[]) returns int[]
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off
+    set enable_seqscan = off
+as $$
+declare
+    run text := fencegate.server_run();
+    renewed int[];
+begin
+    if (cardinality(fences) = cardinality(tokens) and cardinality(fences) <= 1000) is not true then
+        raise exception 'fences and tokens are two lists of the same length, at most 1000'
+            using errcode = 'invalid_parameter_value';
+    end if;
+    -- A client that stalls before its commit would keep the rows locked.
+    perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
+    with held as materialized (
+        select t.name, w.n
+          from unnest(fences, tokens) with ordinality w(fence, token, n)
+          join fencegate.current_token t on t.name = w.fence collate "C"
+         where t.holder = fencegate.token_hash(w.token) and fencegate.is_renewable(t, run)
+           for no key update of t skip locked
+    ), extended as (
+        update fencegate.current_token t
+           set expires_at = clock_timestamp() + coalesce(t.ttl, t.lock_ttl), server_run = run
+          from held h where t.name = h.name
+    )
+    select array_agg(h.n order by h.n) into renewed from held h;
+    return coalesce(renewed, '{}');
 end;
 $$;
 $file$;
 
 -- sql/leases/replace_token.sql
 execute $file$
--- Replaces the token of a fence, if its row still is what the caller has seen. Every change of hands goes through here: when it
--- returns true, no transaction under the old token can commit any more.
+-- Replaces the token of a fence, if its row still is what the caller has seen. When it returns true, no
+-- transaction under the old token can commit any more.
+--
+-- Every change of hands takes these steps. fencegate.acquire_free, fencegate.release_idle and
+-- fencegate.replace_tokens take them faster, for the cases in which there is no writer to wait for.
 create or replace function fencegate.replace_token(seen fencegate.current_token, next fencegate.current_token) returns boolean
     language plpgsql volatile
 as $$
@@ -1051,7 +1739,9 @@ begin
     update fencegate.current_token t
        set number = next.number, holder = next.holder, generation = next.generation, server_run = run,
            timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
-           ttl = next.ttl, once = next.once, expires_at = clock_timestamp() + next.ttl, service = next.service, label = next.label,
+           ttl = next.ttl, lock_ttl = next.lock_ttl, once = next.once,
+           expires_at = clock_timestamp() + coalesce(next.ttl, next.lock_ttl),
+           service = next.service, label = next.label,
            granted_at = case when next.holder is null then t.granted_at else clock_timestamp() end
      where t.name = seen.name and t.number = seen.number and t.holder is not distinct from seen.holder
        and t.generation = seen.generation
@@ -1070,7 +1760,8 @@ execute $file$
 -- The steps are those of fencegate.replace_token, but it waits for nothing. It leaves a fence alone if a transaction writes under the old token,
 -- if another client is changing the row, or if the row is not as expected: call fencegate.take or fencegate.release for such a fence.
 create or replace function fencegate.replace_tokens(
-    fences text[], released text[], numbers bigint[], server_runs text[], generations uuid[], services text[], labels text[], nonces uuid[]
+    fences text[], released text[], numbers bigint[], server_runs text[], generations uuid[],
+    services text[], labels text[], nonces uuid[], ttls interval[] default null
 ) returns int[]
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
     set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off set enable_seqscan = off
@@ -1079,7 +1770,8 @@ declare
     run text := fencegate.server_run();
     -- The holders whose lock this transaction has; empty where there was none, null where a transaction still writes.
     ended bytea[];
-    replaced int[];
+    change record;
+    replaced int[] := '{}';
 begin
     perform fencegate.prepare_handover();
     ended := array(
@@ -1087,31 +1779,44 @@ begin
           from unnest(fences) with ordinality w(fence, n) left join fencegate.current_token t on t.name = w.fence
          order by w.n);
     -- In a later statement, which sees what was committed before the locks were free.
-    with expected as materialized (
-        select t.name, w.n, w.number,
-               case when w.released is null then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
-          from unnest(fences, released, numbers, server_runs, generations, nonces, ended)
-               with ordinality w(fence, released, number, server_run, generation, nonce, ended, n)
-          join fencegate.current_token t on t.name = w.fence
-         where coalesce(t.holder, '') = w.ended
-           and case when w.released is null
-                    then w.server_run = run and w.generation = t.generation and w.number > t.number and w.number <= 1::bigint << 62
-                         and (t.granted_at + t.once > clock_timestamp()) is not true
-                    else t.holder = fencegate.token_hash(w.released) end
-           for update of t skip locked
-    ), changed as (
+    for change in
+        with expected as materialized (
+            select t.name, t as seen, w.n, w.number, case when w.released is null then w.ttl end as ttl,
+                   case when w.released is null
+                        then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
+              from unnest(fences, released, numbers, server_runs, generations, nonces, ended, services, ttls)
+                   with ordinality w(fence, released, number, server_run, generation, nonce, ended, service,
+                                     ttl, n)
+              join fencegate.current_token t on t.name = w.fence
+             where coalesce(t.holder, '') = w.ended
+               and case when w.released is null
+                        then w.server_run = run and w.generation = t.generation
+                             and w.number > t.number and w.number <= 1::bigint << 62
+                             and (t.granted_at + t.once > clock_timestamp()) is not true
+                             and (w.ttl is null or fencegate.is_ttl(w.ttl)
+                                                   and not fencegate.is_held_elsewhere(t, w.service))
+                        else t.holder = fencegate.token_hash(w.released) end
+               for update of t skip locked
+        )
         update fencegate.current_token t
            set number = coalesce(e.number, t.number), holder = e.holder, server_run = run,
                timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
-               ttl = null, expires_at = null, once = case when e.holder is null then t.once end,
+               ttl = null, lock_ttl = e.ttl, expires_at = clock_timestamp() + e.ttl,
+               once = case when e.holder is null then t.once end,
                service = case when e.holder is null then t.service else left(services[e.n], 200) end,
                label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
                granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
           from expected e where t.name = e.name
-        returning e.n
-    )
-    select array_agg(c.n) into replaced from changed c;
-    return coalesce(replaced, '{}');
+        returning e.n::int, e.seen, t.name, t.holder, t.service
+    loop
+        replaced := replaced || change.n;
+        if change.holder is null then
+            perform fencegate.record_lease(change.seen, 'released'), fencegate.wake_next(change.name);
+        elsif ended[change.n] <> '' then
+            perform fencegate.record_lease(change.seen, 'expired', successor => coalesce(change.service, ''));
+        end if;
+    end loop;
+    return replaced;
 end;
 $$;
 $file$;
@@ -1136,6 +1841,21 @@ end;
 $$;
 $file$;
 
+-- sql/leases/require_nonce.sql
+execute $file$
+-- Raises an error if a request has no nonce.
+create or replace function fencegate.require_nonce(nonce uuid) returns void
+    language plpgsql immutable parallel safe
+as $$
+begin
+    if nonce is null then
+        raise exception 'the nonce is null'
+            using errcode = 'null_value_not_allowed', hint = 'Leave it out, or pass a random UUID.';
+    end if;
+end;
+$$;
+$file$;
+
 -- sql/leases/require_once.sql
 execute $file$
 -- Raises an error if a fence cannot be reserved for so long.
@@ -1144,7 +1864,8 @@ create or replace function fencegate.require_once(once interval) returns void
 as $$
 begin
     if once not between '100 ms' and '1 year' then
-        raise exception 'a fence is reserved for 100 ms to 1 year, not %', once using errcode = 'invalid_parameter_value';
+        raise exception 'once: a fence is reserved for 100 ms to 1 year, not %', once
+            using errcode = 'invalid_parameter_value';
     end if;
 end;
 $$;
@@ -1157,11 +1878,21 @@ create or replace function fencegate.require_ttl(ttl interval) returns void
     language plpgsql immutable parallel safe
 as $$
 begin
-    if ttl is null or ttl not between '100 ms' and '1 day' then
-        raise exception 'a lease lasts from 100 ms to 1 day, not %', coalesce(ttl::text, 'null') using errcode = 'invalid_parameter_value';
+    if fencegate.is_ttl(ttl) is not true then
+        raise exception 'ttl: a lease lasts from 100 ms to 1 day, not %', coalesce(ttl::text, 'null')
+            using errcode = 'invalid_parameter_value';
     end if;
 end;
 $$;
+$file$;
+
+-- sql/leases/slot_queue.sql
+execute $file$
+-- Returns the name of the queue that all slots of one name share, given one of them: `export.slot-/` for
+-- `export.slot-2`. No fence has such a name.
+create or replace function fencegate.slot_queue(slot text) returns text
+    language sql immutable parallel safe
+    return rtrim(slot, '0123456789') || '/';
 $file$;
 
 -- sql/leases/take.sql
@@ -1169,9 +1900,10 @@ execute $file$
 -- The work of fencegate.take. Where the owner of the schema may not end a session that still writes, it raises 55P03.
 create or replace function fencegate.take_as_owner(
     fence text, number bigint, over bigint, server_run text, generation uuid,
-    service text, label text, nonce uuid, once interval
+    service text, label text, nonce uuid, once interval, ttl interval default null
 ) returns text
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off set jit = off
 as $$
 declare
     run text := fencegate.server_run();
@@ -1179,15 +1911,13 @@ declare
     next fencegate.current_token;
     token text;
 begin
-    if nonce is null then
-        raise exception 'the nonce is null' using errcode = 'null_value_not_allowed', hint = 'Leave it out, or pass a random UUID.';
-    end if;
+    perform fencegate.require_nonce(nonce);
     -- The next ones have to be higher, and fit into a bigint.
     if number > 1::bigint << 62 then
         raise exception 'the number % is above 2^62', number
             using errcode = 'invalid_parameter_value', hint = 'Pass the number of the lock: an etcd create revision, a ZooKeeper czxid.';
     end if;
-    perform fencegate.require_once(once);
+    perform fencegate.require_once(once), fencegate.require_ttl(coalesce(ttl, '30 s'));
     loop
         seen := fencegate.read_fence(fence);
         next := seen;
@@ -1197,9 +1927,15 @@ begin
         next.holder := fencegate.token_hash(token);
         if seen.number = next.number and seen.holder = next.holder then
             perform fencegate.require_durable_commit();
+            if ttl is not null then
+                -- The caller has renewed its lock, too.
+                perform fencegate.renew(fence, token, ttl);
+            end if;
             return token;
         end if;
         if server_run <> run or generation <> seen.generation or over <> seen.number then
+            return null;
+        elsif ttl is not null and fencegate.is_held_elsewhere(seen, service) then
             return null;
         elsif over is null and number <= seen.number then
             -- The answer null would have the program try again for ever.
@@ -1219,12 +1955,14 @@ begin
             next.holder := fencegate.token_hash(token);
         end if;
         next.ttl := null;
+        next.lock_ttl := ttl;
         next.once := once;
         next.service := left(service, 200);
         -- Room for the name of a gateway's client and the number of its lock: later that client has to have the same label.
         next.label := left(label, 250);
         -- If another request has changed the row since, compare again with the same arguments: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
+            perform fencegate.record_lease(seen, 'expired', successor => coalesce(next.service, ''));
             return token;
         end if;
     end loop;
@@ -1245,22 +1983,27 @@ $$;
 --
 -- `once` reserves the fence, as in fencegate.acquire. While another client has reserved it, `take` raises an error: a null would have the
 -- program try again at once.
+--
+-- With `ttl`, the ttl of the lock, the fence is one lock for clients of all services. `take` then returns null
+-- while a lease of another service lives. Those clients in turn wait for this lease, until it has not been
+-- extended by fencegate.renew for so long.
 create or replace function fencegate.take(
     fence text, number bigint default null, over bigint default null, server_run text default null, generation uuid default null,
-    service text default null, label text default null, nonce uuid default gen_random_uuid(), once interval default null
+    service text default null, label text default null, nonce uuid default gen_random_uuid(),
+    once interval default null, ttl interval default null
 ) returns text
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
     writers text;
 begin
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once);
+    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once, ttl);
 exception when lock_not_available then
     get stacked diagnostics writers = pg_exception_detail;
     if not fencegate.end_own_sessions(writers) then
         raise;
     end if;
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once);
+    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once, ttl);
 end;
 $$;
 $file$;
@@ -1311,6 +2054,60 @@ begin
 exception when lock_not_available then
     raise exception 'fence "%": a transaction that this token guards is still open', fence
         using errcode = 'object_in_use', hint = 'Commit it or roll it back, then release the fence.';
+end;
+$$;
+$file$;
+
+-- sql/leases/waiters_ahead.sql
+execute $file$
+-- Returns how many clients came before the one with this nonce, and still wait. With `slot`, only those count
+-- whose limit includes that slot.
+create or replace function fencegate.waiters_ahead(queue text, nonce uuid, slot int default null) returns int
+    language plpgsql volatile
+as $$
+declare
+    joined timestamptz;
+    ahead int;
+begin
+    select w.since into joined from fencegate.waiter w
+     where w.fence = queue collate "C" and w.nonce = waiters_ahead.nonce;
+    select count(*) into ahead from fencegate.waiter w
+     where w.fence = queue collate "C" and w.expires_at > clock_timestamp()
+       and (joined is null or (w.since, w.nonce) < (joined, waiters_ahead.nonce))
+       and (slot is null or w.slots >= slot);
+    return ahead;
+end;
+$$;
+$file$;
+
+-- sql/leases/wake_key.sql
+execute $file$
+-- Returns the payload of the notification that wakes the waiter with this nonce. It is a hash, because every
+-- session may listen, and the token can be made from the nonce.
+create or replace function fencegate.wake_key(nonce uuid) returns text
+    language sql stable parallel safe
+    return left(encode(sha256(convert_to(nonce::text, 'UTF8')), 'hex'), 16);
+$file$;
+
+-- sql/leases/wake_next.sql
+execute $file$
+-- Notifies the first waiter of a fence at the commit, on the channel `fencegate`. That only ends its pause
+-- early: a waiter that does not listen gets the fence with its next call. Without a waiter nothing is sent,
+-- since transactions that notify commit one at a time.
+create or replace function fencegate.wake_next(fence text) returns void
+    language plpgsql volatile
+as $$
+declare
+    queues text[] := array[fence, fencegate.slot_queue(fence)];
+begin
+    -- A third of the cost of the statement below, for a fence without waiters.
+    perform from fencegate.waiter w where w.fence = any (queues collate "C");
+    if found then
+        perform pg_notify('fencegate', fencegate.wake_key(first.nonce))
+           from (select w.nonce from fencegate.waiter w
+                  where w.fence = any (queues collate "C") and w.expires_at > clock_timestamp()
+                  order by w.since, w.nonce limit 1) first;
+    end if;
 end;
 $$;
 $file$;
@@ -2762,6 +3559,7 @@ execute $file$
 grant execute on function
     fencegate.record_rejections(text, text[], text[], text[], bigint[], bigint[], bigint[], bigint[])
 to public;
+grant select on fencegate.history, fencegate.rejections, fencegate.troubled_fences to public;
 $file$;
 
 -- sql/install/grants.sql
@@ -2773,25 +3571,35 @@ $file$;
 -- sql/leases/grants.sql
 execute $file$
 -- The functions of this folder that programs may call.
-grant execute on function
-    fencegate.acquire(text, interval, text, uuid, bigint, interval),
-    fencegate.acquire_as_owner(text, interval, text, uuid, bigint, interval),
-    fencegate.renew(text, text, interval, boolean),
-    fencegate.acquire_many(text[], interval, text, uuid, boolean, bigint),
-    fencegate.release(text, text, boolean, boolean),
-    fencegate.acquire_many_as_owner(text[], interval, text, uuid, boolean, bigint),
-    fencegate.release_as_owner(text, text, boolean, boolean),
-    fencegate.replace_tokens(text[], text[], bigint[], text[], uuid[], text[], text[], uuid[]),
-    fencegate.take(text, bigint, bigint, text, uuid, text, text, uuid, interval),
-    fencegate.take_as_owner(text, bigint, bigint, text, uuid, text, text, uuid, interval),
-    fencegate.end_own_sessions(text),
-    fencegate.writers(bigint),
-    fencegate.missing_grant(),
-    fencegate.fence_state(text),
-    fencegate.clock()
+grant execute on routine
+    fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.wait, fencegate.wake_key,
+    fencegate.take, fencegate.fence_state, fencegate.replace_tokens,
+    fencegate.renew, fencegate.renew_many, fencegate.release, fencegate.missing_grant
 to public;
-grant execute on procedure fencegate.wait(text, interval, interval, text, text) to public;
 grant select on fencegate.fences to public;
+
+-- These and the view call the following with the program's own rights.
+grant execute on function
+    fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
+    fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
+    fencegate.release_as_owner, fencegate.end_own_sessions, fencegate.writers,
+    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.count_waiters
+to public;
+
+-- Functions of an earlier release that a migration has kept, because a user's view or function calls them.
+do $$
+declare
+    kept regprocedure;
+begin
+    for kept in
+        select p.oid from pg_proc p
+         where p.pronamespace = 'fencegate'::regnamespace
+           and p.proname in ('take_v1', 'acquire_many_v1', 'release_v1')
+    loop
+        execute format('grant execute on function %s to public', kept);
+    end loop;
+end;
+$$;
 $file$;
 
 -- sql/schemas/grants.sql

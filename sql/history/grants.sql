@@ -2,3 +2,4 @@
 grant execute on function
     fencegate.record_rejections(text, text[], text[], text[], bigint[], bigint[], bigint[], bigint[])
 to public;
+grant select on fencegate.history, fencegate.rejections, fencegate.troubled_fences to public;

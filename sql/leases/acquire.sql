@@ -4,6 +4,7 @@ create or replace function fencegate.acquire_as_owner(
     over bigint, once interval
 ) returns text
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off set jit = off
 as $$
 declare
     run text := fencegate.server_run();
@@ -11,11 +12,7 @@ declare
     next fencegate.current_token;
     token text;
 begin
-    if nonce is null then
-        raise exception 'the nonce is null' using errcode = 'null_value_not_allowed', hint = 'Leave it out, or pass a random UUID.';
-    end if;
-    perform fencegate.require_ttl(ttl);
-    perform fencegate.require_once(once);
+    perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     loop
         seen := fencegate.read_fence(fence);
         token := fencegate.make_token(seen.number, nonce, run);
@@ -25,10 +22,8 @@ begin
                 return token;
             end if;
         end if;
-        -- A lease of another timeline is over, even before it expires: see fencegate.renew.
-        if seen.holder is not null and (seen.ttl is null or seen.expires_at > clock_timestamp())
-           and (seen.server_run = run or seen.timeline = fencegate.timeline()) then
-            if seen.ttl is null then
+        if fencegate.is_held(seen) then
+            if seen.expires_at is null then
                 raise exception '% is held by a lock in %: acquire it there, or release it by force', fence,
                     coalesce(seen.service, 'another service')
                     using errcode = 'ZF007', hint = 'If its holder is gone: select fencegate.force_release(...)';
@@ -43,11 +38,13 @@ begin
         token := fencegate.make_token(next.number, nonce, run);
         next.holder := fencegate.token_hash(token);
         next.ttl := ttl;
+        next.lock_ttl := null;
         next.once := once;
         next.service := 'postgres';
         next.label := left(label, 200);
         -- If another request has changed the row since, look again: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
+            perform fencegate.record_lease(seen, 'expired', successor => 'postgres');
             return token;
         end if;
     end loop;
@@ -55,7 +52,7 @@ end;
 $$;
 
 -- Acquires a fence: returns its token, or null while another client holds it. The lease lasts for `ttl` unless it is renewed.
--- Raises an error if the holder has a lock of another service: this database does not learn when that lock expires.
+-- Raises an error if the holder called fencegate.take without a ttl: nothing tells when its lock expires.
 --
 -- A request that is repeated with the same nonce, because its answer was lost, returns the same token.
 --
@@ -71,14 +68,23 @@ create or replace function fencegate.acquire(
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
+    token text;
     writers text;
 begin
-    return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
-exception when lock_not_available then
-    get stacked diagnostics writers = pg_exception_detail;
-    if not fencegate.end_own_sessions(writers) then
-        raise;
+    if over is null and once is null then
+        token := fencegate.acquire_free(fence, ttl, label, nonce, false);
+        if token is not null then
+            return token;
+        end if;
     end if;
-    return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
+    begin
+        return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
+    exception when lock_not_available then
+        get stacked diagnostics writers = pg_exception_detail;
+        if not fencegate.end_own_sessions(writers) then
+            raise;
+        end if;
+        return fencegate.acquire_as_owner(fence, ttl, label, nonce, over, once);
+    end;
 end;
 $$;

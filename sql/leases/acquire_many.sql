@@ -1,37 +1,34 @@
 -- The work of fencegate.acquire_many. `writers`: for fencegate.end_own_sessions.
 create or replace function fencegate.acquire_many_as_owner(
     fences text[], ttl interval, label text, nonce uuid, waits boolean, over bigint,
-    out tokens text[], out pause interval, out writers text
+    once interval default null, out tokens text[], out pause interval, out writers text
 )
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
 as $$
 declare
     wanted text;
     request uuid;
     token text;
     acquired jsonb := '{}';
-    joined timestamptz;
-    ahead bigint;
+    ahead int := 0;
+    seen fencegate.current_token;
 begin
     if coalesce(array_ndims(fences), 0) <> 1 or array_position(fences, null) is not null then
         raise exception 'fences is not a list of names' using errcode = 'invalid_parameter_value';
     end if;
+    -- Also for a client that has to queue.
+    perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     begin
         -- In the same order for every client: requests for the same fences wait for each other's rows.
         for wanted in select distinct f collate "C" from unnest(fences) f order by 1 loop
-            -- With the nonce itself, several fences would have the same token.
-            request := case cardinality(fences) when 1 then nonce
-                else encode(substr(sha256(uuid_send(nonce) || convert_to(wanted, 'UTF8')), 1, 16), 'hex')::uuid end;
-            joined := (select w.since from fencegate.waiter w where w.fence = wanted and w.nonce = acquire_many_as_owner.nonce);
-            ahead := (select count(*) from fencegate.waiter w
-                       where w.fence = wanted and w.nonce <> acquire_many_as_owner.nonce and w.expires_at > clock_timestamp()
-                         and (joined is null or (w.since, w.nonce) < (joined, acquire_many_as_owner.nonce)));
+            request := case cardinality(fences) when 1 then nonce else fencegate.fence_nonce(nonce, wanted) end;
+            ahead := fencegate.waiters_ahead(wanted, nonce);
+            select * into seen from fencegate.current_token t where t.name = wanted;
             -- A client whose answer was lost has the fence already.
-            token := case when ahead = 0 or exists (
-                    select from fencegate.current_token t
-                     where t.name = wanted and t.expires_at > clock_timestamp()
-                       and t.holder = fencegate.token_hash(fencegate.make_token(t.number, request, t.server_run)))
-                then fencegate.acquire_as_owner(wanted, ttl, label, request, over, null) end;
+            token := case
+                when ahead = 0 or seen.expires_at > clock_timestamp() and fencegate.is_granted_to(seen, request)
+                then fencegate.acquire_as_owner(wanted, ttl, label, request, over, once) end;
             if token is null then
                 exit when acquired = '{}';
                 -- Gives the others back.
@@ -46,39 +43,48 @@ begin
     end;
     if token is not null then
         tokens := array(select acquired ->> f from unnest(fences) with ordinality a(f, n) order by n);
-        delete from fencegate.waiter w
-         where w.fence = any (fences) and (w.nonce = acquire_many_as_owner.nonce or w.expires_at < clock_timestamp() - interval '1 min');
     elsif waits then
-        -- The first one looks often. Behind it there is more time, and so there is for a lock that is held for long.
-        pause := least((0.01 + 0.04 * random()) * (ahead + 1) * greatest(1, extract(epoch from clock_timestamp() - joined) / 10), 2) * interval '1 s';
-        insert into fencegate.waiter as w (fence, nonce, expires_at) values (wanted, nonce, clock_timestamp() + pause + interval '1 s')
-            on conflict on constraint waiter_pkey do update set expires_at = excluded.expires_at
-            where w.expires_at < excluded.expires_at - interval '0.5 s';
-    else
-        delete from fencegate.waiter w where w.fence = any (fences) and w.nonce = acquire_many_as_owner.nonce;
+        pause := fencegate.join_queue(wanted, nonce, ahead, seen.granted_at);
+        return;
     end if;
+    perform fencegate.leave_queues(fences, nonce);
 end;
 $$;
 
--- Acquires several fences, or one: all or none, so that two clients cannot wait for each other. Returns their tokens in the same order. While
--- another client holds one of them, `tokens` is null: call again after `pause`, with the same nonce.
+-- Acquires several fences, or one: all or none, so that two clients cannot wait for each other. Returns their
+-- tokens in the same order. While another client holds or has reserved one of them, `tokens` is null: call
+-- again after `pause`, with the same nonce.
 --
--- Waiters get a fence in the order in which they came. A client has a place in the queue of the fence that it could not get, until it fails to
--- call again. Pass `waits => false` to ask only once, and with the last call before giving up.
+-- Waiters get a fence in the order in which they came. A client has a place in the queue of the fence that it
+-- could not get, until it fails to call again. Pass `waits => false` to ask only once, and with the last call
+-- before giving up.
 --
--- With `over`, a single fence has to have this number still: see fencegate.acquire.
+-- `over` is for a single fence. It and `once` are as in fencegate.acquire.
 create or replace function fencegate.acquire_many(
-    fences text[], ttl interval default '30 s', label text default null, nonce uuid default gen_random_uuid(), waits boolean default true,
-    over bigint default null, out tokens text[], out pause interval
+    fences text[], ttl interval default '30 s', label text default null, nonce uuid default gen_random_uuid(),
+    waits boolean default true, over bigint default null, once interval default null,
+    out tokens text[], out pause interval
 )
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
     writers text;
 begin
+    if cardinality(fences) = 1 and over is null and once is null then
+        begin
+            tokens := array[fencegate.acquire_free(fences[1], ttl, label, nonce, true)];
+        exception when lock_not_available then
+            -- The whole table was locked for five seconds.
+            pause := case when waits then interval '50 ms' end;
+            return;
+        end;
+        if tokens[1] is not null then
+            return;
+        end if;
+    end if;
     loop
         select a.tokens, a.pause, a.writers into tokens, pause, writers
-          from fencegate.acquire_many_as_owner(fences, ttl, label, nonce, waits, over) a;
+          from fencegate.acquire_many_as_owner(fences, ttl, label, nonce, waits, over, once) a;
         -- The next call finds the fence free.
         exit when fencegate.end_own_sessions(writers) is not true or waits;
     end loop;

@@ -9,8 +9,9 @@
 --   2. The new row has another generation. So a client that read the fence's state before, and comes late, is refused by fencegate.take.
 --   3. No transaction writes under the old token. After a release none does. An expired token may still write, so its advisory lock is taken
 --      exclusively first; a fence whose lock is not free stays.
---   4. A living lease stays, and so does a fence that is reserved. One of another lock service has no expiry in this table. Its row stays until the lease is released, or until its
---      holder has not renewed it for a while after a restart of the server.
+--   4. A living lease stays, and so does a fence that is reserved. A token from fencegate.take without a ttl
+--      has no expiry. Its row stays until it is released, or until its holder has not renewed it for a while
+--      after a restart of the server.
 create or replace function fencegate.delete_idle_fences(idle interval default '30 days') returns bigint
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
 as $$
@@ -18,7 +19,7 @@ declare
     before timestamptz := clock_timestamp() - idle;
     -- Without the table's file, which `vacuum full` changes.
     started text := split_part(fencegate.server_run(), ' ', 1);
-    seen record;
+    seen fencegate.current_token;
     highest bigint := 0;
     deleted bigint := 0;
     token_locks int := 0;
@@ -30,9 +31,9 @@ begin
         return 0;
     end if;
     for seen in
-        select t.name, t.number, t.holder from fencegate.current_token t
+        select * from fencegate.current_token t
          where case when t.holder is null then coalesce(t.granted_at, t.expires_at, '-infinity')
-                    when t.ttl is not null then t.expires_at
+                    when t.expires_at is not null then fencegate.lease_end(t)
                     when split_part(t.server_run, ' ', 1) <> started then pg_postmaster_start_time() end < before
            and (t.granted_at + t.once > clock_timestamp()) is not true
            for update skip locked
@@ -40,6 +41,7 @@ begin
         if seen.holder is not null then
             continue when not pg_try_advisory_xact_lock(fencegate.token_lock(seen.holder));
             token_locks := token_locks + 1;
+            perform fencegate.record_lease(seen, 'expired');
         end if;
         delete from fencegate.current_token t where t.name = seen.name;
         highest := greatest(highest, seen.number);

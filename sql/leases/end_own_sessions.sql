@@ -1,7 +1,7 @@
 -- Ends the sessions that still write under a replaced lease, as far as the caller may: each role may end its own. `key` is that of the token's
 -- advisory lock, from the error of fencegate.end_writers. Returns whether a session was ended.
 create or replace function fencegate.end_own_sessions(key text) returns boolean
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
+    language plpgsql volatile strict set search_path = pg_catalog, pg_temp
 as $$
 declare
     writer int;

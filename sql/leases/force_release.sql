@@ -5,6 +5,7 @@
 -- then keeps its lease.
 create or replace function fencegate.force_release(fence text, number bigint default null) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off set jit = off
 as $$
 declare
     seen fencegate.current_token;
@@ -14,14 +15,20 @@ begin
         seen := fencegate.read_fence(fence);
         if number <> seen.number then
             update fencegate.current_token t set generation = gen_random_uuid() where t.name = fence collate "C";
+            -- The next holder of the deleted lock was faster: see fencegate.record_late_release.
+            update fencegate.ended_lease e set outcome = 'forced'
+             where e.fence = force_release.fence collate "C" and e.outcome = 'expired'
+               and e.number = force_release.number and e.release_due_at > clock_timestamp();
             return false;
         end if;
         next := seen;
         next.holder := null;
         next.ttl := null;
+        next.lock_ttl := null;
         next.once := null;
         next.generation := gen_random_uuid();
         if fencegate.replace_token(seen, next) then
+            perform fencegate.record_lease(seen, 'forced'), fencegate.wake_next(fence);
             return seen.holder is not null;
         end if;
     end loop;

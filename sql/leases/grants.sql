@@ -1,20 +1,30 @@
 -- The functions of this folder that programs may call.
-grant execute on function
-    fencegate.acquire(text, interval, text, uuid, bigint, interval),
-    fencegate.acquire_as_owner(text, interval, text, uuid, bigint, interval),
-    fencegate.renew(text, text, interval, boolean),
-    fencegate.acquire_many(text[], interval, text, uuid, boolean, bigint),
-    fencegate.release(text, text, boolean, boolean),
-    fencegate.acquire_many_as_owner(text[], interval, text, uuid, boolean, bigint),
-    fencegate.release_as_owner(text, text, boolean, boolean),
-    fencegate.replace_tokens(text[], text[], bigint[], text[], uuid[], text[], text[], uuid[]),
-    fencegate.take(text, bigint, bigint, text, uuid, text, text, uuid, interval),
-    fencegate.take_as_owner(text, bigint, bigint, text, uuid, text, text, uuid, interval),
-    fencegate.end_own_sessions(text),
-    fencegate.writers(bigint),
-    fencegate.missing_grant(),
-    fencegate.fence_state(text),
-    fencegate.clock()
+grant execute on routine
+    fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.wait, fencegate.wake_key,
+    fencegate.take, fencegate.fence_state, fencegate.replace_tokens,
+    fencegate.renew, fencegate.renew_many, fencegate.release, fencegate.missing_grant
 to public;
-grant execute on procedure fencegate.wait(text, interval, interval, text, text) to public;
 grant select on fencegate.fences to public;
+
+-- These and the view call the following with the program's own rights.
+grant execute on function
+    fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
+    fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
+    fencegate.release_as_owner, fencegate.end_own_sessions, fencegate.writers,
+    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.count_waiters
+to public;
+
+-- Functions of an earlier release that a migration has kept, because a user's view or function calls them.
+do $$
+declare
+    kept regprocedure;
+begin
+    for kept in
+        select p.oid from pg_proc p
+         where p.pronamespace = 'fencegate'::regnamespace
+           and p.proname in ('take_v1', 'acquire_many_v1', 'release_v1')
+    loop
+        execute format('grant execute on function %s to public', kept);
+    end loop;
+end;
+$$;

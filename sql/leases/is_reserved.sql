@@ -3,4 +3,4 @@
 create or replace function fencegate.is_reserved(seen fencegate.current_token, nonce uuid) returns boolean
     language sql volatile
     return seen.granted_at + seen.once > clock_timestamp()
-           and seen.holder is distinct from fencegate.token_hash(fencegate.make_token(seen.number, nonce, seen.server_run));
+           and fencegate.is_granted_to(seen, nonce) is not true;

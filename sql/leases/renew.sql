@@ -5,10 +5,13 @@
 -- A data folder that was put back from a copy looks like a restart. There expiry ends the leases of then: after a restart, a lease is renewed only
 -- if the server started within ten minutes of its end.
 --
--- For a lock of another service, renew that lock first, then call this: after a restart of the database the token writes again. If the lock was
--- lost and has been acquired again, pass `regained => true`: a client that had it in between, and comes late, is then refused by fencegate.take.
+-- For a lock of another service, renew that lock first, then call this. It extends the time for which clients
+-- of other services wait, and after a restart of the database the token writes again. If the lock was lost and
+-- has been acquired again, pass `regained => true`: fencegate.take then refuses a client that had it in
+-- between, and comes late.
 create or replace function fencegate.renew(fence text, token text, ttl interval default null, regained boolean default false) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off
 as $$
 declare
     hash bytea := fencegate.token_hash(token);
@@ -17,7 +20,8 @@ begin
     perform fencegate.require_token(fence, token);
     perform fencegate.require_ttl(coalesce(ttl, '30 s'));
     perform from fencegate.current_token t
-      where t.name = fence collate "C" and t.holder = hash and t.ttl is null and t.server_run = run and not regained;
+      where t.name = fence collate "C" and t.holder = hash and t.expires_at is null and t.server_run = run
+        and not regained;
     if found then
         return true;
     end if;
@@ -30,12 +34,11 @@ begin
     perform fencegate.require_durable_commit();
     update fencegate.current_token t
        set ttl = case when t.ttl is not null then coalesce(renew.ttl, t.ttl) end,
-           expires_at = case when t.ttl is not null then clock_timestamp() + coalesce(renew.ttl, t.ttl) end,
+           lock_ttl = case when t.lock_ttl is not null then coalesce(renew.ttl, t.lock_ttl) end,
+           expires_at = case when t.expires_at is not null
+                             then clock_timestamp() + coalesce(renew.ttl, t.ttl, t.lock_ttl) end,
            generation = case when regained then gen_random_uuid() else t.generation end, server_run = run
-     where t.name = fence collate "C" and t.holder = hash
-       and (t.server_run = run
-            or t.timeline = fencegate.timeline()
-               and (t.ttl is null or t.expires_at > pg_postmaster_start_time() - interval '10 min'));
+     where t.name = fence collate "C" and t.holder = hash and fencegate.is_renewable(t, run);
     return found;
 end;
 $$;

@@ -1,5 +1,8 @@
--- Replaces the token of a fence, if its row still is what the caller has seen. Every change of hands goes through here: when it
--- returns true, no transaction under the old token can commit any more.
+-- Replaces the token of a fence, if its row still is what the caller has seen. When it returns true, no
+-- transaction under the old token can commit any more.
+--
+-- Every change of hands takes these steps. fencegate.acquire_free, fencegate.release_idle and
+-- fencegate.replace_tokens take them faster, for the cases in which there is no writer to wait for.
 create or replace function fencegate.replace_token(seen fencegate.current_token, next fencegate.current_token) returns boolean
     language plpgsql volatile
 as $$
@@ -16,7 +19,9 @@ begin
     update fencegate.current_token t
        set number = next.number, holder = next.holder, generation = next.generation, server_run = run,
            timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
-           ttl = next.ttl, once = next.once, expires_at = clock_timestamp() + next.ttl, service = next.service, label = next.label,
+           ttl = next.ttl, lock_ttl = next.lock_ttl, once = next.once,
+           expires_at = clock_timestamp() + coalesce(next.ttl, next.lock_ttl),
+           service = next.service, label = next.label,
            granted_at = case when next.holder is null then t.granted_at else clock_timestamp() end
      where t.name = seen.name and t.number = seen.number and t.holder is not distinct from seen.holder
        and t.generation = seen.generation

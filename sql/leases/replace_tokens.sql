@@ -4,7 +4,8 @@
 -- The steps are those of fencegate.replace_token, but it waits for nothing. It leaves a fence alone if a transaction writes under the old token,
 -- if another client is changing the row, or if the row is not as expected: call fencegate.take or fencegate.release for such a fence.
 create or replace function fencegate.replace_tokens(
-    fences text[], released text[], numbers bigint[], server_runs text[], generations uuid[], services text[], labels text[], nonces uuid[]
+    fences text[], released text[], numbers bigint[], server_runs text[], generations uuid[],
+    services text[], labels text[], nonces uuid[], ttls interval[] default null
 ) returns int[]
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
     set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off set enable_seqscan = off
@@ -13,7 +14,8 @@ declare
     run text := fencegate.server_run();
     -- The holders whose lock this transaction has; empty where there was none, null where a transaction still writes.
     ended bytea[];
-    replaced int[];
+    change record;
+    replaced int[] := '{}';
 begin
     perform fencegate.prepare_handover();
     ended := array(
@@ -21,30 +23,43 @@ begin
           from unnest(fences) with ordinality w(fence, n) left join fencegate.current_token t on t.name = w.fence
          order by w.n);
     -- In a later statement, which sees what was committed before the locks were free.
-    with expected as materialized (
-        select t.name, w.n, w.number,
-               case when w.released is null then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
-          from unnest(fences, released, numbers, server_runs, generations, nonces, ended)
-               with ordinality w(fence, released, number, server_run, generation, nonce, ended, n)
-          join fencegate.current_token t on t.name = w.fence
-         where coalesce(t.holder, '') = w.ended
-           and case when w.released is null
-                    then w.server_run = run and w.generation = t.generation and w.number > t.number and w.number <= 1::bigint << 62
-                         and (t.granted_at + t.once > clock_timestamp()) is not true
-                    else t.holder = fencegate.token_hash(w.released) end
-           for update of t skip locked
-    ), changed as (
+    for change in
+        with expected as materialized (
+            select t.name, t as seen, w.n, w.number, case when w.released is null then w.ttl end as ttl,
+                   case when w.released is null
+                        then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
+              from unnest(fences, released, numbers, server_runs, generations, nonces, ended, services, ttls)
+                   with ordinality w(fence, released, number, server_run, generation, nonce, ended, service,
+                                     ttl, n)
+              join fencegate.current_token t on t.name = w.fence
+             where coalesce(t.holder, '') = w.ended
+               and case when w.released is null
+                        then w.server_run = run and w.generation = t.generation
+                             and w.number > t.number and w.number <= 1::bigint << 62
+                             and (t.granted_at + t.once > clock_timestamp()) is not true
+                             and (w.ttl is null or fencegate.is_ttl(w.ttl)
+                                                   and not fencegate.is_held_elsewhere(t, w.service))
+                        else t.holder = fencegate.token_hash(w.released) end
+               for update of t skip locked
+        )
         update fencegate.current_token t
            set number = coalesce(e.number, t.number), holder = e.holder, server_run = run,
                timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
-               ttl = null, expires_at = null, once = case when e.holder is null then t.once end,
+               ttl = null, lock_ttl = e.ttl, expires_at = clock_timestamp() + e.ttl,
+               once = case when e.holder is null then t.once end,
                service = case when e.holder is null then t.service else left(services[e.n], 200) end,
                label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
                granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
           from expected e where t.name = e.name
-        returning e.n
-    )
-    select array_agg(c.n) into replaced from changed c;
-    return coalesce(replaced, '{}');
+        returning e.n::int, e.seen, t.name, t.holder, t.service
+    loop
+        replaced := replaced || change.n;
+        if change.holder is null then
+            perform fencegate.record_lease(change.seen, 'released'), fencegate.wake_next(change.name);
+        elsif ended[change.n] <> '' then
+            perform fencegate.record_lease(change.seen, 'expired', successor => coalesce(change.service, ''));
+        end if;
+    end loop;
+    return replaced;
 end;
 $$;

@@ -3,8 +3,9 @@ create or replace function fencegate.require_ttl(ttl interval) returns void
     language plpgsql immutable parallel safe
 as $$
 begin
-    if ttl is null or ttl not between '100 ms' and '1 day' then
-        raise exception 'a lease lasts from 100 ms to 1 day, not %', coalesce(ttl::text, 'null') using errcode = 'invalid_parameter_value';
+    if fencegate.is_ttl(ttl) is not true then
+        raise exception 'ttl: a lease lasts from 100 ms to 1 day, not %', coalesce(ttl::text, 'null')
+            using errcode = 'invalid_parameter_value';
     end if;
 end;
 $$;

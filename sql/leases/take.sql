@@ -1,9 +1,10 @@
 -- The work of fencegate.take. Where the owner of the schema may not end a session that still writes, it raises 55P03.
 create or replace function fencegate.take_as_owner(
     fence text, number bigint, over bigint, server_run text, generation uuid,
-    service text, label text, nonce uuid, once interval
+    service text, label text, nonce uuid, once interval, ttl interval default null
 ) returns text
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off set jit = off
 as $$
 declare
     run text := fencegate.server_run();
@@ -11,15 +12,13 @@ declare
     next fencegate.current_token;
     token text;
 begin
-    if nonce is null then
-        raise exception 'the nonce is null' using errcode = 'null_value_not_allowed', hint = 'Leave it out, or pass a random UUID.';
-    end if;
+    perform fencegate.require_nonce(nonce);
     -- The next ones have to be higher, and fit into a bigint.
     if number > 1::bigint << 62 then
         raise exception 'the number % is above 2^62', number
             using errcode = 'invalid_parameter_value', hint = 'Pass the number of the lock: an etcd create revision, a ZooKeeper czxid.';
     end if;
-    perform fencegate.require_once(once);
+    perform fencegate.require_once(once), fencegate.require_ttl(coalesce(ttl, '30 s'));
     loop
         seen := fencegate.read_fence(fence);
         next := seen;
@@ -29,9 +28,15 @@ begin
         next.holder := fencegate.token_hash(token);
         if seen.number = next.number and seen.holder = next.holder then
             perform fencegate.require_durable_commit();
+            if ttl is not null then
+                -- The caller has renewed its lock, too.
+                perform fencegate.renew(fence, token, ttl);
+            end if;
             return token;
         end if;
         if server_run <> run or generation <> seen.generation or over <> seen.number then
+            return null;
+        elsif ttl is not null and fencegate.is_held_elsewhere(seen, service) then
             return null;
         elsif over is null and number <= seen.number then
             -- The answer null would have the program try again for ever.
@@ -51,12 +56,14 @@ begin
             next.holder := fencegate.token_hash(token);
         end if;
         next.ttl := null;
+        next.lock_ttl := ttl;
         next.once := once;
         next.service := left(service, 200);
         -- Room for the name of a gateway's client and the number of its lock: later that client has to have the same label.
         next.label := left(label, 250);
         -- If another request has changed the row since, compare again with the same arguments: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
+            perform fencegate.record_lease(seen, 'expired', successor => coalesce(next.service, ''));
             return token;
         end if;
     end loop;
@@ -77,21 +84,26 @@ $$;
 --
 -- `once` reserves the fence, as in fencegate.acquire. While another client has reserved it, `take` raises an error: a null would have the
 -- program try again at once.
+--
+-- With `ttl`, the ttl of the lock, the fence is one lock for clients of all services. `take` then returns null
+-- while a lease of another service lives. Those clients in turn wait for this lease, until it has not been
+-- extended by fencegate.renew for so long.
 create or replace function fencegate.take(
     fence text, number bigint default null, over bigint default null, server_run text default null, generation uuid default null,
-    service text default null, label text default null, nonce uuid default gen_random_uuid(), once interval default null
+    service text default null, label text default null, nonce uuid default gen_random_uuid(),
+    once interval default null, ttl interval default null
 ) returns text
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
     writers text;
 begin
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once);
+    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once, ttl);
 exception when lock_not_available then
     get stacked diagnostics writers = pg_exception_detail;
     if not fencegate.end_own_sessions(writers) then
         raise;
     end if;
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once);
+    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once, ttl);
 end;
 $$;

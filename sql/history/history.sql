@@ -1,0 +1,12 @@
+-- Who held each fence, from when to when, and how the lease ended. The present holder is included.
+-- fencegate.record_lease says which leases are left out, and fencegate.prune_history how many are kept.
+create or replace view fencegate.history as
+    select e.fence, e.number, e.service, e.label, e.granted_at, e.ended_at, e.outcome, e.exit_code, e.job,
+           e.taken_over_at
+      from fencegate.ended_lease e
+    union all
+    select t.name, t.number, t.service, t.label, t.granted_at,
+           case when not fencegate.is_held(t) then least(fencegate.lease_end(t), fencegate.clock()) end,
+           case when fencegate.is_held(t) then 'held' else 'expired' end, null, t.once is not null, null
+      from fencegate.current_token t
+     where t.holder is not null;

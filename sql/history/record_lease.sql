@@ -1,0 +1,34 @@
+-- Adds a lease to the history, in the transaction that ends it. `ended` is the fence's row from before. It
+-- does nothing if that has no holder, or if there is no outcome.
+--
+-- `successor` is the lock service of the client that has taken the fence over, or '' if it named none.
+create or replace function fencegate.record_lease(
+    ended fencegate.current_token, outcome text, exit_code int default null, job boolean default false,
+    successor text default null
+) returns void
+    language plpgsql volatile
+as $$
+declare
+    now timestamptz := clock_timestamp();
+    is_job boolean := job is true or exit_code is not null or ended.once is not null;
+    release_due_at timestamptz;
+    entry bigint;
+begin
+    if ended.holder is null or outcome is null
+       or outcome = 'released' and not is_job and fencegate.is_brief(ended) then
+        return;
+    end if;
+    if ended.ttl is null and ended.service = successor then
+        -- See fencegate.record_late_release.
+        release_due_at := least(fencegate.lease_end(ended), now + interval '2 s');
+    end if;
+    insert into fencegate.ended_lease (fence, number, service, label, granted_at, ended_at, outcome, exit_code,
+                                       job, taken_over_at, holder, release_due_at)
+    values (ended.name, ended.number, ended.service, ended.label, ended.granted_at,
+            case when outcome in ('expired', 'forced') then least(fencegate.lease_end(ended), now) else now end,
+            outcome, exit_code, is_job, case when successor is not null then now end,
+            case when release_due_at > now then ended.holder end, release_due_at)
+    returning id into entry;
+    perform fencegate.prune_history(ended.name, outcome, entry % 1000 = 0);
+end;
+$$;

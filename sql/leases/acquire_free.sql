@@ -1,0 +1,39 @@
+-- The fast path of fencegate.acquire and fencegate.acquire_many: a fence that was released in this run of the
+-- server, and is not reserved. With `takes_turns` it must have no waiters either. In all other cases, bad
+-- arguments included, it returns null, and the caller takes the general path.
+--
+-- The steps are those of fencegate.replace_token. A fence without a holder has no writers to wait for.
+create or replace function fencegate.acquire_free(
+    fence text, ttl interval, label text, nonce uuid, takes_turns boolean
+) returns text
+    language plpgsql volatile security definer
+    set search_path = pg_catalog, pg_temp set lock_timeout = '5s' set enable_seqscan = off
+as $$
+declare
+    run text := fencegate.server_run();
+    free record;
+begin
+    if (nonce is not null and fencegate.is_ttl(ttl)) is not true then
+        return null;
+    elsif takes_turns then
+        perform from fencegate.waiter w where w.fence = acquire_free.fence collate "C" limit 1;
+        if found then
+            return null;
+        end if;
+    end if;
+    -- Postgres computes the columns before it locks the row, and checks the conditions again afterwards.
+    select fencegate.make_token(t.number + 1, nonce, run) as token, fencegate.prepare_handover() into free
+      from fencegate.current_token t
+     where t.name = fence collate "C" and t.holder is null and t.once is null and t.server_run = run
+       for update skip locked;
+    if not found then
+        return null;
+    end if;
+    update fencegate.current_token t
+       set number = t.number + 1, holder = fencegate.token_hash(free.token), ttl = acquire_free.ttl,
+           expires_at = clock_timestamp() + acquire_free.ttl, service = 'postgres',
+           label = left(acquire_free.label, 200), granted_at = clock_timestamp()
+     where t.name = fence collate "C";
+    return free.token;
+end;
+$$;

@@ -1,0 +1,13 @@
+-- Removes a client from these queues, and with it the waiters that gave up more than a minute ago.
+create or replace function fencegate.leave_queues(queues text[], nonce uuid) returns void
+    language plpgsql volatile
+as $$
+begin
+    delete from fencegate.waiter gone
+     using (select w.fence, w.nonce from fencegate.waiter w
+             where w.fence = any (queues collate "C")
+               and (w.nonce = leave_queues.nonce or w.expires_at < clock_timestamp() - interval '1 min')
+               for update skip locked) w
+     where gone.fence = w.fence and gone.nonce = w.nonce;
+end;
+$$;

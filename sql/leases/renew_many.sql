@@ -1,0 +1,35 @@
+-- Renews up to 1,000 leases in one commit, each for its own ttl, and returns their places, from 1. The
+-- conditions are those of fencegate.renew.
+--
+-- It waits for no row, so one fence cannot hold up the others. A lease whose place is missing may therefore
+-- still live: ask fencegate.renew.
+create or replace function fencegate.renew_many(fences text[], tokens text[]) returns int[]
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off
+    set enable_seqscan = off
+as $$
+declare
+    run text := fencegate.server_run();
+    renewed int[];
+begin
+    if (cardinality(fences) = cardinality(tokens) and cardinality(fences) <= 1000) is not true then
+        raise exception 'fences and tokens are two lists of the same length, at most 1000'
+            using errcode = 'invalid_parameter_value';
+    end if;
+    -- A client that stalls before its commit would keep the rows locked.
+    perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
+    with held as materialized (
+        select t.name, w.n
+          from unnest(fences, tokens) with ordinality w(fence, token, n)
+          join fencegate.current_token t on t.name = w.fence collate "C"
+         where t.holder = fencegate.token_hash(w.token) and fencegate.is_renewable(t, run)
+           for no key update of t skip locked
+    ), extended as (
+        update fencegate.current_token t
+           set expires_at = clock_timestamp() + coalesce(t.ttl, t.lock_ttl), server_run = run
+          from held h where t.name = h.name
+    )
+    select array_agg(h.n order by h.n) into renewed from held h;
+    return coalesce(renewed, '{}');
+end;
+$$;

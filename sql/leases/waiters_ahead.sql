@@ -1,0 +1,18 @@
+-- Returns how many clients came before the one with this nonce, and still wait. With `slot`, only those count
+-- whose limit includes that slot.
+create or replace function fencegate.waiters_ahead(queue text, nonce uuid, slot int default null) returns int
+    language plpgsql volatile
+as $$
+declare
+    joined timestamptz;
+    ahead int;
+begin
+    select w.since into joined from fencegate.waiter w
+     where w.fence = queue collate "C" and w.nonce = waiters_ahead.nonce;
+    select count(*) into ahead from fencegate.waiter w
+     where w.fence = queue collate "C" and w.expires_at > clock_timestamp()
+       and (joined is null or (w.since, w.nonce) < (joined, waiters_ahead.nonce))
+       and (slot is null or w.slots >= slot);
+    return ahead;
+end;
+$$;
