@@ -13,7 +13,8 @@ import subprocess
 import sys
 import time
 
-from run import ADAPTERS, TIMEOUT
+from process import TIMEOUT
+from run import ADAPTERS
 
 HOLD = 0.1
 

@@ -1,0 +1,59 @@
+"""The network between one process and its servers: proxies that fail on command."""
+
+from __future__ import annotations
+
+import select
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+
+class Network:
+    def __init__(self) -> None:
+        self.listeners: list[socket.socket] = []
+        # The client's ends of the open connections. Those that are silent lose all data, as behind a NAT
+        # that has forgotten them.
+        self.connections: set[socket.socket] = set()
+        self.silent: set[socket.socket] = set()
+        # Called before an answer of a server is passed on. True closes its connection instead.
+        self.loses_answer: Callable[[], bool] = lambda: False
+
+    def proxy(self, url: str) -> str:
+        """Returns the URL that leads to the same server through this network."""
+        address = urlsplit(url)
+        listener = socket.create_server(("127.0.0.1", 0))
+        self.listeners.append(listener)
+        threading.Thread(target=self.accept, args=[listener, address.port], daemon=True).start()
+        return url.replace(f":{address.port}", f":{listener.getsockname()[1]}")
+
+    def accept(self, listener: socket.socket, port: int) -> None:
+        with suppress(OSError):
+            while True:
+                client, _ = listener.accept()
+                threading.Thread(target=self.serve, args=[client, port], daemon=True).start()
+
+    def serve(self, client: socket.socket, port: int) -> None:
+        self.connections.add(client)
+        with client, suppress(OSError), socket.create_connection(("127.0.0.1", port)) as server:
+            self.forward(client, server)
+            while client in self.silent and client.recv(65536):
+                pass
+        self.connections.remove(client)
+
+    def forward(self, client: socket.socket, server: socket.socket) -> None:
+        for end in (client, server):
+            end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while True:
+            for source in select.select([client, server], [], [])[0]:
+                data = source.recv(65536)
+                if not data or client in self.silent or (source is server and self.loses_answer()):
+                    return
+                (client if source is server else server).sendall(data)
+
+    def close(self) -> None:
+        for listener in self.listeners:
+            with suppress(OSError):
+                listener.shutdown(socket.SHUT_RDWR)  # Ends the thread that waits in `accept`.
+            listener.close()

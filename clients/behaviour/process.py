@@ -1,0 +1,64 @@
+"""A process that uses the tested client through its adapter."""
+
+from __future__ import annotations
+
+import os
+import select
+import subprocess
+import tempfile
+from contextlib import suppress
+
+from network import Network
+
+TIMEOUT = 40
+
+
+class Failure(Exception):
+    """A client did not do what the table says."""
+
+
+class Process:
+    def __init__(self, adapter: list[str], database: str, gateway: str | None) -> None:
+        self.network = Network()
+        environment = {**os.environ, "DATABASE_URL": self.network.proxy(database)}
+        if gateway:
+            environment["GATEWAY_URL"] = self.network.proxy(gateway)
+        self.errors = tempfile.TemporaryFile("a+")
+        pipe = subprocess.PIPE
+        self.child = subprocess.Popen(
+            adapter, env=environment, stdin=pipe, stdout=pipe, stderr=self.errors, text=True
+        )
+        # The fence of its last command.
+        self.fence = ""
+
+    def send(self, command: str) -> None:
+        with suppress(BrokenPipeError):
+            print(command, file=self.child.stdin, flush=True)
+
+    def answer(self) -> str:
+        assert self.child.stdout
+        if not select.select([self.child.stdout], [], [], TIMEOUT)[0]:
+            raise Failure(f"no answer within {TIMEOUT} seconds")
+        return self.child.stdout.readline().strip() or "the process has ended"
+
+    def ask(self, command: str) -> str:
+        self.send(command)
+        return self.answer()
+
+    def exit(self) -> None:
+        try:
+            self.child.communicate(timeout=TIMEOUT)
+        except subprocess.TimeoutExpired:
+            raise Failure(f"it did not exit within {TIMEOUT} seconds") from None
+        if self.child.returncode != 0:
+            raise Failure(f"it exited with {self.child.returncode}")
+
+    def printed_errors(self) -> list[str]:
+        self.errors.seek(0)
+        return self.errors.read().splitlines()
+
+    def close(self) -> None:
+        self.child.kill()
+        self.child.wait()
+        self.network.close()
+        self.errors.close()

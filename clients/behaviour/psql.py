@@ -1,0 +1,35 @@
+"""The test's own access to the database. It uses psql, so that it needs no package for Python."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import threading
+
+END = "end of the result"
+
+
+class Psql:
+    """One session. Calling it runs a statement, and returns what that has printed."""
+
+    def __init__(self) -> None:
+        command = ["psql", "-AtqX", "-v", "ON_ERROR_STOP=1", os.environ["DATABASE_URL"]]
+        environment = {**os.environ, "PGOPTIONS": "-c client_min_messages=warning"}
+        pipe = subprocess.PIPE
+        self.process = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, text=True)
+        self.lock = threading.Lock()
+
+    def __call__(self, statement: str) -> str:
+        assert self.process.stdin and self.process.stdout
+        with self.lock:
+            print(f"{statement};\n\\echo {END}", file=self.process.stdin, flush=True)
+            printed = ""
+            for line in self.process.stdout:
+                if line.strip() == END:
+                    return printed.strip()
+                printed += line
+        raise RuntimeError(f"psql has ended at: {statement}")
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.wait()

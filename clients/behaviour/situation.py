@@ -1,0 +1,215 @@
+"""What the steps in situations.txt mean."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from fnmatch import fnmatchcase
+
+from process import TIMEOUT, Failure, Process
+from psql import Psql
+
+TURNS = 20
+# How long an answer is late: the client needs a moment for the signal that interrupts it.
+LATENESS = 0.5
+
+
+def eventually(observe: Callable[[], str], expected: str = "t") -> None:
+    give_up = time.monotonic() + TIMEOUT
+    while not fnmatchcase(observed := observe(), expected):
+        if time.monotonic() > give_up:
+            raise Failure(f"not within {TIMEOUT} seconds" + (f": {observed}" if expected != "t" else ""))
+        time.sleep(0.05)
+
+
+class Situation:
+    """One situation of the table, with fences and processes of its own."""
+
+    def __init__(self, client: str, adapter: list[str]) -> None:
+        self.client, self.adapter = client, adapter
+        self.processes: dict[str, Process] = {}
+        self.prefix = f"s{secrets.token_hex(6)}-"
+        self.database = os.environ["DATABASE_URL"]
+        self.sql = Psql()
+        fences = ["billing", "account", "billing.slot-1", "billing.slot-2"]
+        self.sql("insert into behaviour values " + ", ".join(f"({self.name(f)}, 0)" for f in fences))
+
+    def name(self, fence: str) -> str:
+        return f"'{self.prefix}{fence}'"
+
+    def column(self, fence: str, expression: str) -> str:
+        return self.sql(f"select {expression} from fencegate.fences where name = {self.name(fence)}")
+
+    def process(self, who: str, database: str | None = None) -> Process:
+        if who not in self.processes:
+            gateway = os.environ.get("GATEWAY_URL" if who == "A" else "OTHER_GATEWAY_URL")
+            self.processes[who] = Process(self.adapter, database or self.database, gateway)
+        return self.processes[who]
+
+    def check(self, step: str) -> None:
+        action, _, answers = step.partition(" -> ")
+        expected, *differences = answers.split("; ")
+        differing = dict(difference.split(": ") for difference in differences)
+        if "GATEWAY_URL" in os.environ:
+            expected = differing.get("gateway", expected)
+        expected = differing.get(self.client, expected)
+        words = re.split(r"[ ,]+", action)
+        if self.observe(words, expected):
+            return
+        answer = self.act(words) or ""
+        if not fnmatchcase(answer, expected):
+            raise Failure(f"it answered: {answer}")
+
+    def observe(self, words: list[str], expected: str) -> bool:
+        """Waits until the step is true. Returns False for a step of another kind."""
+        match words:
+            case [fence, "expires"]:
+                eventually(lambda: self.column(fence, "expires_at < clock_timestamp()"))
+            case [fence, "label"]:
+                pattern = expected.replace("HOST", socket.gethostname().split(".")[0])
+                pattern = pattern.replace("PID", str(self.process("A").child.pid))
+                eventually(lambda: self.column(fence, "label"), pattern)
+            case [fence, "history"]:
+                history = f"fencegate.history where fence = {self.name(fence)}"
+                query = f"select string_agg(outcome, ', ' order by number) from {history}"
+                eventually(lambda: self.sql(query) or "empty", expected)
+            case [fence, "refusals"]:
+                query = f"select sum(count) from fencegate.rejections where fence = {self.name(fence)}"
+                eventually(lambda: self.sql(query) or "0", expected)
+            case [fence, "has", "a", "waiter"]:
+                self.await_waiter(fence)
+            case [who, "is", "renewed"]:
+                # A renewal that is on its way does not count: the second one has been sent after this step.
+                for _ in range(2):
+                    self.await_renewal(self.process(who).fence)
+            case [who, "is", "disconnected"]:
+                network = self.process(who).network
+                before = set(network.connections)
+                eventually(lambda: f"{len(before & network.connections)} connections", "0 connections")
+            case [who, "work"]:
+                eventually(lambda: self.process(who).ask("work"), expected)
+            case _:
+                return False
+        return True
+
+    def await_renewal(self, fence: str) -> None:
+        expiry = self.column(fence, "expires_at")
+        eventually(lambda: self.column(fence, f"expires_at > '{expiry}'"))
+
+    def await_waiter(self, fence: str) -> None:
+        if "GATEWAY_URL" in os.environ:
+            time.sleep(1)  # The queue is in the lock service. The situations hold for a late waiter, too.
+        else:
+            eventually(lambda: self.column(fence, "waiting > 0"))
+
+    def act(self, words: list[str]) -> str | None:
+        """Runs one step, and returns the answer of the process, if it has to give one."""
+        match words:
+            case ["operator", "restarts", "Postgres"]:
+                self.sql.close()
+                subprocess.run(os.environ["RESTART_POSTGRES"], shell=True, check=True, cwd="/")
+                self.sql = Psql()
+            case ["operator", "steals", fence]:
+                self.sql(f"select fencegate.force_release({self.name(fence)})")
+                self.sql(f"select fencegate.acquire({self.name(fence)})")
+            case ["operator", "sets", setting]:
+                role = self.prefix + "role"
+                self.sql(f'create role "{role}" superuser login; alter role "{role}" set {setting}')
+                self.database = self.database.replace("//postgres@", f"//{role}@")
+            case [who, "uses", variable]:
+                self.process(who, os.environ[variable])
+            case [who, "pause" | "continue" as what]:
+                self.process(who).child.send_signal(signal.SIGSTOP if what == "pause" else signal.SIGCONT)
+            case [who, "exit"]:
+                self.process(who).exit()
+            case [who, "connections", "go", "silent"]:
+                network = self.process(who).network
+                network.silent = set(network.connections)
+            case [who, "and", other, "take", "turns", "with", fence]:
+                with ThreadPoolExecutor() as pool:
+                    list(pool.map(lambda name: self.take_turns(name, fence), [who, other]))
+            case [who, "adopt", fence, "from", holder]:
+                token = self.process(holder).ask("token")
+                return self.process(who).ask(f"adopt {self.prefix}{fence} {token}")
+            case [who, "write", value]:
+                return self.write(self.process(who), value)
+            case [who, *command, "&"]:
+                self.process(who).send(self.command(self.process(who), command))
+            case [who, "answers"]:
+                return self.process(who).answer()
+            case [who, *command, "answer", "lost" | "late" as fault]:
+                return self.ask_with_fault(self.process(who), command, fault)
+            case [who, *command]:
+                return self.process(who).ask(self.command(self.process(who), command))
+        return None
+
+    def command(self, process: Process, words: list[str]) -> str:
+        """Translates the words of the table into a command of the adapter."""
+        what, *rest = [word for word in words if "=" not in word]
+        options = dict(word.split("=") for word in words if "=" in word)
+        ttl, wait = options.pop("ttl", "60000"), options.pop("wait", "30000")
+        if what in ("lock", "take", "lead", "once"):
+            process.fence = rest[0]
+        match what:
+            case "lock" | "take":
+                fences = [self.prefix + fence for fence in rest]
+                return " ".join([what, ttl, wait, *fences, *map("=".join, options.items())])
+            case "lead":
+                return f"lead {ttl} {self.prefix}{rest[0]}"
+            case "once":
+                return f"once {options['period']} {self.prefix}{rest[0]} {rest[1]}"
+        return " ".join(words)
+
+    def ask_with_fault(self, process: Process, words: list[str], fault: str) -> str:
+        """The first answer after the database has done what the command asks for is lost, or late."""
+        command, has_happened = self.command(process, words), False
+
+        def loses_answer() -> bool:
+            nonlocal has_happened
+            if has_happened or self.column(process.fence, "held") != ("t" if words[0] == "lock" else "f"):
+                return False
+            has_happened = True
+            if fault == "late":
+                process.child.send_signal(signal.SIGUSR2)
+                time.sleep(LATENESS)
+            return fault == "lost"
+
+        process.network.loses_answer = loses_answer
+        answer = process.ask(command)
+        process.network.loses_answer = lambda: False
+        return answer if has_happened else f"{answer}, before any answer was {fault}"
+
+    def write(self, process: Process, value: str) -> str:
+        # A program repeats a transaction that failed for another reason, such as a closed connection.
+        give_up = time.monotonic() + TIMEOUT
+        while (answer := process.ask(f"write {value}")).startswith("error") and time.monotonic() < give_up:
+            time.sleep(0.1)
+        rows = f"behaviour where value = {value} and fence like {self.name('%')}"
+        is_written = self.sql(f"select exists (select from {rows})") == "t"
+        if (answer == "written") != is_written:
+            raise Failure(
+                f"it answered {answer}, but the database {'has' if is_written else 'lacks'} the write"
+            )
+        return answer
+
+    def take_turns(self, who: str, fence: str) -> None:
+        for _ in range(TURNS):
+            self.check(f"{who} lock {fence} -> held")
+            self.check(f"{who} release -> released")
+
+    def errors(self) -> str:
+        """The last lines that the processes have printed to their standard error."""
+        printed = {who: process.printed_errors()[-8:] for who, process in self.processes.items()}
+        return "".join(f"\n    {who} printed: {line}" for who, lines in printed.items() for line in lines)
+
+    def close(self) -> None:
+        for process in self.processes.values():
+            process.close()
+        self.sql.close()
