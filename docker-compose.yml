@@ -9,8 +9,8 @@
 # gateways are reachable on loopback only.
 
 x-gateway: &gateway
+  # No `image`: services that build the same tag at the same time fail. They share the cache of the build.
   build: .
-  image: fencegate:dev
   restart: unless-stopped
   # Longer than the drain: 5 s of notice and 25 s to finish.
   stop_grace_period: 40s

@@ -5,20 +5,28 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
   packages:
     strategy:
       matrix:
         # The oldest Linux that GitHub has: a program runs with the C library that it was linked with, or a newer one.
-        os: [ubuntu-22.04, ubuntu-22.04-arm, macos-14]
+        os: [ubuntu-22.04, ubuntu-22.04-arm, macos-15]
     runs-on: ${{ matrix.os }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: rustup toolchain install stable --profile minimal
+      - name: Install the servers that test-dist starts
+        if: runner.os == 'macOS'
+        run: |
+          brew install postgresql@17 pgbouncer redis
+          echo "$(brew --prefix postgresql@17)/bin" >> "$GITHUB_PATH"
       - run: make dist
       - run: make test-dist
+      - name: Leave the files that are the same for every platform to one job
+        if: matrix.os != 'ubuntu-22.04'
+        run: rm dist/*-none-any.whl dist/fencegate-[0-9]*.tgz dist/*.sql
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.os }}
@@ -26,6 +34,8 @@ jobs:
 
   release:
     needs: packages
+    permissions:
+      contents: write
     runs-on: ubuntu-latest
     steps:
       - uses: actions/download-artifact@v4

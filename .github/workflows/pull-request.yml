@@ -1,0 +1,67 @@
+# The make targets of continuous integration, and the core's tests on every supported Postgres and on macOS.
+name: pull request
+on:
+  pull_request:
+  push:
+    branches: [main]
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+env:
+  # The last release: its public Rust items have to stay.
+  RELEASE: da5bad1
+
+jobs:
+  everything:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The released clients come from the history.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run
+
+  # With plain `cargo test`, as on a machine without cargo-nextest.
+  core:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04]
+        postgres: ["14", "15", "16", "17", "18"]
+        include:
+          - { os: macos-15, postgres: "18" }
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: Swatinem/rust-cache@v2
+      - run: tools/with-version postgresql=${{ matrix.postgres }} make test
+
+  dependencies:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make deny
+
+  semver:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      # cargo-semver-checks builds outside this folder, where .cargo/config.toml does not name a protoc.
+      - run: sudo apt-get update && sudo apt-get install --yes protobuf-compiler
+      - uses: obi1kenobi/cargo-semver-checks-action@v2
+        with:
+          package: fencegate
+          baseline-rev: ${{ env.RELEASE }}
+          release-type: minor
