@@ -6,13 +6,16 @@ export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin
 # Builds the program that tests start. They all have the same features, so that everything is compiled once.
 BUILD := cargo test --quiet --all-features --no-run --test program
 
+# The Python that runs the linters, the adapter of the behaviour table, the examples and the benchmarks.
+VENV := target/venv
+PYTHON := $(VENV)/bin/python
+
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-picture test test-others test-interop test-failover test-clients test-api test-deploy test-http-client dist test-dist fuzz bench check model chaos \
-	fmt clean check-change test-dist-of-tests format-check clippy features doc doctest
+.PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' Makefile)
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1 /p' $(MAKEFILE_LIST) | \
-	while read -r target text; do printf '  make %-16s %s\n' "$$target" "$$text"; done
+	while read -r target text; do printf '  make %-23s %s\n' "$$target" "$$text"; done
 
 demo: ## Watch a paused lock holder wake up, write, and be refused
 	@tools/install-dependencies build
@@ -31,6 +34,15 @@ test-others: ## Run the other tests, on real servers (installs those that are mi
 	@tools/install-dependencies test
 	@tools/test others
 
+# 17.6 leaves more rows out of transition tables than the versions around it.
+POSTGRES_VERSIONS ?= 14 17.6 18
+test-postgres-versions: ## Run the generated writes on other versions of Postgres (POSTGRES_VERSIONS="14 18")
+	@tools/install-dependencies core
+	@failed=0; for version in $(POSTGRES_VERSIONS); do \
+		echo "Postgres $$version"; \
+		tools/with-version postgresql=$$version tools/test only core generated_writes:: || failed=1; \
+	done; exit $$failed
+
 test-interop: ## Run the tests with other programs that take the same locks (installs those that are missing)
 	@tools/install-dependencies test
 	cargo test --all-features --test lock_services interop::
@@ -40,21 +52,45 @@ test-failover: ## Fail over a Patroni cluster under load, and measure the outage
 	@$(BUILD)
 	@tests/failover/failover.py target/debug/fencegate $(CASES)
 
-test-clients: ## Run the tests and linters of the clients for Python and Node.js, and one table of situations for all clients
+test-clients: test-python test-node test-behaviour ## Run the next three targets
+
+test-python: program ## Run the tests and linters of the client for Python
 	@tools/install-dependencies clients
 	@tools/test-python
-	@if [ ! -d clients/typescript/node_modules ]; then npm --prefix clients/typescript ci --silent --no-audit --no-fund; fi
+
+test-node: program node-client ## Run the tests and linters of the client for Node.js
 	@clients/servers.py npm --prefix clients/typescript test --silent
 	@npm --prefix clients/typescript run --silent lint
+
+test-behaviour: program clients ## Run one table of situations with the clients for Rust, Python and Node.js
 	@cargo build --quiet --all-features --example behaviour
-	@clients/servers.py target/python/bin/python clients/behaviour/run.py
+	@clients/servers.py $(PYTHON) clients/behaviour/run.py
+
+test-gateway-clients: program clients ## Run that table through two gateways, on etcd and on ZooKeeper
+	@tools/install-dependencies gateways
+	clients/servers.py --locks etcd --secure $(PYTHON) clients/behaviour/run.py python typescript
+	clients/servers.py --locks zookeeper $(PYTHON) clients/behaviour/run.py python typescript
+
+# The oldest supported version, and the newest LTS. `test-node` has compiled the tests, and run them with the
+# version that is installed.
+NODE_VERSIONS ?= 20 24
+test-node-versions: ## After test-node: run its table of ways to write on other versions (NODE_VERSIONS=22)
+	@failed=0; for version in $(NODE_VERSIONS); do \
+		case $$(node --version) in "v$$version."*) continue ;; esac; \
+		echo "Node.js $$version"; \
+		tools/with-version nodejs=$$version \
+			clients/servers.py npm --prefix clients/typescript run --silent test:ways || failed=1; \
+	done; exit $$failed
+
+test-released-clients: clients ## Run the released clients on this schema, and these on the released schema
+	@tools/test-released-clients $(PYTHON)
 
 test-api: ## Ask a running gateway what its OpenAPI description allows, and what it does not
 	@tools/install-dependencies api
 	@$(BUILD)
 	@tools/test-api
 
-test-deploy: ## Check the files for Kubernetes, Docker Compose and systemd
+test-deploy: ## Check the files for Kubernetes and systemd
 	@tools/install-dependencies deploy
 	@tools/test-deploy
 
@@ -70,19 +106,39 @@ test-dist: ## Install and try each package that `make dist` has built
 	@tools/install-dependencies core dist
 	@tools/test-dist
 
-check: ## Run all tests and checks
-	@tools/install-dependencies check
-	@TEST_FEATURES=--all-features $(MAKE) --no-print-directory test
-	@$(MAKE) --no-print-directory check-change test-failover CASES=switchover
+lint: clients ## Check the scripts in Python, JavaScript and shell, the workflows, and docker-compose.yml
+	@tools/lint $(VENV)
 
-# What a change can break, beside `make test`. The checks that need no server run beside all others, with the lowest priority. They have a target
-# folder of their own, because Cargo locks the folder while it compiles.
-check-change:
-	@tools/install-dependencies check
-	@mkdir -p target
-	@CARGO_TARGET_DIR=target/background nice -n 19 $(MAKE) --no-print-directory clippy doc features model >target/background.log 2>&1 & background=$$!; \
-	$(MAKE) --no-print-directory format-check test-others doctest test-api test-clients test-dist-of-tests chaos; failed=$$?; \
-	wait $$background || failed=1; cat target/background.log; exit $$failed
+deny: ## Check the crates for advisories, licenses and sources
+	tools/with-version cargo-deny cargo deny --all-features check --config .config/deny.toml
+
+check: ## Run all tests and checks: those of continuous integration, then the long ones
+	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover .ci/run test-failover
+
+program:
+	@tools/install-dependencies build
+	@$(BUILD)
+
+all-tests:
+	cargo test --all-features --no-run --lib --bins --tests --test chaos
+	cargo build --all-features --examples
+
+clients: node-client $(VENV)/.ready
+
+node-client: clients/typescript/node_modules/.ready
+	@npm --prefix clients/typescript run --silent build
+
+clients/typescript/node_modules/.ready: $(addprefix clients/typescript/,package-lock.json test/package-lock.json)
+	@tools/install-dependencies clients
+	@npm --prefix clients/typescript ci --silent --no-audit --no-fund
+	@npm --prefix clients/typescript/test ci --silent --no-audit --no-fund
+	@touch $@
+
+$(VENV)/.ready: .config/requirements.txt
+	@tools/install-dependencies clients
+	@python3 -m venv $(VENV)
+	@$(VENV)/bin/pip install --quiet --disable-pip-version-check --requirement $<
+	@touch $@
 
 # Packages of the program that the tests have compiled: a build for users takes minutes more.
 test-dist-of-tests:
