@@ -1,6 +1,15 @@
 //! Text as people type, paste and save it: what editors, spreadsheets and `.env` files leave around a value, and what a terminal would obey.
 
-use std::{borrow::Cow, io, path::Path, time::Duration};
+use std::{
+    borrow::Cow,
+    fs::File,
+    io::{self, BufRead, BufReader},
+    path::Path,
+    time::Duration,
+};
+
+/// The most mebibytes in a file with settings, clients, keys, certificates or a token.
+pub const MAX_FILE_MIB: u64 = 16;
 
 /// Excel and PowerShell write it before the first character of a file.
 const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -70,9 +79,43 @@ pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
     }
 }
 
-/// Reads a text file: see [`decode`].
+/// Reads a text file of at most [`MAX_FILE_MIB`]: see [`decode`].
 pub fn read_file(path: &Path) -> io::Result<String> {
-    decode(&std::fs::read(path)?).map_err(|detail| io::Error::new(io::ErrorKind::InvalidData, detail))
+    decode(&read_bytes(path)?).map_err(|detail| io::Error::new(io::ErrorKind::InvalidData, detail))
+}
+
+/// Reads a file of at most [`MAX_FILE_MIB`].
+pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    read_limited(File::open(path)?, MAX_FILE_MIB)
+}
+
+/// Reads a file, a pipe or a device to its end.
+///
+/// # Errors
+/// [`io::ErrorKind::FileTooLarge`] past `max_mib` mebibytes. A regular file is refused before it is read.
+pub fn read_limited(file: File, max_mib: u64) -> io::Result<Vec<u8>> {
+    let check = |length: u64| match length <= max_mib << 20 {
+        true => Ok(()),
+        false => Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            format!("it is larger than the limit of {max_mib} MiB: check that it is the right file"),
+        )),
+    };
+    check(file.metadata()?.len())?;
+    // `read_to_end` would double its buffer once more at the limit.
+    let (mut reader, mut bytes) = (BufReader::with_capacity(64 << 10, file), Vec::new());
+    loop {
+        let part = match reader.fill_buf() {
+            Ok([]) => return Ok(bytes),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            part => part?,
+        };
+        let length = part.len();
+        check((bytes.len() + length) as u64)?;
+        bytes.try_reserve(length)?;
+        bytes.extend_from_slice(part);
+        reader.consume(length);
+    }
 }
 
 /// Replaces the control characters that a terminal would obey, except line ends and tabs. Labels and names of clients may have any.

@@ -5,6 +5,8 @@ mod connection_security;
 #[cfg(feature = "postgres")]
 mod connection_shortage;
 #[cfg(feature = "postgres")]
+mod file_sizes;
+#[cfg(feature = "postgres")]
 pub(crate) mod kept_connection;
 #[cfg(feature = "postgres")]
 pub mod postgres;

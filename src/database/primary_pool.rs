@@ -110,7 +110,9 @@ impl Servers {
             if !others.is_empty() {
                 url.query_pairs_mut().extend_pairs(others);
             }
+            super::file_sizes::check_password_files()?;
             let server = connection_security::apply(PgConnectOptions::from_url(&url)?, needs_identity);
+            super::file_sizes::check_certificates(&server)?;
             let server = server.application_name("fencegate");
             // PgBouncer refuses this parameter by default.
             options.push(server.extra_float_digits(None));

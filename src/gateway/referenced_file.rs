@@ -31,7 +31,7 @@ pub(super) fn read_text(path: &Path) -> Result<String, ReferencedFileError> {
 
 /// Reads a file that may contain any bytes.
 pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, ReferencedFileError> {
-    std::fs::read(path).map_err(|error| unreadable(path, &error))
+    text::read_bytes(path).map_err(|error| unreadable(path, &error))
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> ReferencedFileError {

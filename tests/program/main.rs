@@ -9,6 +9,7 @@ mod documentation;
 mod error_messages;
 #[cfg(feature = "redis")]
 mod examples;
+mod file_limits;
 mod job_control;
 mod job_queue;
 mod languages;

@@ -10,6 +10,7 @@ mod backend;
 mod error_messages;
 mod exit_status;
 mod help;
+mod input;
 mod job;
 mod logging;
 mod opentelemetry;

@@ -8,6 +8,7 @@ use fencegate::internal::gateway::Config;
 use super::values::{
     MAX_DURATION, bytes, duration, format_bytes, format_duration, format_number, in_range, number,
 };
+use crate::cli::input::MAX_VALUE_MIB;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
@@ -45,7 +46,7 @@ macro_rules! limits {
 }
 
 limits! {
-    max_value: usize = "BYTES", 1..=512 * MIB, bytes, format_bytes;
+    max_value: usize = "BYTES", 1..=MAX_VALUE_MIB as usize * MIB, bytes, format_bytes;
     max_transaction: usize = "BYTES", 1..=GIB, bytes, format_bytes;
     max_json: usize = "BYTES", KIB..=GIB, bytes, format_bytes;
     max_bodies: usize = "BYTES", 16 * KIB..=1024 * GIB, bytes, format_bytes;

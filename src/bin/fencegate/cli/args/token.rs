@@ -1,18 +1,12 @@
 //! The token of a lease.
 
-use std::{
-    io::Read,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::Args;
 use fencegate::{Token, internal::text};
 
-use crate::cli::settings::read_text_variable;
-
-/// Longer files are not read: they contain something else.
-const MAX_FILE_LENGTH: u64 = 1024;
+use crate::cli::{input, settings::read_text_variable};
 
 pub const NO_TOKEN: &str = "no token: set FENCING_TOKEN, or give --token-file FILE";
 
@@ -55,20 +49,14 @@ impl TokenArgs {
 
     /// Returns whether the token comes from standard input, which then has no value to store.
     pub fn is_from_stdin(&self) -> bool {
-        self.token_file.as_deref() == Some(Path::new("-"))
+        self.token_file.as_deref().is_some_and(input::is_stdin)
     }
 }
 
 fn read(file: &Path) -> anyhow::Result<String> {
-    let mut text = String::new();
-    let read = if file == Path::new("-") {
-        std::io::stdin()
-            .lock()
-            .take(MAX_FILE_LENGTH)
-            .read_to_string(&mut text)
-    } else {
-        std::fs::File::open(file).and_then(|file| file.take(MAX_FILE_LENGTH).read_to_string(&mut text))
-    };
-    read.with_context(|| format!("reading the token from {}", file.display()))?;
-    Ok(text)
+    let context = || format!("reading the token from {}", input::describe(file));
+    let bytes = input::read(file, text::MAX_FILE_MIB).with_context(context)?;
+    text::decode(&bytes)
+        .map_err(anyhow::Error::msg)
+        .with_context(context)
 }

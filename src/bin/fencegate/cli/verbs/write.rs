@@ -1,6 +1,6 @@
 //! `fencegate write`: a fenced write.
 
-use std::{io::Read, path::PathBuf};
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::Args;
@@ -15,6 +15,7 @@ use crate::cli::{
     args::{BackendArgs, TokenArgs},
     error_messages::describe,
     exit_status::{ExitStatus, Failure},
+    input,
     output::OutputArgs,
     usage_error,
 };
@@ -33,7 +34,7 @@ pub struct WriteCommand {
     /// The value [default: standard input]
     #[arg(value_name = "VALUE", conflicts_with_all = ["file", "delete"])]
     value: Option<String>,
-    /// File with the value; - for standard input
+    /// File with the value, of at most 512 MiB; - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "delete")]
     file: Option<PathBuf>,
     /// Media type of the value
@@ -65,6 +66,7 @@ pub struct WriteCommand {
 impl WriteCommand {
     pub async fn run(self) -> anyhow::Result<()> {
         let (fence, key, token) = (&self.fence, &self.key, self.token.read()?);
+        let change = self.change()?;
         let backend = self.backend.connect_existing().await?;
         let idempotency_key = self
             .idempotency_key
@@ -77,7 +79,7 @@ impl WriteCommand {
             },
             idempotency_key: Some(idempotency_key.clone()),
         };
-        let written = backend.write(fence, &token, key, self.change()?, options).await;
+        let written = backend.write(fence, &token, key, change, options).await;
         let version = written.map_err(|error| match is_outcome_unknown(&error) {
             true => Failure::error(
                 ExitStatus::OutcomeUnknown,
@@ -114,18 +116,11 @@ impl WriteCommand {
         if let Some(value) = &self.value {
             return Ok(value.clone().into_bytes());
         }
-        if let Some(file) = self.file.as_ref().filter(|file| file.as_os_str() != "-") {
-            return std::fs::read(file).with_context(|| format!("reading {}", file.display()));
-        }
-        if self.token.is_from_stdin() {
+        let file = self.file.as_deref().unwrap_or(Path::new("-"));
+        if input::is_stdin(file) && self.token.is_from_stdin() {
             usage_error("standard input cannot contain both the token and the value");
         }
-        let mut bytes = Vec::new();
-        std::io::stdin()
-            .lock()
-            .read_to_end(&mut bytes)
-            .context("reading standard input")?;
-        Ok(bytes)
+        input::read(file, input::MAX_VALUE_MIB).with_context(|| format!("reading {}", input::describe(file)))
     }
 }
 
