@@ -1,9 +1,6 @@
 //! Messages and exit statuses after a mistake, or when a server is away.
 
-use crate::{
-    support::{Postgres, Session, gateway::Authority},
-    terminal::Terminal,
-};
+use crate::{support::gateway::Authority, terminal::Terminal};
 
 #[test]
 fn error_names_the_mistake_and_what_to_write() {

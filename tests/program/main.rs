@@ -13,6 +13,7 @@ mod file_limits;
 mod job_control;
 mod job_queue;
 mod languages;
+mod leaders;
 mod leases;
 mod lock_location;
 mod many_jobs;

@@ -50,6 +50,8 @@ pub struct Acquisition<'a> {
     pub give_up: Option<Instant>,
     /// Reserves the fence for this time, and does not wait for its holder.
     pub once: Option<Duration>,
+    /// Waits for servers however long they do not answer, as a candidate for leader does.
+    pub outlasts_outages: bool,
     /// The leases of the runs around this one.
     pub outer: &'a OuterLeases,
     pub settings: &'a Settings,
@@ -125,7 +127,8 @@ impl Acquisition<'_> {
                 silent_since = None;
             }
             let outage = silent_since.get_or_insert(sent).elapsed();
-            if self.remaining().is_zero() || self.give_up.is_none() && outage > max_outage {
+            let is_too_long = self.give_up.is_none() && !self.outlasts_outages && outage > max_outage;
+            if self.remaining().is_zero() || is_too_long {
                 return Err(error);
             }
             if !has_told && outage >= silent_outage {

@@ -19,8 +19,7 @@ use std::{
 
 use anyhow::Context;
 use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, kill_process_group, test_kill_process,
-    test_kill_process_group, waitid,
+    Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, kill_process_group, waitid,
 };
 use tokio::{
     process::{Child, Command},
@@ -31,7 +30,7 @@ use tokio::{
 
 use super::{
     exit_status::{self, Failure},
-    processes::{process_tree, reap_orphans, send_to_all},
+    processes::{is_any_running, process_tree, reap_orphans, send_to_all},
     signals::signal_stream,
     terminal::Terminal,
     watchdog::Watchdog,
@@ -55,6 +54,7 @@ pub struct Job {
     child_changed: unix::Signal,
     started: Instant,
     suspended: Vec<Pid>,
+    is_interrupted: bool,
 }
 
 impl Job {
@@ -94,6 +94,7 @@ impl Job {
             child_changed,
             started: Instant::now(),
             suspended: Vec::new(),
+            is_interrupted: false,
         };
         if let Some(terminal) = &mut job.terminal {
             terminal.hand_over(job.pid);
@@ -106,6 +107,8 @@ impl Job {
     pub async fn wait(&mut self, signals: &mut mpsc::Receiver<Signal>) -> anyhow::Result<Option<ExitStatus>> {
         loop {
             tokio::select! {
+                // The end of the command comes first: a search for orphans reads the list of all processes.
+                biased;
                 status = self.child.wait() => {
                     let status = status?;
                     self.watchdog = None;
@@ -113,6 +116,7 @@ impl Job {
                     return Ok(Some(status));
                 }
                 Some(signal) = signals.recv() => {
+                    self.is_interrupted |= [Signal::TERM, Signal::INT, Signal::QUIT].contains(&signal);
                     // The terminal has sent these to the command, too, if that was there already.
                     let is_known = [Signal::INT, Signal::QUIT].contains(&signal) && self.started.elapsed() > START_TIME;
                     if self.has_own_group || !is_known {
@@ -127,6 +131,11 @@ impl Job {
                 }
             }
         }
+    }
+
+    /// Returns whether this process has passed on a signal that asks the command to end.
+    pub fn is_interrupted(&self) -> bool {
+        self.is_interrupted
     }
 
     fn own_children(&self) -> Vec<Pid> {
@@ -172,7 +181,7 @@ impl Job {
         self.send(Signal::CONT);
     }
 
-    /// Ends all processes of the command: SIGTERM, and SIGKILL after the grace period.
+    /// Ends all processes of the command: SIGTERM, and SIGKILL after the grace period. Returns when none runs.
     pub async fn end(&mut self, grace_period: Duration) -> anyhow::Result<()> {
         let mut processes = process_tree(self.pid);
         // A stopped process acts on SIGTERM when it continues.
@@ -180,30 +189,27 @@ impl Job {
         self.send(Signal::CONT);
         // Those in other groups, too, which an inner `fencegate run` ends.
         send_to_all(&processes, Signal::CONT);
-        let (group, has_own_group, own_children) = (self.pid, self.has_own_group, self.own_children());
-        let is_alive = |processes: &[Pid]| {
-            has_own_group && test_kill_process_group(group).is_ok()
-                || processes.iter().any(|pid| test_kill_process(*pid).is_ok())
-        };
-        let ended = async {
-            let status = self.child.wait().await?;
-            while is_alive(&processes) {
-                reap_orphans(&own_children);
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            anyhow::Ok(status)
-        };
-        let status = match tokio::time::timeout(grace_period, ended).await {
+        let status = match tokio::time::timeout(grace_period, self.wait_for_all(&processes)).await {
             Ok(status) => status?,
             Err(_) => {
                 processes.extend(process_tree(self.pid));
                 send_to_all(&processes, Signal::KILL);
                 self.send(Signal::KILL);
-                self.child.wait().await?
+                self.wait_for_all(&processes).await?
             }
         };
         self.return_terminal(status);
         Ok(())
+    }
+
+    /// Waits for the end of the command, of its group, and of these processes.
+    async fn wait_for_all(&mut self, processes: &[Pid]) -> anyhow::Result<ExitStatus> {
+        let status = self.child.wait().await?;
+        while is_any_running(processes, self.has_own_group.then_some(self.pid)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        reap_orphans(&self.own_children());
+        Ok(status)
     }
 
     /// Takes the terminal back from a command that has ended.

@@ -19,6 +19,7 @@ mod output;
 mod processes;
 mod settings;
 mod signals;
+mod supervisor;
 mod terminal;
 mod verbs;
 mod watchdog;

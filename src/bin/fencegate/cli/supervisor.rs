@@ -1,0 +1,238 @@
+//! Runs the command of `fencegate run` under a lease, and ends it if the lease is lost.
+
+use std::{
+    convert::Infallible,
+    panic::AssertUnwindSafe,
+    process,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use fencegate::{
+    Lease,
+    internal::{clock::Moment, lease::LeaseProvider},
+    wait_for_releases,
+};
+use futures::FutureExt;
+use rustix::process::Signal;
+use tokio::{process::Command, sync::mpsc};
+
+use super::{acquisition::RELEASE_TIMEOUT, backend::Backend, job::Job, output::note};
+
+/// How often a holder asks whether its fence has changed.
+const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the servers have to say whether a lease is over.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Pause between attempts to go on with a lease that is over.
+const RESUME_PAUSE: Duration = Duration::from_millis(250);
+
+/// How long the servers have to say whether a lease can go on that is over on this machine's clock.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The same after the machine has slept, and its network begins anew.
+const NETWORK_START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How a command under a lease has ended.
+pub enum JobEnd {
+    /// The lease lasted until then.
+    Exited(process::ExitStatus),
+    /// The lease was lost first.
+    LeaseLost {
+        /// Whether a user had asked the command to end, with a signal for this process.
+        is_interrupted: bool,
+    },
+}
+
+pub struct Supervisor {
+    /// The signals that are passed on to the command.
+    pub signals: mpsc::Receiver<Signal>,
+    /// Time between SIGTERM and SIGKILL.
+    pub grace: Duration,
+    /// Whether the command is started again after a loss. Then none of its processes may be left.
+    pub restarts: bool,
+}
+
+impl Supervisor {
+    /// Runs the command under the lease of an outer `fencegate run`, which ends this process if the lease is lost.
+    pub async fn run_in_outer_lease(&mut self, command: Command) -> anyhow::Result<JobEnd> {
+        let mut job = Job::start(command)?;
+        loop {
+            match job.wait(&mut self.signals).await? {
+                Some(status) => return Ok(JobEnd::Exited(status)),
+                None => job.wake(),
+            }
+        }
+    }
+
+    /// Runs the command, and releases the lease at its end.
+    pub async fn run(&mut self, command: Command, lease: Lease<Backend>) -> anyhow::Result<JobEnd> {
+        run_to_release(self.supervise(command, lease)).await
+    }
+
+    async fn supervise(&mut self, command: Command, mut lease: Lease<Backend>) -> anyhow::Result<JobEnd> {
+        let (fence, backend) = (lease.fence().clone(), lease.provider().clone());
+        let refusals = match backend.can_protect_tables() {
+            true => "the log of Postgres",
+            false => "`fencegate rejections`",
+        };
+        let mut job = match Job::start(command) {
+            Ok(job) => job,
+            Err(error) => {
+                // After an error, the lease releases itself in the background.
+                let _ = backend.release_unused(&fence, lease.token()).await;
+                return Err(error);
+            }
+        };
+        match self.wait_while_held(&mut job, &mut lease).await? {
+            Some(status) if keep(&mut lease, RESUME_TIMEOUT).await => {
+                release(lease).await;
+                return Ok(JobEnd::Exited(status));
+            }
+            Some(_) => {
+                note(&format!(
+                    "the lease of {fence} was lost before the command ended. Another client may have worked \
+                        meanwhile: check the result. Refused writes are in {refusals}",
+                ));
+                if self.restarts {
+                    job.end(self.grace).await?;
+                }
+            }
+            None => {
+                // The command may end before it prints its error.
+                note(&format!(
+                    "the lease of {fence} is lost: ending the command. Another client may work already. \
+                        Refused writes are in {refusals}",
+                ));
+                job.end(self.grace).await?;
+            }
+        }
+        let is_interrupted = job.is_interrupted();
+        Ok(JobEnd::LeaseLost { is_interrupted })
+    }
+
+    /// Waits for the end of the command. Returns `None` if the lease is lost first.
+    async fn wait_while_held(
+        &mut self,
+        job: &mut Job,
+        lease: &mut Lease<Backend>,
+    ) -> anyhow::Result<Option<process::ExitStatus>> {
+        loop {
+            // The second clock stands still while the machine sleeps.
+            let (begun, awake) = (Moment::now(), Instant::now());
+            tokio::select! {
+                status = job.wait(&mut self.signals) => if let Some(status) = status? {
+                    return Ok(Some(status));
+                },
+                () = lease.lost() => job.suspend(),
+                never = follow_fence(lease) => match never {},
+            }
+            // The command stands still until the servers have answered.
+            let has_slept = begun.elapsed() > awake.elapsed() + Duration::from_secs(1);
+            let timeout = if has_slept {
+                NETWORK_START_TIMEOUT
+            } else {
+                RESUME_TIMEOUT
+            };
+            if !keep(lease, timeout).await {
+                return Ok(None);
+            }
+            job.wake();
+        }
+    }
+}
+
+/// Releases a lease, and reports a failure to do so.
+async fn release(lease: Lease<Backend>) {
+    let (fence, expiry) = (lease.fence().clone(), Instant::now() + lease.remaining());
+    if let Err(error) = lease.release().await {
+        let expires_in = expiry.saturating_duration_since(Instant::now()).as_secs();
+        note(&format!(
+            "{fence} was not released, and its lease expires in {expires_in}s: {error:#}"
+        ));
+    }
+}
+
+/// Asks every second whether the fence has changed. If so, a renewal ends the lease, or lets its token write again. Never returns.
+async fn follow_fence(lease: &Lease<Backend>) -> Infallible {
+    loop {
+        tokio::time::sleep(FENCE_CHECK_INTERVAL).await;
+        if lease.provider().has_changed(lease.fence(), lease.token()).await {
+            // After an error, the next check leads here again.
+            let _ = lease.renew().await;
+        }
+    }
+}
+
+/// Renews a lease now. One that is over goes on if no other client has acquired the fence since. Returns `false` if one has, or if the servers do
+/// not answer that in time.
+async fn keep(lease: &mut Lease<Backend>, timeout: Duration) -> bool {
+    // Without an answer, it lasts until its deadline. Then it would count as lost.
+    let renewal = tokio::time::timeout(lease.remaining().min(RENEWAL_TIMEOUT), lease.renew());
+    if !matches!(renewal.await, Ok(Err(error)) if Backend::is_lost(&error)) {
+        return true;
+    }
+    let resumed = async {
+        loop {
+            match lease.resume().await {
+                Err(error) if !Backend::is_lost(&error) => tokio::time::sleep(RESUME_PAUSE).await,
+                resumed => return resumed.ok(),
+            }
+        }
+    };
+    let Ok(Some(resumed)) = tokio::time::timeout(timeout, resumed).await else {
+        return false;
+    };
+    *lease = resumed;
+    true
+}
+
+/// Runs a future that holds a lease, and waits for releases in the background. So the lease is released even
+/// if the future panics.
+async fn run_to_release<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let result = AssertUnwindSafe(work).catch_unwind().await;
+    let _ = tokio::time::timeout(RELEASE_TIMEOUT, wait_for_releases()).await;
+    result.ok().context("unexpected error")?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether a process runs: not when it has ended, also if its parent has not noticed yet.
+    fn is_running(pid: &str) -> bool {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        !stat.is_empty() && !stat.contains(") Z ")
+    }
+
+    #[tokio::test]
+    async fn panic_releases_the_lease_and_ends_the_command() {
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("sqlite:{}", folder.path().join("store.db").display());
+        let locks = fencegate::connect(&url, None).await.unwrap();
+        let ttl = Duration::from_secs(600);
+        let lease = locks.acquire("a", ttl).await.unwrap();
+        let pid_file = folder.path().join("pid");
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("echo $$ > {}; exec sleep 600", pid_file.display())]);
+        let work = async move {
+            let (_job, _lease) = (Job::start(command).unwrap(), lease);
+            while !std::fs::read_to_string(&pid_file).is_ok_and(|text| text.ends_with('\n')) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            panic!("on purpose");
+        };
+        run_to_release::<()>(work).await.unwrap_err();
+        locks.try_acquire("a", ttl).await.expect("the fence is free");
+        let pid = std::fs::read_to_string(folder.path().join("pid")).unwrap();
+        let ended = async {
+            while is_running(pid.trim()) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), ended)
+            .await
+            .expect("the command ends");
+    }
+}
