@@ -12,6 +12,7 @@ npx fencegate migrate postgres://localhost/app        # or DATABASE_URL`
 
 interface Connection {
   connect(): Promise<void>
+  on(event: 'notice', listener: (notice: { code: string; message: string; hint?: string }) => void): void
   query(text: string): Promise<{ rows: Record<string, unknown>[] }>
   end(): Promise<void>
 }
@@ -20,24 +21,24 @@ interface Connection {
 async function migrate(url: string): Promise<string> {
   // The program's pg, not one beside this file: the package may be a link.
   const pg = createRequire(resolve('package.json'))('pg') as { Client: new (url: string) => Connection }
-  const schema = readFileSync(new URL('schema.sql', import.meta.url), 'utf8')
-  const newest = Math.max(...[...schema.matchAll(/^INSERT INTO fencegate\.migration .*? VALUES \((\d+)/gm)].map((match) => Number(match[1])))
   const connection = new pg.Client(url)
+  const notices: string[] = []
+  connection.on('notice', ({ code, message, hint }) => {
+    // Warnings, class 01, say what the user still has to do.
+    if (code.startsWith('01')) console.error([`warning: ${message}`, hint].join('\n').trim())
+    else notices.push(message)
+  })
   await connection.connect()
   try {
-    await connection.query('begin')
-    await connection.query("select pg_advisory_xact_lock(hashtextextended('fencegate.migrate', 7411))")
-    const { rows } = await connection.query("select to_regclass('fencegate.migration') is null as lacks")
-    if (rows[0]?.['lacks'] === true) {
-      await connection.query(schema)
-      await connection.query('commit')
-      return 'created the schema fencegate'
-    }
-    const versions = await connection.query('select max(version)::text as version from fencegate.migration where success')
-    if (Number(versions.rows[0]?.['version']) < newest) {
-      throw new Error('the schema fencegate is from an older version: upgrade it with the program, `fencegate migrate`')
-    }
-    return 'the schema fencegate exists'
+    await connection.query('begin isolation level read committed, read write')
+    await connection.query('set local client_min_messages = notice')
+    const { rows } = await connection.query("select from pg_namespace where nspname = 'fencegate'")
+    await connection.query(readFileSync(new URL('schema.sql', import.meta.url), 'utf8'))
+    await connection.query('commit')
+    return (
+      notices.join('\n') ||
+      (rows.length > 0 ? 'the schema fencegate is up to date' : 'created the schema fencegate')
+    )
   } finally {
     await connection.end()
   }
@@ -53,7 +54,8 @@ function explain(error: unknown): string {
     ECONNREFUSED: 'Does Postgres run at this address?',
     ENOTFOUND: 'Does Postgres run at this address?',
     '28000': 'Name the role in the address: postgres://USER@HOST/DATABASE',
-    '42501': 'Run this as the owner of the database. Other roles need `grant usage on schema fencegate to ROLE`.',
+    '42501':
+      'Run this as the owner of the database. Other roles need `grant usage on schema fencegate to ROLE`.',
   }
   return [message.split('\n')[0], remedies[code ?? '']].join('\n').trim()
 }
@@ -67,7 +69,8 @@ if (program !== undefined) {
   process.exitCode = 2
 } else {
   try {
-    if (!/^(postgres(ql)?:\/\/|\/)/.test(url)) throw new Error('this is no address of a Postgres database: write postgres://USER@HOST/DATABASE')
+    if (!/^(postgres(ql)?:\/\/|\/)/.test(url))
+      throw new Error('this is no address of a Postgres database: write postgres://USER@HOST/DATABASE')
     console.log(await migrate(url))
   } catch (error) {
     console.error(explain(error))

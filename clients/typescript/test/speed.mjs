@@ -7,7 +7,10 @@ const locks = new Client(pool)
 await pool.query('create table if not exists speed (id int primary key, paid bool)')
 await pool.query('insert into speed select generate_series(1, 100) on conflict do nothing')
 
-const statements = { update: 'update speed set paid = true where id = $1', select: 'select * from speed where id = $1' }
+const statements = {
+  update: 'update speed set paid = true where id = $1',
+  select: 'select * from speed where id = $1',
+}
 
 async function median(statement) {
   const times = []

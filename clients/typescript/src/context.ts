@@ -1,0 +1,36 @@
+/** The leases of the running code. They follow it through promises, timers and callbacks. */
+import { AsyncLocalStorage } from 'node:async_hooks'
+import type { Lease } from './lease.ts'
+
+/** One for the process: a bundler or a hot reload can load this module twice. */
+const storage = ((globalThis as Record<symbol, AsyncLocalStorage<readonly Lease[] | undefined> | undefined>)[
+  Symbol.for('fencegate.leases')
+] ??= new AsyncLocalStorage())
+
+export function currentLeases(): readonly Lease[] {
+  return storage.getStore() ?? []
+}
+
+/** Runs `work` with exactly these leases. */
+export function withLeases<T>(leases: readonly Lease[], work: () => T): T {
+  // Not `exit`: before Node.js 24, it also hides the leases of callbacks that are bound to their own context.
+  return storage.run(leases.length > 0 ? leases : undefined, work)
+}
+
+/** Returns a function that calls `callback` with `leases`, whichever code calls it. */
+export function bindLeases<This, Arguments extends unknown[], Result>(
+  callback: (this: This, ...values: Arguments) => Result,
+  leases: readonly Lease[] = currentLeases(),
+): (this: This, ...values: Arguments) => Result {
+  return function (...values) {
+    return withLeases(leases, () => callback.apply(this, values))
+  }
+}
+
+/**
+ * Runs `work` without the current locks, and returns its result. Use it to start a scheduler or a worker that
+ * outlives the lock.
+ */
+export function unguarded<T>(work: () => T): T {
+  return withLeases([], work)
+}

@@ -1,0 +1,165 @@
+/** Hooks the guard into one connection of node-postgres, below every library that uses it. */
+import { bindLeases, currentLeases, withLeases } from '../context.ts'
+import { surviveErrors } from '../errors.ts'
+import type { Lease } from '../lease.ts'
+import { Guard } from './guard.ts'
+import { Statement, type Submittable } from './statement.ts'
+import { Wire, type Connection } from './wire.ts'
+
+/** What the guard uses of a `Client` of node-postgres. */
+export interface PgClient {
+  readonly connection?: Connection
+  readonly processID?: unknown
+  /** Whether the driver submits statements without waiting for the answers to earlier ones. */
+  readonly pipeline?: boolean
+  /** Whether the program has closed the connection. */
+  readonly _ending?: boolean
+  readonly _activeQuery?: Submittable | null
+  readonly _queryQueue?: Submittable[]
+  /** The name of the queue in older versions. */
+  readonly queryQueue?: Submittable[]
+  getTransactionStatus?(): string | null
+  query(...question: unknown[]): unknown
+}
+
+type Callback = (...results: unknown[]) => void
+
+const GUARDED = Symbol.for('fencegate.guarded')
+
+/** Returns true the first time that any copy of this package asks for an object. */
+export function markGuarded(target: object): boolean {
+  return !(GUARDED in target) && Reflect.defineProperty(target, GUARDED, { value: true })
+}
+
+/** Guards the statements that code with a lease of `database` sends through `client`. */
+export function guardConnection(client: PgClient, database: object): void {
+  const { connection } = client
+  const queue = client._queryQueue ?? client.queryQueue
+  if (!connection || !queue) throw new TypeError('fencegate guards the Pool of pg 8, not that of pg.native')
+  if (!markGuarded(client)) return
+  surviveErrors(client)
+  const guarded = new GuardedConnection(client, connection, database)
+  // Every form of `query` ends here, in the context of its caller.
+  const push = (query: Submittable) => Array.prototype.push.call(queue, guarded.watch(query))
+  Object.defineProperty(queue, 'push', { value: push })
+}
+
+class GuardedConnection {
+  readonly #client: PgClient
+  readonly #connection: Connection
+  readonly #database: object
+  readonly #wire: Wire
+  readonly #guard: Guard
+  /** Statements that the driver has submitted, and the guard has not sent. Several only in pipeline mode. */
+  readonly #waiting: { query: Submittable; context: readonly Lease[] }[] = []
+  #isRunning = false
+  /** The leases of the code whose statement is being answered. */
+  #context: readonly Lease[] = []
+
+  constructor(client: PgClient, connection: Connection, database: object) {
+    this.#client = client
+    this.#connection = connection
+    this.#database = database
+    this.#wire = new Wire(connection, client.getTransactionStatus?.() ?? undefined, {
+      onReady: () => this.#runNext(),
+      onTransactionEnd: () => this.#guard.forgetTransaction(),
+      onBreak: () => this.#explainLaterQueries(),
+    })
+    this.#guard = new Guard(this.#wire, client.processID)
+    this.#routeEvents()
+  }
+
+  /** Lets the guard take over when the driver submits `query`. */
+  watch(query: Submittable): Submittable {
+    const context = currentLeases()
+    const leases = this.#own(context)
+    if (typeof query.callback === 'function') query.callback = bindLeases(query.callback as Callback)
+    if (leases.length > 0) this.#explainBreak(query, leases)
+    const submit = query.submit.bind(query)
+    query.submit = (connection) => {
+      query.submit = submit
+      if (leases.length > 0 || this.#isRunning || this.#waiting.length > 0 || this.#guard.isInSession) {
+        this.#waiting.push({ query, context })
+        if (this.#client.pipeline) queueMicrotask(() => this.#runNext())
+        else this.#runNext()
+        return null
+      }
+      this.#context = context
+      return submit(connection)
+    }
+    return query
+  }
+
+  #own(leases: readonly Lease[]): readonly Lease[] {
+    return leases.filter((lease) => lease.database === this.#database)
+  }
+
+  #runNext(): void {
+    const [next] = this.#waiting
+    if (!next || this.#isRunning) return
+    // The transaction status is known only when all earlier statements have been answered.
+    if (this.#client.pipeline && this.#client._activeQuery !== next.query) return
+    this.#waiting.shift()
+    this.#isRunning = true
+    this.#context = next.context
+    void withLeases(next.context, async () => {
+      await this.#guard.run(new Statement(next.query, this.#connection), this.#own(next.context))
+      this.#isRunning = false
+      this.#context = []
+      this.#wire.finish()
+      this.#runNext()
+    })
+  }
+
+  /**
+   * Cursors and streams call the program from events of the socket. These have the context of the code that
+   * opened the connection, perhaps under another lock. They get that of the statement instead.
+   */
+  #routeEvents(): void {
+    const { stream } = this.#connection
+    const emitOnStream = stream.emit.bind(stream)
+    stream.emit = (...event) => withLeases(this.#context, () => emitOnStream(...event))
+    const emit = this.#connection.emit.bind(this.#connection)
+    this.#connection.emit = (event, ...values) => {
+      if (event === 'readyForQuery' && !this.#isRunning) this.#context = []
+      if (event === 'notification') return withLeases([], () => emit(event, ...values))
+      return emit(event, ...values)
+    }
+  }
+
+  /** The server closes a connection that still writes under a lost lease. The program gets LeaseLost for that. */
+  #explainBreak(query: Submittable, leases: readonly Lease[]): void {
+    const handleError = query.handleError.bind(query)
+    query.handleError = (error, connection) => {
+      if (this.#wire.isBroken && !this.#client._ending)
+        void explain(error, leases).then((reason) => handleError(reason, connection))
+      else handleError(error, connection)
+    }
+  }
+
+  /** The same for the statements that the driver does not queue any more. */
+  #explainLaterQueries(): void {
+    const query = this.#client.query.bind(this.#client)
+    this.#client.query = (...question) => {
+      const leases = this.#own(currentLeases())
+      if (leases.length === 0) return query(...question)
+      if (typeof question.at(-1) === 'function') {
+        const callback = question.pop() as Callback
+        return query(...question, (error: unknown) => void explain(error, leases).then(callback))
+      }
+      const result = query(...question)
+      if (!(result instanceof Promise)) return result
+      return result.catch(async (error: unknown) => {
+        throw await explain(error, leases)
+      })
+    }
+  }
+}
+
+async function explain(error: unknown, leases: readonly Lease[]): Promise<unknown> {
+  for (const lease of leases) {
+    const reason = await lease.explain(error)
+    if (reason !== error) return reason
+  }
+  return error
+}

@@ -1,0 +1,247 @@
+/**
+ * Runs a statement so that it cannot write after its lease was lost. There are four ways:
+ *
+ * - In an open transaction, `enter` comes before the first statement that is not `begin`, `set` or the like.
+ * - Outside a transaction, `enter` and the statement share one.
+ * - A query whose lease is lost runs in a read-only transaction, so a program can still read.
+ * - A statement that spans transactions runs while the session holds the token's lock.
+ */
+import { sqlstate, warn } from '../errors.ts'
+import type { Fence, Lease } from '../lease.ts'
+import type { Statement } from './statement.ts'
+import { endsTransaction, type Answer, type Call, type Wire } from './wire.ts'
+
+// Not `select fencegate.enter(...)`, which the server takes for a call that guards nothing.
+const ENTER = 'select where fencegate.enter($1, $2)'
+const ENTER_OR_READ_ONLY =
+  "select set_config('transaction_read_only', 'on', true) where not fencegate.try_enter($1, $2)"
+const ENTER_SESSION = 'select fencegate.enter_session($1, $2)'
+const LEAVE_SESSION = 'select fencegate.leave_session($1, $2)'
+/** A pooler makes up the process id of its handshake. */
+const CAN_ENTER_SESSION = `select 'yes' where pg_backend_pid()::text = $1
+  and to_regprocedure('fencegate.enter_session(text, text)') is not null`
+const HAS_WRITTEN = "select 'yes' where pg_current_xact_id_if_assigned() is not null"
+
+/** "Cannot run inside a transaction block", and "invalid transaction termination". */
+const NEEDS_OWN_TRANSACTIONS = ['25001', '2D000']
+
+/** A call for one fence of a lease, or `begin`. */
+interface FenceCall extends Call {
+  lease?: Lease
+  fence?: Fence
+}
+
+interface Outcome extends Answer {
+  /** The lease whose token the server did not accept. */
+  refused?: Lease | undefined
+}
+
+/** The guard of one connection. It runs one statement at a time. */
+export class Guard {
+  readonly #wire: Wire
+  readonly #processId: string
+  /** The leases that the open transaction has entered. */
+  readonly #entered = new Set<Lease>()
+  /** The fences whose locks the session holds. */
+  readonly #session = new Set<Fence>()
+  #canEnterSession: boolean | undefined
+  /** Settles when the running statement has been given its error. */
+  #failure: Promise<void> | undefined
+
+  constructor(wire: Wire, processId: unknown) {
+    this.#wire = wire
+    this.#processId = String(processId)
+  }
+
+  /** Whether the session holds locks, which it has to give up after the open transaction. */
+  get isInSession(): boolean {
+    return this.#session.size > 0
+  }
+
+  forgetTransaction(): void {
+    this.#entered.clear()
+  }
+
+  /** Runs the statement, and gives the driver its results or its error. */
+  async run(statement: Statement, leases: readonly Lease[]): Promise<void> {
+    this.#failure = undefined
+    if (this.#wire.status === undefined) await this.#wire.send([])
+    const outcome = await this.#guard(statement, leases, this.#wire.status ?? 'I')
+    if (this.isInSession && this.#wire.status === 'I') await this.#leaveSession()
+    if (outcome.error) await this.#fail(outcome)
+  }
+
+  async #guard(statement: Statement, leases: readonly Lease[], status: string): Promise<Outcome> {
+    if (leases.length === 0 || statement.isControl(status)) return this.#send([], statement)
+    const inTransactions = () =>
+      status === 'I'
+        ? this.#outsideTransaction(statement, leases)
+        : this.#inOpenTransaction(statement, leases)
+    if (!statement.maySpanTransactions(status)) return inTransactions()
+    return this.#inSession(statement, leases, async () => {
+      const outcome = await inTransactions()
+      if (outcome.tags.slice(0, -1).some(endsTransaction)) warnOfCommit(leases)
+      return outcome
+    })
+  }
+
+  async #inOpenTransaction(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+    const missing = leases.filter((lease) => !this.#entered.has(lease))
+    // Before it is sent: the statement may end the transaction. If `enter` fails, only a rollback can follow.
+    for (const lease of missing) this.#entered.add(lease)
+    const outcome = await this.#send(calls(ENTER, missing), statement)
+    // A commit that fails ends its transaction.
+    if (outcome.refused && statement.isCommit) await this.#wire.send([{ text: 'rollback' }])
+    return outcome
+  }
+
+  async #outsideTransaction(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+    // A cursor cannot be sent a second time.
+    if (statement.isQuery && (!statement.isPlain || leases.some((lease) => lease.isOver))) {
+      return this.#readOnlyIfRefused(statement, leases)
+    }
+    const outcome = await this.#afterRestart(statement, () => this.#inOneTransaction(statement, leases))
+    const state = sqlstate(outcome.error) ?? ''
+    if (!canRepeat(statement, outcome)) return outcome
+    if (outcome.refused && statement.isQuery && state.startsWith('ZF')) {
+      if (state === 'ZF001') outcome.refused.lose(outcome.error)
+      return this.#readOnlyIfRefused(statement, leases)
+    }
+    if (outcome.refused || !NEEDS_OWN_TRANSACTIONS.includes(state)) return outcome
+    return this.#inSession(statement, leases, () => this.#afterCheck(statement, leases))
+  }
+
+  async #inOneTransaction(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+    const enter = calls(ENTER, leases)
+    // In a transaction block a procedure cannot commit. In a pipeline it can.
+    if (statement.isPipelined && !statement.maySpanTransactions('I')) return this.#send(enter, statement)
+    const level = statement.isolationLevel
+    const outcome = await this.#send(
+      [{ text: level ? `begin isolation level ${level}` : 'begin' }, ...enter],
+      statement,
+    )
+    // A script with its own `begin` leaves the transaction to the program.
+    if (outcome.tags.some((tag) => tag === 'BEGIN' || tag === 'START TRANSACTION')) return outcome
+    return this.#endTransaction(outcome, 'commit')
+  }
+
+  async #readOnlyIfRefused(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+    const outcome = await this.#send([{ text: 'begin' }, ...calls(ENTER_OR_READ_ONLY, leases)], statement)
+    const refused = calls(ENTER_OR_READ_ONLY, leases)[outcome.values.indexOf('on') - 1]?.lease
+    if (!refused) return this.#endTransaction(outcome, 'commit')
+    // A read-only transaction can write temporary tables and, before Postgres 16, large objects.
+    if (!outcome.error && statement.isPlain && (await this.#wire.send([{ text: HAS_WRITTEN }])).values[0]) {
+      outcome.error = Object.assign(new Error('cannot write in a read-only transaction'), { code: '25006' })
+      outcome.refused = refused
+    }
+    return this.#endTransaction(outcome, 'rollback')
+  }
+
+  /** @param otherwise Runs the statement behind a pooler, where the next transaction may have another session. */
+  async #inSession(
+    statement: Statement,
+    leases: readonly Lease[],
+    otherwise: () => Promise<Outcome>,
+  ): Promise<Outcome> {
+    if (this.#canEnterSession === undefined) {
+      const answer = await this.#wire.send([{ text: CAN_ENTER_SESSION, values: [this.#processId] }])
+      if (answer.error) return answer
+      this.#canEnterSession = answer.values[0] === 'yes'
+    }
+    if (!this.#canEnterSession) return otherwise()
+    const entry = await this.#afterRestart(statement, async () => {
+      const missing = calls(ENTER_SESSION, leases).filter(({ fence }) => !this.#session.has(fence))
+      const outcome = await this.#send(missing)
+      // The locks of a session outlast an error.
+      for (const { fence } of missing.slice(0, outcome.values.length)) this.#session.add(fence)
+      if (outcome.error && this.#wire.status === 'I') await this.#leaveSession()
+      return outcome
+    })
+    return entry.error ? entry : this.#send([], statement)
+  }
+
+  async #leaveSession(): Promise<void> {
+    const leave = [...this.#session].map(({ name, token }) => ({
+      text: LEAVE_SESSION,
+      values: [name, token],
+    }))
+    this.#session.clear()
+    // The connection's next user must not inherit a token.
+    if (leave.length > 0 && (await this.#wire.send(leave)).error) this.#wire.close()
+  }
+
+  async #afterCheck(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+    const check = await this.#send(calls(ENTER, leases))
+    if (check.error) return check
+    warnOfCommit(leases)
+    return this.#send([], statement)
+  }
+
+  /** After a restart of the server, a token writes again once its lease is renewed. */
+  async #afterRestart(statement: Statement, attempt: () => Promise<Outcome>): Promise<Outcome> {
+    const renewed = new Set<Lease>()
+    for (;;) {
+      const outcome = await attempt()
+      const { refused, error } = outcome
+      if (!refused || renewed.has(refused) || sqlstate(error) !== 'ZF002') return outcome
+      if (this.#wire.status !== 'I' || !canRepeat(statement, outcome)) return outcome
+      renewed.add(refused)
+      await refused.renew()
+    }
+  }
+
+  async #endTransaction(outcome: Outcome, command: 'commit' | 'rollback'): Promise<Outcome> {
+    if (this.#wire.status === 'I') return outcome
+    const { error } = await this.#wire.send([{ text: outcome.error ? 'rollback' : command }])
+    return error && !outcome.error ? { ...outcome, error } : outcome
+  }
+
+  /** Sends the calls and, unless one of them fails, the statement. */
+  async #send(before: readonly FenceCall[], statement?: Statement): Promise<Outcome> {
+    const outcomeOf = (answer: Answer): Outcome => ({ ...answer, refused: refusedLease(before, answer) })
+    if (!statement) return outcomeOf(await this.#wire.send(before))
+    const values: Answer['values'] = []
+    if (before.length > 0 && !statement.isPipelined) {
+      const outcome = await this.#send(before)
+      if (outcome.error) return outcome
+      values.push(...outcome.values)
+    }
+    const rest = before.slice(values.length)
+    const whole = (answer: Answer) => outcomeOf({ ...answer, values: [...values, ...answer.values] })
+    const onError = statement.isPlain ? undefined : (answer: Answer) => void this.#fail(whole(answer))
+    return whole(await this.#wire.send(rest, () => statement.submit(rest.length > 0), onError))
+  }
+
+  #fail({ error, refused }: Outcome): Promise<void> {
+    const fail = async () => this.#wire.fail(refused ? await refused.explain(error) : error)
+    return (this.#failure ??= fail())
+  }
+}
+
+function calls(text: string, leases: readonly Lease[]): Required<FenceCall>[] {
+  return leases.flatMap((lease) =>
+    lease.fences.map((fence) => ({ text, values: [fence.name, fence.token], lease, fence })),
+  )
+}
+
+function refusedLease(before: readonly FenceCall[], { values, error }: Answer): Lease | undefined {
+  if (!error) return undefined
+  if (values.length < before.length) return before[values.length]?.lease
+  return sqlstate(error) === '25006' ? before[values.indexOf('on')]?.lease : undefined
+}
+
+/** Whether the statement failed before the program could learn anything of it. */
+function canRepeat(statement: Statement, { error, hasResults }: Outcome): boolean {
+  return error !== undefined && !hasResults && (statement.isPlain || !statement.wasSubmitted)
+}
+
+let hasWarned = false
+
+function warnOfCommit([lease]: readonly Lease[]): void {
+  if (hasWarned) return
+  hasWarned = true
+  warn(
+    `a statement under the lock "${lease?.name}" spans several transactions, and its token was checked only at the ` +
+      'start: connect without a pooler and run `npx fencegate migrate`, or protect its tables',
+  )
+}
