@@ -188,6 +188,12 @@ struct Round {
     peer_rate: f64,
 }
 
+impl Round {
+    fn ratio(&self) -> f64 {
+        self.rate / self.peer_rate
+    }
+}
+
 /// The running servers and clients.
 struct Bench {
     pgbench: Pgbench,
@@ -290,31 +296,25 @@ fn setting(name: &str, default: u64) -> u64 {
         .unwrap_or_else(|| panic!("{name} is a number from 1"))
 }
 
+/// Shows the rates of the median round, so that the ratio is theirs.
 fn table_row(comparison: &Comparison, rounds: &[Round]) -> String {
-    let ratios = sorted(rounds, |round| round.rate / round.peer_rate);
+    let mut rounds: Vec<_> = rounds.iter().collect();
+    rounds.sort_by(|one, other| one.ratio().total_cmp(&other.ratio()));
+    let median = rounds[(rounds.len() - 1) / 2];
     format!(
-        "| {} | {} | **{:.2} x** ({:.2} to {:.2}) | {:.0}/s | {:.0}/s |",
+        "| {} | {} | **{:.2} x** ({:.2} to {:.2}) | {} | {} |",
         comparison.subject,
         comparison.peer,
-        median(&ratios),
-        ratios[0],
-        ratios[ratios.len() - 1],
-        median(&sorted(rounds, |round| round.rate)),
-        median(&sorted(rounds, |round| round.peer_rate)),
+        median.ratio(),
+        rounds[0].ratio(),
+        rounds[rounds.len() - 1].ratio(),
+        per_second(median.rate),
+        per_second(median.peer_rate),
     )
 }
 
-fn sorted(rounds: &[Round], number: fn(&Round) -> f64) -> Vec<f64> {
-    let mut numbers: Vec<f64> = rounds.iter().map(number).collect();
-    numbers.sort_by(f64::total_cmp);
-    numbers
-}
-
-fn median(sorted: &[f64]) -> f64 {
-    let middle = sorted.len() / 2;
-    if sorted.len() % 2 == 1 {
-        sorted[middle]
-    } else {
-        f64::midpoint(sorted[middle - 1], sorted[middle])
-    }
+/// With three digits at least.
+fn per_second(rate: f64) -> String {
+    let decimals = usize::from(rate < 100.0) + usize::from(rate < 10.0);
+    format!("{rate:.decimals$}/s")
 }

@@ -137,14 +137,14 @@ class Servers(ExitStack):
                 sys.exit(f"{name} did not start:\n{log.read_text()}")
             time.sleep(0.05)
 
-    def postgres(self, schema: Path) -> Variables:
+    def postgres(self, schema: Path, connections: int = 300) -> Variables:
         data, port = str(self.folder / "data"), self.free_port()
         initdb = [program("initdb"), "-D", data, "-A", "trust", "-U", "postgres", "--no-sync"]
         self.run(as_user([*initdb, "-E", "UTF8", "--no-locale"]))
-        options = f"-p {port} -c listen_addresses=127.0.0.1 -c unix_socket_directories= -N 300"
+        options = f"-p {port} -c listen_addresses=127.0.0.1 -c unix_socket_directories= -N {connections}"
         pg_ctl = [program("pg_ctl"), "-D", data, "-s", "-w", "-m", "immediate", "-l", f"{data}.log"]
         control = as_user([*pg_ctl, "-o", options])
-        self.callback(subprocess.run, [*control, "stop"], cwd=self.folder)
+        self.callback(subprocess.run, [*control, "stop"], cwd=self.folder, capture_output=True)
         self.run([*control, "start"])
         url = f"postgres://postgres@127.0.0.1:{port}/postgres"
         psql = [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "--single-transaction"]

@@ -1,0 +1,87 @@
+"""Instructions that Postgres executes for a lease. callgrind counts them, so load does not change them."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import uuid
+from collections.abc import Callable, Iterator
+
+from turns import PLAIN_ACQUIRE, PLAIN_RELEASE
+
+from servers import Servers, as_user, program
+
+# Postgres plans a prepared statement anew for its first five executions.
+WARM_UPS, REPETITIONS = 10, 20
+PROMPT = b"backend> "
+
+
+class CountedServer:
+    """Postgres in single-user mode. callgrind writes a profile whenever `version()` is called."""
+
+    def __init__(self, servers: Servers) -> None:
+        self.data = servers.folder / "data"
+        servers.run(as_user([program("pg_ctl"), "-D", "data", "stop"]))
+        callgrind = [program("valgrind"), "--quiet", "--tool=callgrind", "--dump-before=pgsql_version"]
+        postgres = [program("postgres"), "--single", "-D", str(self.data), "-c", "log_checkpoints=off"]
+        command = as_user([*callgrind, f"--callgrind-out-file={self.data}/profile", *postgres, "postgres"])
+        pipe = subprocess.PIPE
+        process = subprocess.Popen(command, cwd=servers.folder, stdin=pipe, stdout=pipe, bufsize=0)
+        self.process, self.profiles = servers.enter_context(process), 0
+        self.run("set exit_on_error = on", prompts=2)
+
+    def run(self, statement: str, prompts: int = 1) -> str:
+        """Returns the first value of the result."""
+        assert self.process.stdin and self.process.stdout
+        self.process.stdin.write(f"{statement}\n".encode())
+        printed = b""
+        while printed.count(PROMPT) < prompts:
+            if not (more := self.process.stdout.read(4096)):
+                raise RuntimeError(f"Postgres has ended at: {statement}")
+            printed += more
+        value = re.search(r' = "([^"]*)"', printed.decode())
+        return value[1] if value else ""
+
+    def count(self, work: Callable[[int], object]) -> int:
+        """Instructions of one call, to the nearest thousand. Each call gets another number."""
+        for numbers in range(WARM_UPS), range(WARM_UPS, WARM_UPS + REPETITIONS):
+            for number in numbers:
+                work(number)
+            self.run("select version()")
+            self.profiles += 1
+        total = re.findall(r"(?m)^summary: (\d+)", (self.data / f"profile.{self.profiles}").read_text())[0]
+        return round(int(total) // REPETITIONS, -3)
+
+
+def rows(servers: Servers) -> Iterator[str]:
+    """Stops the Postgres of these servers, and uses its data."""
+    server = CountedServer(servers)
+    server.run(f"prepare plain_acquire(text, int) as {PLAIN_ACQUIRE}")
+    server.run(f"prepare plain_release(text, int) as {PLAIN_RELEASE}")
+    server.run("prepare acquire(text) as select fencegate.acquire($1, '30 s')")
+    server.run("prepare release(text, text) as select fencegate.release($1, $2)")
+
+    def plain_lease(number: int) -> None:
+        server.run(f"execute plain_acquire('f{number}', 1)")
+        server.run(f"execute plain_release('f{number}', 1)")
+
+    def lease(number: int) -> None:
+        token = server.run(f"execute acquire('f{number}')")
+        if server.run(f"execute release('f{number}', '{token}')") != "t":
+            raise RuntimeError("the lease was not granted")
+
+    def acquire_many(number: int) -> None:
+        arguments = f"array['f{number}'], '30 s', null, '{uuid.uuid4()}', true"
+        if not server.run(f"select tokens from fencegate.acquire_many({arguments})"):
+            raise RuntimeError("the lease was not granted")
+
+    def plain_acquire(number: int) -> None:
+        server.run(PLAIN_ACQUIRE.replace("$1, $2", f"'f{number}', 1"))
+
+    server.count(lease)  # Creates the fences.
+    for subject, work, peer in [
+        ("`acquire` and `release`, prepared", lease, plain_lease),
+        ("`acquire_many`, not prepared", acquire_many, plain_acquire),
+    ]:
+        own, other = server.count(work), server.count(peer)
+        yield f"| {subject} | a plain table of leases | **{other / own:.2f} x** | {own:,} | {other:,} |"
