@@ -17,10 +17,10 @@ help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1 /p' $(MAKEFILE_LIST) | \
 	while read -r target text; do printf '  make %-23s %s\n' "$$target" "$$text"; done
 
-demo: ## Watch a paused lock holder wake up, write, and be refused
-	@tools/install-dependencies build
+demo: ## Watch a paused lock holder wake up, write, and be refused (LOCKS=etcd or zookeeper)
+	@tools/install-dependencies build $(filter etcd zookeeper,$(LOCKS))
 	@cargo build
-	@cargo run --quiet -- demo
+	@tools/demo target/debug/fencegate $(LOCKS)
 
 demo-picture: ## Draw the README's picture anew, from a run of the demo
 	@tools/install-dependencies build
@@ -167,9 +167,15 @@ chaos: ## Inject faults into running clients and servers, and check their histor
 	@tools/install-dependencies test
 	cargo test --all-features --test chaos -- --nocapture --test-threads 1
 
-bench: ## Measure the speed of leases and fenced writes beside peers, in a quarter of an hour (ROUNDS=1 SECONDS=1 for a trial)
+bench: ## Measure the speed of leases and fenced writes beside peers, in 20 minutes (ROUNDS=1 SECONDS=1 for a trial)
 	@tools/install-dependencies bench
 	@cargo bench --profile dist --bench speed
+	@echo
+	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate $(MAKE) --no-print-directory bench-clients
+
+bench-clients: $(if $(FENCEGATE_TEST_PROGRAM),,program) $(VENV)/.ready ## Measure only the clients' rows, in three minutes
+	@tools/install-dependencies clients valgrind
+	@$(PYTHON) benches/clients/main.py
 
 fmt: ## Format the code
 	cargo fmt --all
