@@ -47,6 +47,42 @@ fn promises_hold_for_a_plain_take() {
     check(LockKind::PlainTake);
 }
 
+/// A fence is one lock, whichever service its clients use.
+#[test]
+fn promises_hold_for_clients_of_two_services() {
+    const MIXED: [(usize, &[Event]); 6] = [
+        (3, &[]),
+        (2, &[Repeat, Restart]),
+        (2, &[Failover, Repeat]),
+        (2, &[ForceRelease, Repeat]),
+        (2, &[LockFailure]),
+        (2, &[Resume, Resume]),
+    ];
+    for other in [&LockKind::Numbered, &LockKind::Unnumbered] {
+        let plain = FenceModel {
+            lock_kind: LockKind::PostgresAnd(other),
+            clients: 2,
+            events: &[],
+            wrong_clocks: false,
+            once: false,
+            defect: None,
+        };
+        println!("\n   states   depth  seconds  {:?}", plain.lock_kind);
+        for (clients, events) in MIXED {
+            check_configuration(FenceModel {
+                clients,
+                events,
+                ..plain
+            });
+        }
+        check_configuration(FenceModel { once: true, ..plain });
+        check_configuration(FenceModel {
+            wrong_clocks: true,
+            ..plain
+        });
+    }
+}
+
 fn check(lock_kind: LockKind) {
     println!("\n   states   depth  seconds  {lock_kind:?}");
     for (clients, events) in CONFIGURATIONS {
@@ -157,5 +193,7 @@ fn lease_may_end_early(model: &FenceModel) -> bool {
             // Without a number, a repeated request can get the token of the lock that it had before.
             LockKind::Unnumbered => happens(LockFailure) || happens(Repeat),
             LockKind::PlainTake => true,
+            // As with a reservation: a request that was refused during a lease of Postgres arrives late.
+            LockKind::PostgresAnd(_) => happens(LockFailure) || happens(Repeat),
         }
 }

@@ -24,9 +24,9 @@ impl FenceModel {
 
     /// `acquire(fence, ttl)` and `take(fence, ...)`, up to the replacement of the row that they see.
     pub fn answer(&self, state: &State, row: Row, request: Request) -> Answer {
+        let lasts = row.expires_at == ExpiresAt::Future && row.timeline == state.database.timeline;
         let (passes, number) = match request {
             Request::Acquire { .. } => {
-                let lasts = row.expires_at == ExpiresAt::Future && row.timeline == state.database.timeline;
                 let is_same = lasts
                     || self.has(Defect::SameTokenAfterExpiry)
                         && row.holder == Some(self.secret(state, request));
@@ -36,6 +36,11 @@ impl FenceModel {
                 if take.server_run != state.server_run && !self.has(Defect::TakeInAnyServerRun)
                     || take.generation != row.generation && !self.has(Defect::NoGeneration)
                 {
+                    return Answer::Refused;
+                }
+                // A living lease of another service stays. Among its own clients the lock service decides.
+                let is_of_postgres = row.holder.is_some_and(|holder| self.uses_postgres(holder.nonce));
+                if lasts && is_of_postgres && !self.has(Defect::TakeIgnoresLivingLease) {
                     return Answer::Refused;
                 }
                 match take.number {
@@ -66,6 +71,9 @@ impl FenceModel {
             holder: Some(secret),
             expires_at: match request {
                 Request::Acquire { .. } => ExpiresAt::Future,
+                Request::Take(_) if self.is_mixed() && !self.has(Defect::TakeWithoutExpiry) => {
+                    ExpiresAt::Future
+                }
                 _ => ExpiresAt::Null,
             },
             reserved: self.once,

@@ -179,3 +179,32 @@ fn holder_asks_the_database_before_it_goes_on() {
     assert_breaks(defect, LEASE_LASTS, LockKind::Numbered, &[Resume]);
     assert_breaks(defect, LEASE_LASTS, LockKind::Unnumbered, &[Resume]);
 }
+
+const MIXED_KINDS: [LockKind; 2] = [
+    LockKind::PostgresAnd(&LockKind::Numbered),
+    LockKind::PostgresAnd(&LockKind::Unnumbered),
+];
+
+#[test]
+fn take_waits_for_a_living_lease_of_postgres() {
+    for lock_kind in MIXED_KINDS {
+        assert_breaks(Defect::TakeIgnoresLivingLease, ONE_WORKS, lock_kind, &[]);
+    }
+}
+
+#[test]
+fn take_notes_until_when_its_lock_lasts() {
+    for lock_kind in MIXED_KINDS {
+        assert_breaks(Defect::TakeWithoutExpiry, ONE_WORKS, lock_kind, &[]);
+    }
+}
+
+#[test]
+fn repeated_take_extends_the_noted_time() {
+    assert_breaks(
+        Defect::RepeatedTakeLeavesExpiry,
+        ONE_WORKS,
+        MIXED_KINDS[0],
+        &[Repeat],
+    );
+}

@@ -21,6 +21,9 @@ pub enum LockKind {
     ///
     /// After `take`, and before its first write, the program asks the lock service whether it still has the lock.
     PlainTake,
+    /// Every second client has its lease from Postgres. The others have this kind of lock, and note in the
+    /// row until when it lasts. The other kinds leave that note out: no client of theirs reads it.
+    PostgresAnd(&'static LockKind),
 }
 
 /// A mistake in the protocol. The model has to find each.
@@ -68,6 +71,12 @@ pub enum Defect {
     ReleaseEndsReservation,
     /// `acquire` and `take` do not check whether the fence is reserved.
     NoReservation,
+    /// `take` replaces a living lease that Postgres granted.
+    TakeIgnoresLivingLease,
+    /// `take` does not note until when the lock lasts, and `acquire` takes that for a free fence.
+    TakeWithoutExpiry,
+    /// A repeated `take` returns the same token, and leaves the noted time as it was.
+    RepeatedTakeLeavesExpiry,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -76,7 +85,7 @@ pub struct FenceModel {
     pub clients: usize,
     /// Each may happen as often as it is listed, at any time.
     pub events: &'static [Event],
-    /// Locks expire before their holders' deadlines.
+    /// Locks expire before their holders' deadlines. So does a noted time that its holder fails to extend.
     pub wrong_clocks: bool,
     /// Clients acquire the fence with `once`.
     pub once: bool,
@@ -86,6 +95,23 @@ pub struct FenceModel {
 impl FenceModel {
     pub fn has(&self, defect: Defect) -> bool {
         self.defect == Some(defect)
+    }
+
+    /// The kind of lock of a client. Never [`LockKind::PostgresAnd`].
+    pub fn lock_kind_of(&self, client: usize) -> LockKind {
+        match self.lock_kind {
+            LockKind::PostgresAnd(_) if client % 2 == 1 => LockKind::Postgres,
+            LockKind::PostgresAnd(other) => *other,
+            kind => kind,
+        }
+    }
+
+    pub fn uses_postgres(&self, client: impl Into<usize>) -> bool {
+        self.lock_kind_of(client.into()) == LockKind::Postgres
+    }
+
+    pub fn is_mixed(&self) -> bool {
+        matches!(self.lock_kind, LockKind::PostgresAnd(_))
     }
 
     pub fn limit(&self, event: Event) -> u8 {

@@ -3,7 +3,7 @@
 use stateright::Property;
 
 use super::{
-    model::{FenceModel, LockKind},
+    model::FenceModel,
     state::{Client, Event, LeaseEnd, State, Step},
 };
 
@@ -78,8 +78,7 @@ fn leases_last(model: &FenceModel, state: &State) -> bool {
         let Step::Holding(token) = client.step else {
             return true;
         };
-        let has_lock =
-            client.before_deadline && (model.lock_kind == LockKind::Postgres || state.has_external_lock(i));
+        let has_lock = client.before_deadline && (model.uses_postgres(i) || state.has_external_lock(i));
         let ended_on_purpose =
             state.events.of(Event::ForceRelease) > 0 || token.secret.server_run < state.timeline_start;
         !has_lock || ended_on_purpose || state.database.row.current_token() == Some(token)
@@ -110,5 +109,27 @@ pub fn reached(model: &FenceModel) -> Vec<FenceProperty> {
             },
         ));
     }
+    if model.is_mixed() {
+        reached.extend([
+            FenceProperty::sometimes(
+                "Postgres replaces an unreleased lease of another service",
+                |model, state| replaces_other_service(model, state, true),
+            ),
+            FenceProperty::sometimes(
+                "another service replaces an unreleased lease of Postgres",
+                |model, state| replaces_other_service(model, state, false),
+            ),
+        ]);
+    }
     reached
+}
+
+/// Whether a holder of one kind has got the fence from a holder of the other kind, which never released it.
+fn replaces_other_service(model: &FenceModel, state: &State, by_postgres: bool) -> bool {
+    let [first, second] = state.leases[..] else {
+        return false;
+    };
+    matches!(first.end, Some(LeaseEnd::Replaced | LeaseEnd::Outdated))
+        && model.uses_postgres(first.client) != by_postgres
+        && model.uses_postgres(second.client) == by_postgres
 }

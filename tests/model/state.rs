@@ -35,7 +35,7 @@ pub struct Row {
 /// `expires_at`, compared with the database's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum ExpiresAt {
-    /// Postgres has not granted a lease: the fence is free, or its lock is elsewhere.
+    /// The fence is free, or its lock is elsewhere and its holder has noted no time.
     #[default]
     Null,
     Future,

@@ -53,8 +53,10 @@ pub enum Action {
     /// A request arrives late, or once more. The client does not receive the answer.
     DeliverLate(Request),
 
-    /// A lock expires: in the lock service, or in the fence's row.
-    Expire,
+    /// The lock expires in the lock service.
+    ExpireLock,
+    /// The time in the fence's row is over.
+    ExpireRow,
     /// The time for which the fence is reserved is over.
     EndReservation,
     /// The lock service loses its lock.
@@ -118,7 +120,7 @@ impl FenceModel {
                 actions.push(Action::DeliverLate(*request));
             }
         }
-        actions.push(Action::Expire);
+        actions.extend([Action::ExpireLock, Action::ExpireRow]);
         if self.once {
             actions.push(Action::EndReservation);
         }
@@ -171,7 +173,8 @@ impl FenceModel {
             Action::Renew(token) => drop(self.renew(state, token)),
             Action::DeliverLate(request) => self.deliver_late(state, request),
 
-            Action::Expire => self.expire(state),
+            Action::ExpireLock => self.expire_lock(state),
+            Action::ExpireRow => self.expire_row(state),
             Action::EndReservation => (state.database.row.reserved, state.job) = (false, None),
             Action::LoseLock => {
                 state.events.add(Event::LockFailure);
@@ -223,7 +226,7 @@ impl FenceModel {
     ///
     /// Otherwise: 1. Know the server run, the generation and the number, and only then acquire the external lock.
     fn begin(&self, state: &mut State, i: usize) {
-        if self.lock_kind == LockKind::Postgres {
+        if self.uses_postgres(i) {
             state.clients[i].before_deadline = true;
             send(state, i, Request::Acquire { nonce: i as u8 });
         } else {
@@ -255,7 +258,7 @@ impl FenceModel {
         let owner = Secret { nonce, server_run };
         let service = &mut state.lock_service;
         if service.lock.is_none() {
-            service.revision += u8::from(self.lock_kind == LockKind::Numbered);
+            service.revision += u8::from(self.lock_kind_of(i) == LockKind::Numbered);
         }
         let lock = *service.lock.get_or_insert(ExternalLock {
             owner,
@@ -274,7 +277,7 @@ impl FenceModel {
                 number,
             })
         };
-        let request = match self.lock_kind {
+        let request = match self.lock_kind_of(i) {
             LockKind::Numbered => take(TakeNumber::Lock(lock.number)),
             // Read before the lock was acquired, so the token that had this number has lost its lock.
             LockKind::Unnumbered => take(TakeNumber::Over(number)),
@@ -289,7 +292,13 @@ impl FenceModel {
         };
         let seen = state.database.row;
         state.clients[i].step = match self.answer(state, seen, request) {
-            Answer::Same(token) => Step::Granted(token),
+            Answer::Same(token) => {
+                // The client has renewed its lock, so the noted time has to follow.
+                if self.is_mixed() && !self.has(Defect::RepeatedTakeLeavesExpiry) {
+                    self.renew(state, token);
+                }
+                Step::Granted(token)
+            }
             Answer::Replace(_) => Step::Replacing { request, seen },
             Answer::Refused => refused(request),
         };
@@ -351,12 +360,12 @@ impl FenceModel {
         let Step::Holding(token) = state.clients[i].step else {
             return;
         };
-        if self.lock_kind == LockKind::Postgres {
+        if self.uses_postgres(i) {
             let is_renewed = self.renew(state, token) || self.has(Defect::ResumeWithoutAnswer);
             state.clients[i].before_deadline |= is_renewed;
         } else if state.lock_service.lock.is_none() {
             let service = &mut state.lock_service;
-            service.revision += u8::from(self.lock_kind == LockKind::Numbered);
+            service.revision += u8::from(self.lock_kind_of(i) == LockKind::Numbered);
             service.lock = Some(ExternalLock {
                 owner: token.secret,
                 number: service.revision,
@@ -443,27 +452,32 @@ impl FenceModel {
     // Locks end.
 
     /// A lock outlives its holder's deadline, which counts from before the holder asked. Unless a clock is wrong.
-    fn expire(&self, state: &mut State) {
-        let holder = match self.lock_kind {
-            LockKind::Postgres => state.database.row.holder,
-            _ => state.lock_service.lock.map(|lock| lock.owner),
-        };
-        let Some(holder) = holder else {
+    fn expire_lock(&self, state: &mut State) {
+        let is_over = |owner: Secret| !state.clients[usize::from(owner.nonce)].before_deadline;
+        let lock = state.lock_service.lock;
+        if self.wrong_clocks || lock.is_some_and(|lock| is_over(lock.owner)) {
+            state.lock_service.lock = None;
+        }
+    }
+
+    /// So does the time in the row. The holder of another lock extends it only while it knows its token.
+    fn expire_row(&self, state: &mut State) {
+        let row = &mut state.database.row;
+        let Some(token) = row
+            .current_token()
+            .filter(|_| row.expires_at == ExpiresAt::Future)
+        else {
             return;
         };
-        if state.clients[usize::from(holder.nonce)].before_deadline && !self.wrong_clocks {
+        let client = state.clients[usize::from(token.secret.nonce)];
+        let is_of_postgres = self.uses_postgres(token.secret.nonce);
+        let is_extended = is_of_postgres || matches!(client.step, Step::Granted(_) | Step::Holding(_));
+        if client.before_deadline && is_extended && !self.wrong_clocks {
             return;
         }
-        match self.lock_kind {
-            LockKind::Postgres if state.database.row.expires_at != ExpiresAt::Future => {}
-            LockKind::Postgres => {
-                state.database.row.expires_at = ExpiresAt::Past;
-                let token = state.database.row.current_token();
-                for lease in state.leases.iter_mut().filter(|lease| Some(lease.token) == token) {
-                    lease.expired = true;
-                }
-            }
-            _ => state.lock_service.lock = None,
+        row.expires_at = ExpiresAt::Past;
+        for lease in state.leases.iter_mut().filter(|lease| lease.token == token) {
+            lease.expired = is_of_postgres;
         }
     }
 
@@ -471,13 +485,12 @@ impl FenceModel {
         state.events.add(Event::ForceRelease);
         state.force_releasing = true;
         state.lock_service.lock = None;
-        if self.lock_kind != LockKind::Postgres {
-            for client in &mut state.clients {
-                client.force_released = matches!(
+        for (i, client) in state.clients.iter_mut().enumerate() {
+            client.force_released = !self.uses_postgres(i)
+                && matches!(
                     client.step,
                     Step::Requesting(_) | Step::Replacing { .. } | Step::Refused(_) | Step::Granted(_)
                 );
-            }
         }
     }
 }
