@@ -2,6 +2,8 @@
 //!
 //! All requests go to one member, until it fails or does not answer in time. Then they go to the next one. A connection
 //! that balances requests would keep sending some to a member that hangs, since its kernel still accepts connections.
+//!
+//! A connection that has gone silent is replaced. Behind a load balancer or a NAT, a new one may work at once.
 
 use std::{
     fmt, io,
@@ -24,6 +26,9 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long one of several members has for its answer, before the next one is asked.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection that has answered no request for this long is replaced with the next request.
+const MAX_SILENCE: Duration = Duration::from_secs(1);
 
 /// Pauses before a request is repeated. The first one doubles up to the second.
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -54,12 +59,46 @@ pub(super) struct Written {
     pub(super) answer: TxnResponse,
 }
 
-/// The connection to one member.
+/// One member, and the present connection to it.
 pub(super) struct EtcdMember {
     pub(super) address: String,
-    client: Client,
+    options: ConnectOptions,
+    connection: Mutex<Arc<MemberConnection>>,
+}
+
+struct MemberConnection {
+    client: Arc<Client>,
     /// Locked while logging in, so that concurrent requests log in once.
     last_login: Mutex<Option<Moment>>,
+    /// When the first request after the last answer was sent. It counts also if its caller has given up.
+    silent_since: parking_lot::Mutex<Option<Moment>>,
+}
+
+impl MemberConnection {
+    /// Connects with the first request.
+    async fn new(address: &str, options: &ConnectOptions) -> Result<Arc<Self>, EtcdError> {
+        Ok(Arc::new(Self {
+            client: Arc::new(Client::connect([address], Some(options.clone())).await?),
+            last_login: Mutex::default(),
+            silent_since: parking_lot::Mutex::default(),
+        }))
+    }
+}
+
+impl EtcdMember {
+    /// Returns the connection for a request. Requests and watches on a replaced connection go on.
+    async fn connection(&self) -> Result<Arc<MemberConnection>, EtcdError> {
+        let mut connection = self.connection.lock().await;
+        if connection
+            .silent_since
+            .lock()
+            .is_some_and(|since| since.elapsed() >= MAX_SILENCE)
+        {
+            *connection = MemberConnection::new(&self.address, &self.options).await?;
+        }
+        connection.silent_since.lock().get_or_insert_with(Moment::now);
+        Ok(connection.clone())
+    }
 }
 
 impl EtcdClient {
@@ -76,11 +115,11 @@ impl EtcdClient {
         }
         let mut members = Vec::new();
         for member in &address.members {
-            let client = Client::connect([member], Some(options.clone())).await;
+            let connection = MemberConnection::new(member, &options).await;
             members.push(EtcdMember {
                 address: member.clone(),
-                client: client.map_err(|error| url_error(describe(&error)))?,
-                last_login: Mutex::default(),
+                options: options.clone(),
+                connection: Mutex::new(connection.map_err(|error| url_error(describe(&error)))?),
             });
         }
         // A random one, so that processes spread over the members.
@@ -156,7 +195,7 @@ impl EtcdClient {
     }
 
     /// Repeats a request until it is answered, or [`REQUEST_TIMEOUT`] has passed. etcd may execute it several times.
-    pub(super) async fn send<'a, T, F>(&'a self, request: impl Fn(&'a Client) -> F) -> Result<T, Error>
+    pub(super) async fn send<T, F>(&self, request: impl Fn(Arc<Client>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, EtcdError>>,
     {
@@ -178,7 +217,7 @@ impl EtcdClient {
         }
     }
 
-    async fn send_once<'a, T, F>(&'a self, request: impl Fn(&'a Client) -> F) -> Result<T, EtcdError>
+    async fn send_once<T, F>(&self, request: impl Fn(Arc<Client>) -> F) -> Result<T, EtcdError>
     where
         F: Future<Output = Result<T, EtcdError>>,
     {
@@ -198,30 +237,34 @@ impl EtcdClient {
         answer
     }
 
-    pub(super) async fn send_to<'a, T, F>(
+    pub(super) async fn send_to<T, F>(
         &self,
-        member: &'a EtcdMember,
+        member: &EtcdMember,
         limit: Duration,
-        request: impl Fn(&'a Client) -> F,
+        request: impl Fn(Arc<Client>) -> F,
     ) -> Result<T, EtcdError>
     where
         F: Future<Output = Result<T, EtcdError>>,
     {
         let answer = async {
-            let sent = Moment::now();
-            match (request(&member.client).await, &self.address.login) {
+            let (sent, connection) = (Moment::now(), member.connection().await?);
+            let answer = request(connection.client.clone()).await;
+            *connection.silent_since.lock() = None;
+            match (answer, &self.address.login) {
                 (Err(error), Some(login)) if is_login_missing(&error) || is_denied(&error) => {
-                    let mut last_login = member.last_login.lock().await;
+                    let mut last_login = connection.last_login.lock().await;
                     // Before the first login, etcd takes the name in the client's certificate for the user.
                     if is_denied(&error) && last_login.is_some_and(|last_login| last_login < sent) {
                         return Err(error);
                     }
                     if last_login.is_none_or(|last_login| last_login < sent) {
-                        member.client.clone().update_user(Some(login.clone())).await?;
+                        Client::clone(&connection.client)
+                            .update_user(Some(login.clone()))
+                            .await?;
                         *last_login = Some(Moment::now());
                     }
                     drop(last_login);
-                    request(&member.client).await
+                    request(connection.client.clone()).await
                 }
                 (answer, _) => answer,
             }

@@ -214,7 +214,7 @@ impl EtcdLocks {
     /// Returns the key that holds the lock of a fence, and the number of all its keys.
     async fn first_key(&self, fence: &FenceName) -> Result<(Option<QueueKey>, u64), Error> {
         let (queue, first) = (self.queue(fence), sorted(SortOrder::Ascend));
-        let get = async |etcd: &Client| etcd.kv_client().get(queue.clone(), Some(first.clone())).await;
+        let get = async |etcd: Arc<Client>| etcd.kv_client().get(queue.clone(), Some(first.clone())).await;
         let mut answer = self.client.send(get).await?;
         Ok((
             answer.take_kvs().pop().map(QueueKey::from),
@@ -238,7 +238,7 @@ impl EtcdLocks {
     }
 
     async fn facts(&self, member: &EtcdMember) -> Result<Facts, Error> {
-        let status = async |etcd: &Client| etcd.maintenance_client().status().await;
+        let status = async |etcd: Arc<Client>| etcd.maintenance_client().status().await;
         let status = self.client.send_to(member, REQUEST_TIMEOUT, status).await;
         let status = status.map_err(|error| self.client.error(&error))?;
         let mut facts = Facts {
@@ -250,7 +250,7 @@ impl EtcdLocks {
             .settings
             .extend([("leader", leader.to_string()), ("learner", learner.to_string())]);
         // The user may lack the rights for the others.
-        let others = async |etcd: &Client| {
+        let others = async |etcd: Arc<Client>| {
             let members = etcd.cluster_client().member_list().await?;
             let alarms = etcd
                 .maintenance_client()

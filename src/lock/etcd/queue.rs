@@ -1,5 +1,6 @@
 //! The queue of a fence: a key for each client that has the lock, or waits for it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{
@@ -188,7 +189,7 @@ impl EtcdLocks {
 
     /// Watches a key from now on. A watch from an earlier revision gets its events up to 100 ms late.
     async fn watch(&self, key: &[u8]) -> Result<WatchStream, Error> {
-        let begin = async |etcd: &Client| {
+        let begin = async |etcd: Arc<Client>| {
             let deletions = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
             let mut events = etcd.watch_client().watch(key, Some(deletions)).await?;
             match events.message().await? {

@@ -49,7 +49,7 @@ impl SpareSessions {
             }
         }
         let sent = Moment::now();
-        let grant = async |etcd: &Client| etcd.lease_client().grant(requested_ttl, None).await;
+        let grant = async |etcd: Arc<Client>| etcd.lease_client().grant(requested_ttl, None).await;
         let granted = self.client.send(grant).await?;
         let ttl = Duration::from_secs(granted.ttl().unsigned_abs());
         Ok(EtcdSession {
@@ -89,7 +89,7 @@ impl SpareSessions {
 
     /// Renews an etcd lease. Returns `false` if it has ended.
     pub(super) async fn keep_alive(&self, lease: i64) -> Result<bool, Error> {
-        let renew = async |etcd: &Client| match etcd.lease_client().keep_alive(lease).await {
+        let renew = async |etcd: Arc<Client>| match etcd.lease_client().keep_alive(lease).await {
             Err(error) if is_lease_not_found(&error) => Ok(false),
             renewed => renewed.map(|_| true),
         };
@@ -98,7 +98,7 @@ impl SpareSessions {
 
     /// Revokes an etcd lease, which deletes the key that is attached to it.
     pub(super) async fn revoke(&self, lease: i64) -> Result<(), Error> {
-        let revoke = async |etcd: &Client| match etcd.lease_client().revoke(lease).await {
+        let revoke = async |etcd: Arc<Client>| match etcd.lease_client().revoke(lease).await {
             Err(error) if is_lease_not_found(&error) => Ok(()),
             revoked => revoked.map(drop),
         };

@@ -1,18 +1,19 @@
 //! Requests for several fences that share a transaction.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicI64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicI64, Ordering},
 };
 
-use fencegate::{Error, internal::lock::LockService};
+use fencegate::{
+    Error,
+    internal::lock::{LockService, LockServiceAdmin},
+};
 use futures::future::join_all;
 use tokio::task::JoinSet;
 
 use super::*;
+use crate::support::Proxy;
 
 fn once_at(fence: usize) -> LockRequest {
     let mut request = once();
@@ -76,20 +77,28 @@ async fn ended_lease_affects_no_other_fence() {
     }
 }
 
-/// A member that stops answers no request of a batch. Each of them is sent again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// The connection breaks after etcd has executed a batch. Each of its requests is sent again.
+#[tokio::test]
 async fn requests_of_a_lost_batch_are_repeated() {
     let server = Etcd::start().await;
-    let locks = connect(server.endpoint()).await;
-    locks.acquire(&once_at(99)).await.unwrap();
-    server.stop();
+    let proxy = Proxy::start(server.endpoint()).await;
+    let locks = connect(proxy.addr()).await;
     let requests: Vec<_> = (0..16).map(once_at).collect();
-    let acquire = join_all(requests.iter().map(|request| locks.acquire(request)));
-    let resume = async {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        server.cont();
-    };
-    for granted in tokio::join!(acquire, resume).0 {
-        granted.unwrap();
+    let acquire_all = async || join_all(requests.iter().map(|request| locks.acquire(request))).await;
+    // Leaves spare sessions, so that the next requests are sent at the same moment.
+    acquire_all().await;
+    for request in &requests {
+        assert!(locks.release(&request.fence, &request.owner).await.unwrap());
+    }
+
+    let names = |bytes: &[u8], key: &[u8]| bytes.windows(key.len()).any(|window| window == key);
+    let cut = proxy.cut_on_request(move |bytes| names(bytes, b"locks/f1/") && names(bytes, b"locks/f2/"));
+    let granted = acquire_all().await;
+    tokio::time::timeout(CONDITION_TIMEOUT, cut)
+        .await
+        .expect("no batch was lost");
+    for (request, granted) in requests.iter().zip(granted) {
+        let holder = locks.status(&request.fence).await.unwrap().holder.unwrap();
+        assert_eq!(holder.number, granted.unwrap().number);
     }
 }

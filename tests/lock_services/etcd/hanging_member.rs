@@ -6,7 +6,7 @@ use fencegate::{Error, internal::lock::LockService};
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::support::EtcdCluster;
+use crate::support::{EtcdCluster, Proxy};
 
 /// Each prefers a random member, so that some prefer the one that hangs.
 const PROCESS_COUNT: usize = 10;
@@ -75,4 +75,24 @@ async fn member_that_hangs_hinders_no_client() {
     for (attempts, successes) in workers.join_all().await {
         assert!(successes * 100 >= attempts * 95, "{successes} of {attempts}");
     }
+}
+
+/// A load balancer or a NAT has forgotten the connection. The caller gives each renewal up before etcd's
+/// client does, as a lease with a short TTL would.
+#[tokio::test]
+async fn silent_connection_is_replaced() {
+    let server = Etcd::start().await;
+    let proxy = Proxy::start(server.endpoint()).await;
+    let (locks, request) = (connect(proxy.addr()).await, once());
+    locks.acquire(&request).await.unwrap();
+    proxy.forget_open_connections();
+    let renew = || locks.renew(&request.fence, &request.owner);
+    // Pings would find out after 13 seconds.
+    eventually(Duration::from_secs(8), async || {
+        matches!(
+            tokio::time::timeout(Duration::from_millis(700), renew()).await,
+            Ok(Ok(_))
+        )
+    })
+    .await;
 }
