@@ -22,6 +22,8 @@
 //! - [`Lease::begin`] begins a fenced transaction, and [`enter`] fences one that you have begun.
 //! - [`FencedTransaction::begin`] does the same under the token of a lease that another process renews.
 //! - [`CallerToken`] does the same in an axum handler, under the token in the header `Fencing-Token`.
+//! - [`Locks::once`] runs a job once in a period, [`Locks::lead`] elects a leader, and [`Locks::acquire_slot`]
+//!   admits several holders. [`Locks::history`] tells who held a fence, and how that ended.
 //! - [`migrate`] creates fencegate's tables and functions in Postgres. An [`SqliteFile`] has them from the beginning.
 //! - [`client`] has a typed client of the gateway, for programs that do not connect to the database.
 
@@ -78,7 +80,7 @@ pub use database::{postgres::PrimaryPool, schema::migrate};
 pub use error::{Error, LockHolder, Refusal, RefusalReason};
 #[cfg(feature = "postgres")]
 pub use fence::postgres::enter;
-pub use fence::{Database, FencedTransaction, Isolation};
+pub use fence::{Database, Ending, FencedTransaction, Holding, Isolation, Outcome};
 #[cfg(feature = "gateway")]
 pub use gateway::CallerToken;
 pub use lease::{AcquireOptions, DEFAULT_TTL, Lease, LeaseGroup, Locks};

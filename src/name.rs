@@ -28,6 +28,11 @@ impl FenceName {
         let usual = ComposingNormalizerBorrowed::new_nfc().normalize(text::trim(&self.0));
         (*usual != *self.0 && !usual.is_empty()).then(|| usual.into_owned())
     }
+
+    /// Returns the key of the local queue for the slots up to this one. No fence has it, because of its slash.
+    pub(crate) fn queue_of_slots(&self) -> Self {
+        Self(format!("{self}/").into())
+    }
 }
 
 impl RecordKey {

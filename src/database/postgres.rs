@@ -363,6 +363,11 @@ pub(crate) fn column<'a, I, T>(items: &'a [I], value: impl Fn(&'a I) -> T) -> Ve
     items.iter().map(value).collect()
 }
 
+/// Returns a duration that sqlx sends as an interval: it refuses one with nanoseconds.
+pub(crate) fn whole_microseconds(duration: Duration) -> Duration {
+    Duration::new(duration.as_secs(), duration.subsec_micros() * 1000)
+}
+
 /// A statement with its arguments.
 pub(crate) type Statement<'q> = sqlx::query::Query<'q, Postgres, PgArguments>;
 

@@ -16,8 +16,9 @@ use std::{
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use sqlx::{
-    ConnectOptions, Connection, PgConnection, PgPool, Postgres, pool::PoolConnection,
-    postgres::PgConnectOptions,
+    ConnectOptions, Connection, PgConnection, PgPool, Postgres,
+    pool::PoolConnection,
+    postgres::{PgConnectOptions, PgListener, PgPoolOptions},
 };
 use tokio::time::Instant;
 use url::Url;
@@ -55,6 +56,8 @@ pub(super) struct Servers {
     problems: Mutex<BTreeMap<String, String>>,
     /// Connections that were opened earlier are not used any more: see [`PrimaryPool::replace_connections_after`].
     replaced: Mutex<Option<Instant>>,
+    /// See [`Session::is_pooled`].
+    is_pooled: AtomicBool,
     /// See [`Session::forgets_statements`].
     forgets_statements: AtomicBool,
     /// Whether new connections therefore have no cache of statements.
@@ -123,6 +126,7 @@ impl Servers {
             found: tokio::sync::Mutex::default(),
             problems: Mutex::default(),
             replaced: Mutex::default(),
+            is_pooled: AtomicBool::default(),
             forgets_statements: AtomicBool::default(),
             is_cache_off: AtomicBool::default(),
             waits_for_standby: AtomicBool::default(),
@@ -152,6 +156,7 @@ impl Servers {
             }
             Err(_) => return,
         };
+        self.is_pooled.fetch_or(session.is_pooled, Ordering::Relaxed);
         self.forgets_statements
             .fetch_or(session.forgets_statements, Ordering::Relaxed);
         self.waits_for_standby
@@ -306,6 +311,33 @@ impl PrimaryPool {
         self.servers
             .as_ref()
             .is_some_and(|servers| servers.shortage.is_short())
+    }
+
+    /// Returns whether this process may open a connection that listens for notifications. A pool of one is
+    /// that of a process among hundreds. A pooler would leave the `listen` in a session of other clients.
+    pub(crate) fn can_listen(&self) -> bool {
+        let is_direct = |servers: &Arc<Servers>| !servers.is_pooled.load(Ordering::Relaxed);
+        self.pool.options().get_max_connections() > 1 && self.servers.as_ref().is_some_and(is_direct)
+    }
+
+    /// Opens a connection beside the pool that listens on a channel. Returns `None` if that fails, or if the
+    /// server runs short of connections.
+    pub(crate) async fn listen(&self, channel: &str) -> Option<PgListener> {
+        let options = PgConnectOptions::clone(&self.pool.connect_options());
+        let pool = PgPoolOptions::new().max_connections(1).connect_lazy_with(options);
+        let listen = async {
+            if ConnectionShortage::default()
+                .check(&mut *pool.acquire().await?)
+                .await
+            {
+                return Ok(None);
+            }
+            let mut listener = PgListener::connect_with(&pool).await?;
+            listener.eager_reconnect(false);
+            listener.listen(channel).await?;
+            Ok(Some(listener))
+        };
+        within(CONNECT_TIMEOUT, listen).await.ok()?
     }
 
     /// Finds the primary now, and not with the first statement. Does nothing if the URL names one server, or none is the primary.

@@ -10,6 +10,8 @@ const UNSUPPORTED_ENGINES: &[(&str, &str)] = &[("CockroachDB", "CockroachDB"), (
 
 /// A server's answer to a new connection.
 pub(super) struct Session {
+    /// Whether a connection pooler is in between.
+    pub(super) is_pooled: bool,
     /// Whether statements that are prepared in one transaction can be missing in the next.
     pub(super) forgets_statements: bool,
     /// Whether many commits of this role wait for a lost standby.
@@ -66,6 +68,7 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<Session, sq
     // The name arrives with the first message of a connection. A pooler sets it later, in a session that was there before.
     let is_pooled: bool = row.try_get("is_pooled")?;
     Ok(Session {
+        is_pooled,
         forgets_statements: is_pooled && !keeps_statements(connection).await?,
         waits_for_standby: row.try_get("waits_for_standby")?,
     })

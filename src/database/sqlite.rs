@@ -38,6 +38,20 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// that they do not know, and sqlx panics if a table gets a column while a program runs.
 const CREATE_RESERVATIONS: &str = "create table if not exists reservation (fence text primary key, until integer not null) strict, without rowid";
 
+/// Leases that have ended. Not a migration, for the same reason. Times are milliseconds since 1970.
+///
+/// `holder` is set where a lease of another service was replaced before its time: its release may still come.
+const CREATE_HISTORY: &str = "
+    create table if not exists history (
+        id integer primary key, fence text not null, number integer not null, service text not null,
+        label text not null, granted_at integer not null, ended_at integer not null, outcome text not null,
+        exit_code integer, job integer not null, taken_over_at integer, holder blob
+    ) strict;
+    create index if not exists history_fence on history (fence, outcome, number);
+    create index if not exists history_job on history (job, id);
+    create index if not exists history_trouble on history (ended_at) where outcome <> 'released';
+    create index if not exists current_token_held on current_token (name) where holder is not null";
+
 /// An open file. Clones share it.
 #[derive(Debug, Clone)]
 pub struct SqliteFile {
@@ -126,6 +140,7 @@ impl SqliteFile {
             transaction.commit().await?;
         }
         sqlx::query(CREATE_RESERVATIONS).execute(&file.pool).await?;
+        sqlx::raw_sql(CREATE_HISTORY).execute(&file.pool).await?;
         let copy = file.copy().await?;
         if !copy.is_nil() {
             file.run = format!("{} {copy}", file.run).into();

@@ -13,7 +13,7 @@ use crate::{
     batches::Batches,
     database::{
         kept_connection::KeptConnection,
-        postgres::{POOL_MAX_IDLE_WITHOUT_PING, column},
+        postgres::{POOL_MAX_IDLE_WITHOUT_PING, column, whole_microseconds},
         primary_pool::PrimaryPool,
     },
 };
@@ -33,6 +33,7 @@ pub(super) struct Replacement {
     pub(super) service: Option<&'static str>,
     pub(super) label: Option<String>,
     pub(super) nonce: Option<Uuid>,
+    pub(super) ttl: Option<Duration>,
 }
 
 /// Replaces tokens in batches. Clones share them.
@@ -83,7 +84,7 @@ impl TokenBatches {
 /// Returns the places, from 1, of the tokens that were replaced. After an error there are none: the callers meet the same error, or succeed.
 async fn replace_tokens(connection: &mut KeptConnection, replacements: &[Replacement]) -> Vec<i32> {
     let replaced = connection.run(|| {
-        sqlx::query("select fencegate.replace_tokens($1, $2, $3, $4, $5, $6, $7, $8)")
+        sqlx::query("select fencegate.replace_tokens($1, $2, $3, $4, $5, $6, $7, $8, $9)")
             .bind(column(replacements, |next| next.fence.as_str()))
             .bind(column(replacements, |next| next.released.as_deref()))
             .bind(column(replacements, |next| next.number))
@@ -92,6 +93,7 @@ async fn replace_tokens(connection: &mut KeptConnection, replacements: &[Replace
             .bind(column(replacements, |next| next.service))
             .bind(column(replacements, |next| next.label.as_deref()))
             .bind(column(replacements, |next| next.nonce))
+            .bind(column(replacements, |next| next.ttl.map(whole_microseconds)))
     });
     let rows = replaced.await.unwrap_or_default();
     let places = rows.first().and_then(|row| row.try_get(0).ok());

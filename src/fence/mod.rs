@@ -6,9 +6,14 @@
 
 #[cfg(feature = "postgres")]
 mod group_commit;
+mod history;
+#[cfg(feature = "postgres")]
+mod notifications;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 pub mod rejections;
+#[cfg(feature = "postgres")]
+mod renewal_batches;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 mod transaction;
@@ -16,9 +21,11 @@ mod transaction;
 use std::{fmt, time::Duration};
 
 use async_trait::async_trait;
+use futures::stream::{self, BoxStream};
 use serde::Serialize;
 use time::OffsetDateTime;
 
+pub use history::{Ending, Holding, Outcome, TroubledFence};
 pub use transaction::{Database, FencedTransaction, Isolation};
 
 use crate::{
@@ -58,6 +65,23 @@ impl Fence {
         Some(LockHolder::reservation(&self.label, reserved_for))
     }
 
+    /// Returns the holder of the token, if its lease lasts.
+    pub(crate) fn holder(&self) -> Option<LockHolder> {
+        self.is_held.then(|| LockHolder {
+            number: Some(self.number),
+            label: self.label.clone(),
+            expires_in: self.expires_in,
+            is_external: false,
+        })
+    }
+
+    /// Returns the holder of a living lease that did not come from this lock service. A token from a plain
+    /// `fencegate.take` is not one: the database does not learn when its lock ends.
+    pub(crate) fn holder_outside(&self, service: &str) -> Option<LockHolder> {
+        self.holder()
+            .filter(|holder| self.service != service && holder.expires_in.is_some())
+    }
+
     /// Replaces what the database knows of the lock by what the lock service says.
     pub(crate) fn update_lock(&mut self, holder: Option<&LockHolder>, waiting: Option<u64>) {
         self.waiting = waiting;
@@ -86,6 +110,8 @@ pub struct FenceState {
 pub struct AcquireRequest {
     /// The fence.
     pub fence: FenceName,
+    /// Asks for any of this many slots of the fence instead. Only where [`Fences::has_queue`].
+    pub slots: Option<u32>,
     /// How long the lease lasts after its last renewal.
     pub ttl: Duration,
     /// How long no other client can acquire the fence, counted from now, even if the lease ends earlier.
@@ -104,8 +130,8 @@ pub struct AcquireRequest {
 /// The answer to [`Fences::acquire`].
 #[derive(Debug)]
 pub enum Acquisition {
-    /// The token of the new lease.
-    Granted(Token),
+    /// The fence or slot of the new lease, and its token.
+    Granted(FenceName, Token),
     /// Another client holds the fence, or comes before this one.
     NotGranted {
         /// The number of the current token, or of the last one.
@@ -132,6 +158,26 @@ pub struct TakeRequest<'a> {
     pub label: &'a str,
     /// Reserves the fence: see [`AcquireRequest::once`].
     pub once: Option<Duration>,
+    /// The TTL of the lock. With it, the row notes until when the lease lasts, so that clients of other
+    /// services wait for it. The request in turn is refused during a living lease of another service.
+    pub ttl: Option<Duration>,
+}
+
+/// Why a holder releases its lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// It no longer needs the fence.
+    Plain,
+    /// No caller has received the token. So the fence does not stay reserved, and the history leaves it out.
+    Unused,
+    /// Its job has ended.
+    Job(Outcome),
+}
+
+impl Release {
+    pub(crate) fn unused_if(is_unused: bool) -> Self {
+        if is_unused { Self::Unused } else { Self::Plain }
+    }
 }
 
 /// The condition of a [`TakeRequest`] on the fence's number.
@@ -154,6 +200,17 @@ pub trait Fences: FenceAdmin {
         false
     }
 
+    /// Returns whether the database keeps a queue of waiters, for fences and for their slots.
+    fn has_queue(&self) -> bool {
+        false
+    }
+
+    /// Returns a stream that yields when the waiter with this nonce should ask again. It may miss releases.
+    fn notifications(&self, nonce: &Nonce) -> BoxStream<'static, ()> {
+        let _ = nonce;
+        Box::pin(stream::pending())
+    }
+
     /// Returns one fence, or `None` if it was never acquired.
     async fn fence(&self, fence: &FenceName) -> Result<Option<Fence>, Error>;
 
@@ -167,7 +224,8 @@ pub trait Fences: FenceAdmin {
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error>;
 
     /// Makes the holder of a lock of another service the holder of the fence: when it returns a token, no transaction under an older one
-    /// can commit any more. Returns `None` if the condition does not hold, or if another client has reserved the fence.
+    /// can commit any more. Returns `None` if the condition does not hold, if another client has reserved the
+    /// fence, or during a living lease of another service.
     ///
     /// # Cancel safety
     /// The token may or may not be replaced.
@@ -180,19 +238,24 @@ pub trait Fences: FenceAdmin {
     /// [`Error::LeaseLost`] if the lease is over.
     async fn renew(&self, fence: &FenceName, token: &Token) -> Result<Option<Duration>, Error>;
 
+    /// Renews the lease of a client that has just renewed its lock in another service, for this TTL.
+    ///
+    /// # Errors
+    /// [`Error::LeaseLost`] if the lease is over.
+    async fn extend(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<(), Error>;
+
     /// Renews the lease of a client that had lost its lock in another service, and has acquired it again. The fence's new generation refuses a
     /// late [`Fences::take`] of a client that had the lock in between.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if the lease is over.
-    async fn regain(&self, fence: &FenceName, token: &Token) -> Result<(), Error>;
+    async fn regain(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<(), Error>;
 
-    /// Releases a lease: afterwards its token writes nothing. Returns whether the token was current until then. The fence stays reserved, unless
-    /// the lease was `unused`: no caller has received it.
+    /// Releases a lease: afterwards its token writes nothing. Returns whether the token was current until then.
     ///
     /// # Cancel safety
     /// The lease may or may not be released.
-    async fn release(&self, fence: &FenceName, token: &Token, unused: bool) -> Result<bool, Error>;
+    async fn release(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error>;
 
     /// Ends the lease of a fence without its token. Returns whether there was one. With a number, a lease under another number stays.
     async fn force_release(&self, fence: &FenceName, number: Option<i64>) -> Result<bool, Error>;
@@ -211,24 +274,7 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
     async fn fences(&self, prefix: &str, after: &str, limit: u32) -> Result<Vec<Fence>, Error>;
 
     /// As [`FenceAdmin::fences`], without those that a client can acquire now.
-    async fn fences_in_use(&self, prefix: &str, after: &str, limit: u32) -> Result<Vec<Fence>, Error> {
-        let (mut found, mut last) = (Vec::new(), after.to_owned());
-        loop {
-            let page = self.fences(prefix, &last, limit).await?;
-            let Some(end) = page.last() else {
-                return Ok(found);
-            };
-            last = end.name.to_string();
-            found.extend(
-                page.into_iter()
-                    .filter(|fence| fence.is_held || fence.reserved_for.is_some()),
-            );
-            if found.len() >= limit as usize {
-                found.truncate(limit as usize);
-                return Ok(found);
-            }
-        }
-    }
+    async fn fences_in_use(&self, prefix: &str, after: &str, limit: u32) -> Result<Vec<Fence>, Error>;
 
     /// Deletes free fences that were last acquired longer ago than `idle`, and returns their number. Deletes a part of them only, if there are
     /// many: repeat it until it returns 0. Old tokens stay refused.
@@ -244,6 +290,20 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
         before: Option<i64>,
         limit: u32,
     ) -> Result<Vec<StoredRejection>, Error>;
+
+    /// Returns up to `limit` leases of a fence, newest first; with `before`, only those with a lower number.
+    async fn history(
+        &self,
+        fence: &FenceName,
+        before: Option<i64>,
+        limit: u32,
+    ) -> Result<Vec<Holding>, Error>;
+
+    /// Returns the time since a lease in the history was last released in order, by the database's clock.
+    async fn last_success(&self, fence: &FenceName) -> Result<Option<Duration>, Error>;
+
+    /// Returns up to `limit` fences with this prefix that had trouble in the last 24 hours, newest first.
+    async fn troubled(&self, prefix: &str, limit: u32) -> Result<Vec<TroubledFence>, Error>;
 
     /// Returns the tables that fences protect. In Postgres, only its operators may see them.
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures::stream::BoxStream;
 use sqlx::{
     AssertSqlSafe, ConnectOptions, PgConnection, PgPool, Postgres, Row, Transaction,
     postgres::{PgConnectOptions, PgRow, types::PgInterval},
@@ -17,16 +18,19 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 
 use super::{
-    AcquireRequest, Acquisition, Fence, FenceAdmin, FenceState, FencedTransaction, Fences, Isolation,
-    ProtectedTable, Refusal, RefusalReason, TakeCondition, TakeRequest,
+    AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, FencedTransaction, Fences, Holding,
+    Isolation, Outcome, ProtectedTable, Refusal, RefusalReason, Release, TakeCondition, TakeRequest,
+    TroubledFence,
     group_commit::{Replacement, TokenBatches},
+    notifications::Notifications,
     rejections::{Rejection, StoredRejection},
+    renewal_batches::RenewalBatches,
 };
 use crate::{
     database::{DatabaseError, postgres as database},
     error::Error,
     name::FenceName,
-    token::{Secret, Token, TokenDigest},
+    token::{Nonce, Secret, Token, TokenDigest},
 };
 
 /// The fences in a Postgres database.
@@ -34,6 +38,8 @@ use crate::{
 pub struct PostgresFences {
     pool: database::PrimaryPool,
     batches: TokenBatches,
+    renewals: RenewalBatches,
+    notifications: Notifications,
 }
 
 impl PostgresFences {
@@ -42,8 +48,34 @@ impl PostgresFences {
         let pool = pool.into();
         Self {
             batches: TokenBatches::new(pool.clone()),
+            renewals: RenewalBatches::new(pool.clone()),
+            notifications: Notifications::new(pool.clone()),
             pool,
         }
+    }
+
+    /// Asks for any slot of a fence, in one queue with the other waiters for its slots.
+    async fn acquire_slot(&self, request: &AcquireRequest, slots: u32) -> Result<Acquisition, Error> {
+        let row = database::run_alone(&self.pool, || {
+            sqlx::query(
+                "select token, fence, extract(epoch from pause)::float8 as pause
+                   from fencegate.acquire_slot($1, $2, $3, $4, $5, $6)",
+            )
+            .bind(request.fence.as_str())
+            .bind(i32::try_from(slots).unwrap_or(i32::MAX))
+            .bind(database::whole_microseconds(request.ttl))
+            .bind(&request.label)
+            .bind(Uuid::from_bytes(request.nonce.0))
+            .bind(request.waits.unwrap_or(false))
+        });
+        let row = row.await?;
+        Ok(match read_token(&row)? {
+            Some(token) => Acquisition::Granted(read_name(&row, "fence")?, token),
+            None => Acquisition::NotGranted {
+                number: request.over,
+                pause: read_pause(&row)?,
+            },
+        })
     }
 
     /// Returns a page of the fences that fulfil the condition.
@@ -87,6 +119,14 @@ impl Fences for PostgresFences {
         self.pool.is_short_of_connections()
     }
 
+    fn has_queue(&self) -> bool {
+        true
+    }
+
+    fn notifications(&self, nonce: &Nonce) -> BoxStream<'static, ()> {
+        self.notifications.subscribe(nonce)
+    }
+
     async fn fence(&self, fence: &FenceName) -> Result<Option<Fence>, Error> {
         let row = database::optional(&self.pool, || {
             sqlx::query(
@@ -114,6 +154,9 @@ impl Fences for PostgresFences {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error> {
+        if let Some(slots) = request.slots {
+            return self.acquire_slot(request, slots).await;
+        }
         // A reservation has no queue: nobody waits for a job that another machine has run.
         let waits = request.waits.filter(|_| request.once.is_none());
         let statement = match waits {
@@ -130,22 +173,21 @@ impl Fences for PostgresFences {
         let row = database::run_alone(&self.pool, || {
             let query = sqlx::query(statement)
                 .bind(request.fence.as_str())
-                .bind(request.ttl)
+                .bind(database::whole_microseconds(request.ttl))
                 .bind(&request.label)
                 .bind(Uuid::from_bytes(request.nonce.0))
                 .bind(request.over);
             match waits {
-                None => query.bind(request.once),
+                None => query.bind(request.once.map(database::whole_microseconds)),
                 Some(waits) => query.bind(waits),
             }
         });
         let row = row.await?;
-        let pause: Option<f64> = row.try_get("pause")?;
         Ok(match read_token(&row)? {
-            Some(token) => Acquisition::Granted(token),
+            Some(token) => Acquisition::Granted(request.fence.clone(), token),
             None => Acquisition::NotGranted {
                 number: row.try_get("number")?,
-                pause: Duration::from_secs_f64(pause.unwrap_or_default().max(0.0)),
+                pause: read_pause(&row)?,
             },
         })
     }
@@ -173,13 +215,14 @@ impl Fences for PostgresFences {
             service: Some(request.service),
             label: Some(request.label.to_owned()),
             nonce: Some(nonce),
+            ttl: request.ttl,
             ..Replacement::default()
         };
         if request.once.is_none() && self.batches.replace(replacement).await {
             return Ok(Some(next));
         }
-        let row = database::run_alone(&self.pool, || {
-            sqlx::query("select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9)")
+        let take = |statement: &'static str| {
+            sqlx::query(statement)
                 .bind(request.fence.as_str())
                 .bind(number)
                 .bind(over)
@@ -188,9 +231,21 @@ impl Fences for PostgresFences {
                 .bind(request.service)
                 .bind(request.label)
                 .bind(nonce)
-                .bind(request.once)
-        });
-        match row.await {
+                .bind(request.once.map(database::whole_microseconds))
+        };
+        let with_ttl = || {
+            take("select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9, ttl => $10)")
+                .bind(request.ttl.map(database::whole_microseconds))
+        };
+        let row = match database::run_alone(&self.pool, with_ttl).await {
+            // An older schema notes no time.
+            Err(DatabaseError::NotMigrated(_)) => {
+                let without_ttl = || take("select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9)");
+                database::run_alone(&self.pool, without_ttl).await
+            }
+            row => row,
+        };
+        match row {
             // Another client has reserved the fence, or the lock has had a token before.
             Err(DatabaseError::LockedElsewhere(_)) => Ok(None),
             row => read_token(&row?),
@@ -214,11 +269,20 @@ impl Fences for PostgresFences {
         Ok(ttl.map(|ms| Duration::from_millis(ms.unsigned_abs())))
     }
 
-    async fn regain(&self, fence: &FenceName, token: &Token) -> Result<(), Error> {
+    /// The row has the TTL from [`Fences::take`].
+    async fn extend(&self, fence: &FenceName, token: &Token, _: Duration) -> Result<(), Error> {
+        match self.renewals.renew(fence, token).await {
+            true => Ok(()),
+            false => self.renew(fence, token).await.map(drop),
+        }
+    }
+
+    async fn regain(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<(), Error> {
         let row = database::run_alone(&self.pool, || {
-            sqlx::query("select fencegate.renew($1, $2, regained => true)")
+            sqlx::query("select fencegate.renew($1, $2, $3, regained => true)")
                 .bind(fence.as_str())
                 .bind(token.expose())
+                .bind(database::whole_microseconds(ttl))
         });
         match row.await?.try_get(0)? {
             true => Ok(()),
@@ -226,20 +290,34 @@ impl Fences for PostgresFences {
         }
     }
 
-    async fn release(&self, fence: &FenceName, token: &Token, unused: bool) -> Result<bool, Error> {
+    async fn release(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error> {
+        if let Release::Job(outcome) = release {
+            let row = database::run_alone(&self.pool, || {
+                sqlx::query("select fencegate.release($1, $2, failed => $3, exit_code => $4)")
+                    .bind(fence.as_str())
+                    .bind(token.expose())
+                    .bind(outcome != Outcome::Succeeded)
+                    .bind(outcome.exit_code())
+            });
+            match row.await {
+                // An older schema has no history. The lease ends all the same.
+                Err(DatabaseError::NotMigrated(_)) => {}
+                row => return Ok(row?.try_get(0)?),
+            }
+        }
         let replacement = Replacement {
             fence: fence.to_string(),
             released: Some(token.expose()),
             ..Replacement::default()
         };
-        if !unused && self.batches.replace(replacement).await {
+        if release == Release::Plain && self.batches.replace(replacement).await {
             return Ok(true);
         }
         let row = database::run_alone(&self.pool, || {
             sqlx::query("select fencegate.release($1, $2, unused => $3)")
                 .bind(fence.as_str())
                 .bind(token.expose())
-                .bind(unused)
+                .bind(release == Release::Unused)
         });
         Ok(row.await?.try_get(0)?)
     }
@@ -297,6 +375,60 @@ impl FenceAdmin for PostgresFences {
         limit: u32,
     ) -> Result<Vec<StoredRejection>, Error> {
         super::rejections::read_from_postgres(&self.pool, fence, before, limit).await
+    }
+
+    async fn history(
+        &self,
+        fence: &FenceName,
+        before: Option<i64>,
+        limit: u32,
+    ) -> Result<Vec<Holding>, Error> {
+        let rows = database::rows(&self.pool, || {
+            sqlx::query(
+                "select fence, number, service, label, granted_at, ended_at, outcome, exit_code, job,
+                        taken_over_at
+                   from fencegate.history where fence = $1 and number < $2 order by number desc limit $3",
+            )
+            .bind(fence.as_str())
+            .bind(before.unwrap_or(i64::MAX))
+            .bind(i64::from(limit))
+        });
+        rows.await?.iter().map(read_holding).collect()
+    }
+
+    async fn last_success(&self, fence: &FenceName) -> Result<Option<Duration>, Error> {
+        let row = database::one(&self.pool, || {
+            sqlx::query(
+                "select extract(epoch from clock_timestamp() - max(ended_at))::float8
+                   from fencegate.history where fence = $1 and outcome = 'released'",
+            )
+            .bind(fence.as_str())
+        });
+        let seconds: Option<f64> = row.await?.try_get(0)?;
+        Ok(seconds.map(|seconds| Duration::from_secs_f64(seconds.max(0.0))))
+    }
+
+    async fn troubled(&self, prefix: &str, limit: u32) -> Result<Vec<TroubledFence>, Error> {
+        let rows = database::rows(&self.pool, || {
+            sqlx::query(
+                "select name, at, trouble from fencegate.troubled_fences
+                  where starts_with(name, $1) order by at desc limit $2",
+            )
+            .bind(prefix)
+            .bind(i64::from(limit))
+        });
+        let mut troubled = Vec::new();
+        for row in rows.await? {
+            // A refused write may name no fence.
+            if let Ok(fence) = read_name(&row, "name") {
+                troubled.push(TroubledFence {
+                    fence,
+                    at: row.try_get("at")?,
+                    trouble: row.try_get("trouble")?,
+                });
+            }
+        }
+        Ok(troubled)
     }
 
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {
@@ -522,8 +654,33 @@ fn read_token(row: &PgRow) -> Result<Option<Token>, Error> {
         .transpose()
 }
 
+fn read_name(row: &PgRow, column: &str) -> Result<FenceName, Error> {
+    row.try_get::<&str, _>(column)?
+        .parse()
+        .map_err(|_| unexpected("a fence name"))
+}
+
+fn read_pause(row: &PgRow) -> Result<Duration, Error> {
+    let seconds: Option<f64> = row.try_get("pause")?;
+    Ok(Duration::from_secs_f64(seconds.unwrap_or_default().max(0.0)))
+}
+
+fn read_holding(row: &PgRow) -> Result<Holding, Error> {
+    Ok(Holding {
+        fence: read_name(row, "fence")?,
+        number: row.try_get("number")?,
+        service: row.try_get::<Option<_>, _>("service")?.unwrap_or_default(),
+        label: row.try_get::<Option<_>, _>("label")?.unwrap_or_default(),
+        granted_at: row.try_get("granted_at")?,
+        ended_at: row.try_get("ended_at")?,
+        ending: Ending::from_name(row.try_get("outcome")?)?,
+        exit_code: row.try_get("exit_code")?,
+        is_job: row.try_get("job")?,
+        taken_over_at: row.try_get("taken_over_at")?,
+    })
+}
+
 fn read_fence(row: &PgRow) -> Result<Fence, Error> {
-    let name: String = row.try_get("name")?;
     let time_left = |column| {
         let interval: Option<PgInterval> = row.try_get(column)?;
         Ok::<_, Error>(interval.map(|interval| {
@@ -533,7 +690,7 @@ fn read_fence(row: &PgRow) -> Result<Fence, Error> {
         }))
     };
     Ok(Fence {
-        name: name.parse().map_err(|_| unexpected("a fence name"))?,
+        name: read_name(row, "name")?,
         number: row.try_get("number")?,
         is_held: row.try_get("held")?,
         service: row.try_get::<Option<_>, _>("service")?.unwrap_or_default(),

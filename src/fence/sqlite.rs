@@ -4,6 +4,8 @@
 //! is needed. Leases expire on the clock of the machine's boot, which does not jump and keeps running while the machine is suspended. A lease
 //! of an earlier boot is over.
 
+mod history;
+
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,8 +14,8 @@ use time::OffsetDateTime;
 use uuid::Uuid;
 
 use super::{
-    AcquireRequest, Acquisition, Database, Fence, FenceAdmin, FenceState, FencedTransaction, Fences,
-    Isolation, Refusal, RefusalReason, TakeCondition, TakeRequest,
+    AcquireRequest, Acquisition, Database, Fence, FenceAdmin, FenceState, FencedTransaction, Fences, Holding,
+    Isolation, Refusal, RefusalReason, Release, TakeCondition, TakeRequest, TroubledFence,
     rejections::{Rejection, StoredRejection},
 };
 use crate::{
@@ -51,12 +53,25 @@ struct TokenRow {
     reserved_for: Option<Duration>,
 }
 
+impl TokenRow {
+    /// Returns whether the row has a token, and a time for it that is not over.
+    fn is_live(&self) -> bool {
+        self.holder.is_some()
+            && self
+                .expires_at
+                .is_some_and(|expires_at| expires_at > boot_clock())
+    }
+}
+
 /// The next token of a row, and the other columns that change with it.
 struct NewToken<'a> {
     number: i64,
     hash: Option<[u8; 32]>,
     generation: &'a str,
+    /// Of a lease that this file grants.
     ttl: Option<Duration>,
+    /// Of a lock in another service.
+    lock_ttl: Option<Duration>,
     once: Option<Duration>,
     service: &'a str,
     label: &'a str,
@@ -107,6 +122,13 @@ impl SqliteFences {
         next: NewToken<'_>,
     ) -> Result<(), Error> {
         transaction.count_change().await?;
+        match history::present(transaction, self.file.run(), fence).await? {
+            Some(lease) if next.hash.is_none() => history::record_force_release(transaction, lease).await?,
+            Some(lease) if lease.number != next.number => {
+                history::record_takeover(transaction, lease).await?
+            }
+            _ => {}
+        }
         sqlx::query(
             "insert into current_token
                 (name, number, holder, server_run, generation, ttl_ms, expires_at, service, label, granted_at)
@@ -122,7 +144,7 @@ impl SqliteFences {
         .bind(self.file.run())
         .bind(next.generation)
         .bind(next.ttl.map(milliseconds))
-        .bind(next.ttl.map(|ttl| boot_clock() + milliseconds(ttl)))
+        .bind(next.ttl.or(next.lock_ttl).map(|ttl| boot_clock() + milliseconds(ttl)))
         .bind(next.service)
         .bind(next.label)
         .bind(next.hash.map(|_| now()))
@@ -138,6 +160,20 @@ impl SqliteFences {
                     .await?;
                 Ok(())
             }
+        }
+    }
+
+    /// Reads the row of a fence whose current token is this one.
+    async fn read_own(
+        &self,
+        connection: &mut SqliteConnection,
+        fence: &FenceName,
+        token: &Token,
+    ) -> Result<TokenRow, Error> {
+        let seen = self.read(connection, fence).await?;
+        match seen.holder.as_deref() == Some(&token.digest().hash) {
+            true => Ok(seen),
+            false => Err(Error::LeaseLost),
         }
     }
 
@@ -177,17 +213,14 @@ impl Fences for SqliteFences {
         let fence = &request.fence;
         let mut transaction = self.file.begin().await?;
         let seen = self.read(&mut transaction, fence).await?;
-        if seen.holder.is_some() && seen.ttl.is_none() {
+        if seen.holder.is_some() && seen.expires_at.is_none() {
             return Err(DatabaseError::LockedElsewhere(format!(
                 "{fence} is held by a lock in {}: acquire it there, or release it by force",
                 seen.service
             ))
             .into());
         }
-        let is_live = seen.holder.is_some()
-            && seen
-                .expires_at
-                .is_some_and(|expires_at| expires_at > boot_clock());
+        let is_live = seen.is_live();
         let repeated = self.token(seen.number, &request.nonce);
         let is_repeated = seen.holder.as_deref() == Some(&repeated.digest().hash);
         let token = match is_repeated && is_live {
@@ -207,13 +240,14 @@ impl Fences for SqliteFences {
             hash: Some(token.digest().hash),
             generation: &seen.generation,
             ttl: Some(request.ttl),
+            lock_ttl: None,
             once: request.once,
             service: self.service_name(),
             label: &request.label,
         };
         self.replace(&mut transaction, fence, next).await?;
         transaction.commit().await?;
-        Ok(Acquisition::Granted(token))
+        Ok(Acquisition::Granted(fence.clone(), token))
     }
 
     async fn take(&self, request: &TakeRequest<'_>) -> Result<Option<Token>, Error> {
@@ -227,11 +261,16 @@ impl Fences for SqliteFences {
         let hash = token.digest().hash;
         // The request is repeated, because its answer was lost.
         if seen.number == number && seen.holder.as_deref() == Some(&hash) {
+            if let Some(ttl) = request.ttl {
+                set_expiry(&mut transaction, request.fence, ttl).await?;
+                transaction.commit().await?;
+            }
             return Ok(Some(token));
         }
         let holder = self.token(seen.number, request.nonce).digest().hash;
         let is_reserved = seen.reserved_for.is_some() && seen.holder.as_deref() != Some(&holder);
-        if !is_met || is_reserved {
+        let is_held_outside = request.ttl.is_some() && seen.is_live() && seen.service != request.service;
+        if !is_met || is_reserved || is_held_outside {
             return Ok(None);
         }
         if request.before.server_run != self.file.run() || request.before.generation != seen.generation {
@@ -242,6 +281,7 @@ impl Fences for SqliteFences {
             hash: Some(hash),
             generation: &seen.generation,
             ttl: None,
+            lock_ttl: request.ttl,
             once: request.once,
             service: request.service,
             label: request.label,
@@ -253,26 +293,24 @@ impl Fences for SqliteFences {
 
     async fn renew(&self, fence: &FenceName, token: &Token) -> Result<Option<Duration>, Error> {
         let mut transaction = self.file.begin().await?;
-        let seen = self.read(&mut transaction, fence).await?;
-        if seen.holder.as_deref() != Some(&token.digest().hash) {
-            return Err(Error::LeaseLost);
-        }
+        let seen = self.read_own(&mut transaction, fence, token).await?;
         let Some(ttl) = seen.ttl else { return Ok(None) };
-        sqlx::query("update current_token set expires_at = $1 where name = $2")
-            .bind(boot_clock() + milliseconds(ttl))
-            .bind(fence.as_str())
-            .execute(&mut *transaction)
-            .await?;
+        set_expiry(&mut transaction, fence, ttl).await?;
         transaction.commit().await?;
         Ok(Some(ttl))
     }
 
-    async fn regain(&self, fence: &FenceName, token: &Token) -> Result<(), Error> {
+    async fn extend(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<(), Error> {
         let mut transaction = self.file.begin().await?;
-        let seen = self.read(&mut transaction, fence).await?;
-        if seen.holder.as_deref() != Some(&token.digest().hash) {
-            return Err(Error::LeaseLost);
-        }
+        self.read_own(&mut transaction, fence, token).await?;
+        set_expiry(&mut transaction, fence, ttl).await?;
+        Ok(transaction.commit().await?)
+    }
+
+    async fn regain(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<(), Error> {
+        let mut transaction = self.file.begin().await?;
+        self.read_own(&mut transaction, fence, token).await?;
+        set_expiry(&mut transaction, fence, ttl).await?;
         sqlx::query("update current_token set generation = $1 where name = $2")
             .bind(Uuid::new_v4().to_string())
             .bind(fence.as_str())
@@ -281,8 +319,9 @@ impl Fences for SqliteFences {
         Ok(transaction.commit().await?)
     }
 
-    async fn release(&self, fence: &FenceName, token: &Token, unused: bool) -> Result<bool, Error> {
+    async fn release(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error> {
         let mut transaction = self.file.begin().await?;
+        let present = history::present(&mut transaction, self.file.run(), fence).await?;
         let released = sqlx::query("update current_token set holder = null, ttl_ms = null, expires_at = null where name = $1 and holder = $2")
             .bind(fence.as_str())
             .bind(&token.digest().hash[..])
@@ -290,7 +329,14 @@ impl Fences for SqliteFences {
             .await?;
         transaction.count_change().await?;
         let was_current = released.rows_affected() == 1;
-        if unused && was_current {
+        let ended = match was_current {
+            true => present,
+            false => history::remove_overtaken(&mut transaction, fence, token).await?,
+        };
+        if let Some(lease) = ended {
+            history::record_release(&mut transaction, lease, release).await?;
+        }
+        if release == Release::Unused && was_current {
             end_reservation(&mut transaction, fence).await?;
         }
         transaction.commit().await?;
@@ -315,6 +361,7 @@ impl Fences for SqliteFences {
             hash: None,
             generation: &generation,
             ttl: None,
+            lock_ttl: None,
             once: None,
             service: "",
             label: "",
@@ -344,6 +391,57 @@ impl FenceAdmin for SqliteFences {
         .fetch_all(self.file.pool())
         .await?;
         rows.iter().map(|row| read_fence(row, self.file.run())).collect()
+    }
+
+    async fn fences_in_use(&self, prefix: &str, after: &str, limit: u32) -> Result<Vec<Fence>, Error> {
+        let rows = sqlx::query(
+            "select *, (select until from reservation where fence = name) as reserved_until from current_token
+              where name in (select name from current_token indexed by current_token_held
+                              where holder is not null and server_run = $4 and coalesce(expires_at > $5, true)
+                             union all select fence from reservation where until > $6)
+                and substr(name, 1, length($1)) = $1 and name > $2
+              order by name limit $3",
+        )
+        .bind(prefix)
+        .bind(after)
+        .bind(limit)
+        .bind(self.file.run())
+        .bind(boot_clock())
+        .bind(now())
+        .fetch_all(self.file.pool())
+        .await?;
+        rows.iter().map(|row| read_fence(row, self.file.run())).collect()
+    }
+
+    async fn history(
+        &self,
+        fence: &FenceName,
+        before: Option<i64>,
+        limit: u32,
+    ) -> Result<Vec<Holding>, Error> {
+        let mut connection = self.file.pool().acquire().await?;
+        history::read(
+            &mut connection,
+            self.file.run(),
+            fence,
+            before.unwrap_or(i64::MAX),
+            limit,
+        )
+        .await
+    }
+
+    async fn last_success(&self, fence: &FenceName) -> Result<Option<Duration>, Error> {
+        history::last_success(&mut *self.file.pool().acquire().await?, fence).await
+    }
+
+    async fn troubled(&self, prefix: &str, limit: u32) -> Result<Vec<TroubledFence>, Error> {
+        history::troubled(
+            &mut *self.file.pool().acquire().await?,
+            self.file.run(),
+            prefix,
+            limit,
+        )
+        .await
     }
 
     /// Numbers do not start again: see `sql/leases/delete_idle_fences.sql`. No transaction writes under an expired token meanwhile, because this one
@@ -518,6 +616,20 @@ fn reserved_for(row: &SqliteRow) -> Result<Option<Duration>, Error> {
     let until: Option<i64> = row.try_get("reserved_until")?;
     let left = until.map(|until| Duration::from_millis((until - now()).max(0).unsigned_abs()));
     Ok(left.filter(|left| !left.is_zero()))
+}
+
+/// Lets the lease last for this time from now. A token that has no time keeps none.
+async fn set_expiry(
+    connection: &mut SqliteConnection,
+    fence: &FenceName,
+    ttl: Duration,
+) -> Result<(), Error> {
+    sqlx::query("update current_token set expires_at = $1 where name = $2 and expires_at is not null")
+        .bind(boot_clock() + milliseconds(ttl))
+        .bind(fence.as_str())
+        .execute(connection)
+        .await?;
+    Ok(())
 }
 
 async fn end_reservation(connection: &mut SqliteConnection, fence: &FenceName) -> Result<(), Error> {

@@ -6,6 +6,8 @@
 //! 1. Know the fence's state, from a query or an earlier one. A request that is delayed and arrives when the lock is long over names an old state, and is refused.
 //! 2. Acquire the lock. Its deadline counts from before the request was sent, on the clock of this process.
 //! 3. Take the fence under the lock's number, which is above those of all earlier locks. From here on no older holder can write.
+//!    The row notes until when the lock lasts. If it has a reservation, or a living lease of another service,
+//!    release the lock, wait for the end of that, and begin again.
 //! 4. If the number is not above, the service has none, lost its history, or a newer holder exists. If the lock's deadline has not passed,
 //!    take the fence over, on condition that it is still the one that was just read.
 //! 5. If the deadline has passed meanwhile, release everything and begin again. Otherwise hand out the token.
@@ -14,15 +16,16 @@
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
+use futures::StreamExt;
 use tracing::Instrument;
 
-use super::{LeaseGrant, Locks, locks::DATABASE_RENEWAL_TIMEOUT};
+use super::{LeaseGrant, Locks};
 use crate::{
     SPAN_TARGET, background_release,
     clock::Moment,
     database::DatabaseError,
     error::Error,
-    fence::{AcquireRequest, Acquisition, FenceState, TakeCondition, TakeRequest},
+    fence::{AcquireRequest, Acquisition, FenceState, Release, TakeCondition, TakeRequest},
     lock::{Lock, LockRequest, LockService, Poll, QueuePlace, Term},
     name::FenceName,
     retry::random_part,
@@ -64,7 +67,8 @@ pub struct AcquireOptions {
     pub ttl: Duration,
     /// How long to wait while other clients hold the fence. Defaults to zero: try once.
     pub wait: Duration,
-    /// Describes the holder to people, in [`LockHolder::label`](crate::LockHolder::label) and in logs. Defaults to an empty text.
+    /// Describes the holder to people, in [`LockHolder::label`](crate::LockHolder::label) and in logs. Defaults to an empty text,
+    /// for which [`Locks`] names program, host and process.
     pub label: String,
     /// Identifies the acquisition, so that it can be repeated when its answer was lost. Defaults to a random one.
     pub nonce: Option<Nonce>,
@@ -90,7 +94,7 @@ impl AcquireOptions {
         }
     }
 
-    fn check(&self) -> Result<(), Error> {
+    pub(super) fn check(&self) -> Result<(), Error> {
         if !TTL_RANGE.contains(&self.ttl) {
             let ttl = humantime::format_duration(self.ttl);
             return Err(Error::Option(format!(
@@ -108,10 +112,12 @@ impl AcquireOptions {
 
 /// What a client asks for.
 #[derive(Debug, Clone)]
-struct Acquire {
-    options: AcquireOptions,
+pub(super) struct Acquire {
+    pub(super) options: AcquireOptions,
     /// See [`Locks::acquire_once`]. Not among the options: a new field would break programs that name all of them.
-    once: Option<Duration>,
+    pub(super) once: Option<Duration>,
+    /// See [`AcquireRequest::slots`].
+    pub(super) slots: Option<u32>,
 }
 
 #[doc(hidden)]
@@ -148,10 +154,14 @@ impl Locks {
         if let Some(once) = once.filter(|once| !ONCE_RANGE.contains(once)) {
             let once = humantime::format_duration(once);
             return Err(Error::Option(format!(
-                "a fence is reserved for 100ms to 365days, not {once}"
+                "a fence is reserved for 100ms to 365days, not {once}: pass another period for once"
             )));
         }
-        let asked = Acquire { options, once };
+        let asked = Acquire {
+            options,
+            once,
+            slots: None,
+        };
         let options = &asked.options;
         let span =
             tracing::debug_span!(target: SPAN_TARGET, "acquire", %fence, lock_service = %self.service_name());
@@ -196,7 +206,7 @@ impl Locks {
     }
 
     /// Acquires a lease that the database itself grants.
-    async fn acquire_from_database(
+    pub(super) async fn acquire_from_database(
         &self,
         fence: &FenceName,
         asked: &Acquire,
@@ -206,43 +216,67 @@ impl Locks {
         let options = &asked.options;
         let mut request = AcquireRequest {
             fence: fence.clone(),
+            slots: asked.slots,
             ttl: options.ttl,
             once: asked.once,
             label: options.label.clone(),
             nonce: options.nonce.clone().unwrap_or_else(Nonce::random),
-            over: self.states.get(&*self.fences, fence).await?.number,
+            over: match asked.slots {
+                None => self.states.get(&*self.fences, fence).await?.number,
+                Some(_) => 0,
+            },
             waits: None,
         };
         let (poll, mut pauses) = (place.poll(), Poll::pauses());
+        // Subscribe before asking, so that no release is missed in between.
+        let mut notifications = self.fences.notifications(&request.nonce);
+        let mut has_warned = false;
         loop {
             let sent = Moment::now();
             // The last request gives the place in the queue up.
             let is_last = give_up.has_passed();
             request.waits = (!options.wait.is_zero()).then_some(!is_last);
             let acquired = self.request_lease(request.clone(), options.nonce.is_none(), place.clone());
-            let pause = match unless_writers_remain(acquired.await.map(Some), give_up)? {
-                Some(Acquisition::Granted(token)) => {
-                    self.states.set_number(fence, token.number);
-                    let (fence, term) = (fence.clone(), Term::new(sent, options.ttl));
+            let advised = match unless_writers_remain(acquired.await.map(Some), give_up) {
+                Ok(Some(Acquisition::Granted(fence, token))) => {
+                    self.states.set_number(&fence, token.number);
+                    let term = Term::new(sent, options.ttl);
                     return Ok(LeaseGrant { fence, token, term });
                 }
                 // Other processes have had the fence since, and may have released it.
-                Some(Acquisition::NotGranted { number, .. }) if number != request.over => {
+                Ok(Some(Acquisition::NotGranted { number, .. })) if number != request.over => {
                     self.states.set_number(fence, number);
                     request.over = number;
+                    // The turn of this waiter may be near.
+                    pauses = Poll::pauses();
                     continue;
                 }
-                Some(Acquisition::NotGranted { pause, .. }) => pause,
-                None => Duration::ZERO,
+                Ok(Some(Acquisition::NotGranted { pause, .. })) => pause,
+                Ok(None) => Duration::ZERO,
+                // A token from a plain `fencegate.take` has no end, but its holder may still release it.
+                Err(Error::Database(DatabaseError::LockedElsewhere(cause))) if !is_last => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%fence, cause, "waiting for a lock that does not expire here");
+                    }
+                    Duration::ZERO
+                }
+                Err(error) => return Err(error),
             };
             if is_last {
                 return Err(self.held(fence).await);
             }
-            let mut pause = pause.max(pauses.next().unwrap_or_default());
+            // The pauses grow while the fence keeps its holder. Slots have no number that would show a change.
+            let mut pause = match asked.slots {
+                Some(_) if !advised.is_zero() => advised,
+                _ => advised.max(pauses.next().unwrap_or_default()),
+            };
             if self.fences.is_short_of_connections() {
                 pause += random_part(MAX_CONNECTION_PAUSE);
             }
-            poll.pause(pause.min(give_up.remaining())).await;
+            tokio::select! {
+                () = poll.pause(pause.min(give_up.remaining())) => {}
+                _ = notifications.next() => {}
+            }
         }
     }
 
@@ -295,10 +329,7 @@ impl Locks {
         let fence = &request.fence;
         let release = || async {
             match self.fences.acquire(&request).await? {
-                Acquisition::Granted(token) => self
-                    .release_as(fence, &token, request.once.is_some())
-                    .await
-                    .map(drop),
+                Acquisition::Granted(fence, token) => self.release_as(&fence, &token, true).await.map(drop),
                 // The request may still arrive, and would pass when the present holder has released the fence.
                 Acquisition::NotGranted { number, .. }
                     if number == request.over && !latest_arrival.has_passed() =>
@@ -338,7 +369,7 @@ impl Locks {
                 poll: place.poll(),
             };
             let lock = match service.acquire(&request).await {
-                Err(held @ Error::Held { .. }) => return Err(self.unless_reserved(fence, held).await),
+                Err(held @ Error::Held { .. }) => return Err(self.unless_obstacle(fence, held).await),
                 lock => lock?,
             };
             // If the caller goes away, or the exchange fails, the lock is released. A caller that chose the nonce will
@@ -354,7 +385,7 @@ impl Locks {
             let exchanged = self
                 .exchange_lock(service, &request, &nonce, before, lock, asked)
                 .await;
-            let (exchanged, reserved) = match unless_writers_remain(exchanged, give_up) {
+            let (exchanged, obstacle) = match unless_writers_remain(exchanged, give_up) {
                 Err(error @ Error::Held { .. }) => (None, Some(error)),
                 exchanged => (exchanged?, None),
             };
@@ -365,7 +396,7 @@ impl Locks {
                     }
                     return Ok(grant);
                 }
-                self.fences.release(fence, &grant.token, is_reserved).await?;
+                self.fences.release(fence, &grant.token, Release::Unused).await?;
             }
             // The lock was lost or released by force, the database server was restarted, or the last holder's transaction is still open:
             // nothing was promised yet.
@@ -374,12 +405,11 @@ impl Locks {
             {
                 release_on_drop.disarm();
             }
-            if let Some(error) = reserved {
+            if let Some(error) = obstacle {
                 if give_up.has_passed() {
                     return Err(error);
                 }
-                let pause = error.expires_in().unwrap_or_default().min(MAX_RESERVATION_PAUSE);
-                tokio::time::sleep(pause.min(give_up.remaining())).await;
+                self.wait_for_obstacle(fence, give_up, place.poll()).await?;
                 continue;
             }
             restarts += 1;
@@ -389,6 +419,29 @@ impl Locks {
         }
     }
 
+    /// Waits until the fence has no reservation, and no living lease of another service.
+    ///
+    /// The caller holds no lock meanwhile. If it died, its lock would keep all others out for a whole TTL.
+    async fn wait_for_obstacle(&self, fence: &FenceName, give_up: Moment, poll: Poll) -> Result<(), Error> {
+        let mut pauses = Poll::pauses();
+        while let Some(found) = self.fences.fence(fence).await?
+            && let Some(held) = self.obstacle_in(&found)
+        {
+            if give_up.has_passed() {
+                return Err(held);
+            }
+            let mut pause = match found.reserved_for {
+                Some(reserved_for) => reserved_for.min(MAX_RESERVATION_PAUSE),
+                None => pauses.next().unwrap_or_default(),
+            };
+            if self.fences.is_short_of_connections() {
+                pause += random_part(MAX_CONNECTION_PAUSE);
+            }
+            poll.pause(pause.min(give_up.remaining())).await;
+        }
+        Ok(())
+    }
+
     /// Releases a lock whose token no caller has. The fence may be reserved nevertheless.
     async fn release_lock(&self, fence: &FenceName, secret: &Secret, is_reserved: bool) -> Result<(), Error> {
         if is_reserved {
@@ -396,7 +449,7 @@ impl Locks {
                 number: self.fences.state(fence).await?.number,
                 secret: secret.clone(),
             };
-            self.fences.release(fence, &token, true).await?;
+            self.fences.release(fence, &token, Release::Unused).await?;
         }
         match &self.service {
             Some(service) => service.release(fence, &secret.owner()).await.map(drop),
@@ -407,7 +460,7 @@ impl Locks {
     /// Exchanges a lock for the current token of the fence. Returns `None` if the lock may be over: then the acquisition begins again.
     ///
     /// # Errors
-    /// [`Error::Held`] if another client has reserved the fence.
+    /// [`Error::Held`] if another client has reserved the fence, or has a living lease of another service.
     async fn exchange_lock(
         &self,
         service: &Arc<dyn LockService>,
@@ -433,6 +486,10 @@ impl Locks {
                 secret: Secret::new(nonce, &state.server_run),
             };
             let is_current = is_repeatable && self.fences.check(fence, &token.digest()).await.is_ok();
+            if is_current {
+                // The lock was renewed by this request, so the time in the row has to follow.
+                let _ = self.fences.extend(fence, &token, lock.term.ttl).await;
+            }
             is_current.then_some(token)
         };
         if lock.number.is_none_or(|number| number < before.number)
@@ -453,6 +510,7 @@ impl Locks {
                 service: service.name(),
                 label: &lock_request.label,
                 once: asked.once,
+                ttl: Some(noted_ttl(term)),
             };
             if let Some(token) = self.fences.take(&request).await? {
                 self.states.set_number(fence, token.number);
@@ -465,11 +523,15 @@ impl Locks {
             if let Some(token) = repeated(&now).await {
                 return grant(token, term);
             }
-            if let Some(reserved) = self.reservation(fence).await? {
-                return Err(reserved);
+            if let Some(held) = self.obstacle(fence).await? {
+                return Err(held);
             }
             if now.generation == before.generation {
-                condition = TakeCondition::Over(now.number);
+                condition = match lock.number {
+                    // An obstacle has ended just now.
+                    Some(number) if number > now.number => TakeCondition::Above(number),
+                    _ => TakeCondition::Over(now.number),
+                };
             } else {
                 // A lease was released by force: that of the last holder, or this one. Only the lock service can tell.
                 match service.renew(fence, &lock_request.owner).await {
@@ -482,36 +544,11 @@ impl Locks {
         }
         Ok(None)
     }
+}
 
-    /// The error for a fence that another client holds or has reserved.
-    async fn held(&self, fence: &FenceName) -> Error {
-        let status = tokio::time::timeout(DATABASE_RENEWAL_TIMEOUT, self.status(fence)).await;
-        let holder = status.ok().and_then(Result::ok).and_then(|status| status.holder);
-        let held = Error::Held {
-            fence: fence.clone(),
-            holder: holder.map(Box::new),
-        };
-        self.unless_reserved(fence, held).await
-    }
-
-    /// Returns the error for a reserved fence instead of this one, if the fence is reserved: that may last longer than the lease.
-    async fn unless_reserved(&self, fence: &FenceName, held: Error) -> Error {
-        match tokio::time::timeout(DATABASE_RENEWAL_TIMEOUT, self.reservation(fence)).await {
-            Ok(Ok(Some(reserved))) => reserved,
-            _ => held,
-        }
-    }
-
-    /// Returns the error for a fence that its last holder has reserved, or `None` if it is not.
-    pub(super) async fn reservation(&self, fence: &FenceName) -> Result<Option<Error>, Error> {
-        let found = self.fences.fence(fence).await?;
-        Ok(found
-            .and_then(|found| found.reservation())
-            .map(|holder| Error::Held {
-                fence: fence.clone(),
-                holder: Some(Box::new(holder)),
-            }))
-    }
+/// The TTL of a lock as the database accepts it. A lock service may grant a little more or less than asked.
+pub(super) fn noted_ttl(term: Term) -> Duration {
+    term.ttl.clamp(*TTL_RANGE.start(), *TTL_RANGE.end())
 }
 
 /// Returns `None` where an open transaction of the last holder was in the way, so that the acquisition goes on.

@@ -19,7 +19,8 @@ impl Locks {
     ///
     /// # Errors
     /// [`Error::ExternalLockNotHeld`] if the lock service does not know the lock, or granted it through fencegate; [`Error::Refused`] if a
-    /// newer holder or another client has the fence.
+    /// newer holder or another client has the fence; [`Error::Held`] during a reservation, or a living lease
+    /// of another service.
     ///
     /// # Cancel safety
     /// The fence may or may not be taken.
@@ -41,6 +42,10 @@ impl Locks {
         if before.number > 0 && self.fences.check(fence, &current.digest()).await.is_ok() {
             return Ok(current);
         }
+        let found = self.fences.fence(fence).await?;
+        if let Some(obstacle) = found.as_ref().and_then(|found| self.obstacle_in(found)) {
+            return Err(obstacle);
+        }
         let refused = || {
             Error::Refused(Box::new(Refusal {
                 reason: RefusalReason::Stale,
@@ -55,12 +60,7 @@ impl Locks {
         } else {
             // Either the database server was restarted since this client took the fence, or the lock service lost its history and counts
             // from the start again, or another client has sent the number first.
-            let found = self
-                .fences
-                .fence(fence)
-                .await?
-                .map(|found| found.label)
-                .unwrap_or_default();
+            let found = found.map(|found| found.label).unwrap_or_default();
             let is_taken = found.starts_with(&format!("external lock {number} of "));
             if found != label && (is_taken || before.number == number) {
                 return Err(refused());
@@ -75,9 +75,11 @@ impl Locks {
             service: service.name(),
             label: &label,
             once: None,
+            // The program renews its lock without fencegate.
+            ttl: None,
         };
         let Some(token) = self.fences.take(&request).await? else {
-            return Err(self.reservation(fence).await?.unwrap_or_else(refused));
+            return Err(self.obstacle(fence).await?.unwrap_or_else(refused));
         };
         // Taking the fence may have taken a while, in which the lock ended.
         match service.is_external_lock(fence, number).await? {

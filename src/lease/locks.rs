@@ -2,18 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream};
+use tokio::time::timeout;
 
-use super::{AcquireOptions, Lease, state_cache::StateCache};
+use super::{AcquireOptions, Lease, acquisition::noted_ttl, state_cache::StateCache};
 use crate::{
     background_release,
     clock::Moment,
-    error::{Error, LockHolder, RefusalReason},
+    error::{Error, RefusalReason},
     fence::{
-        Fence, Fences,
+        Fences, Outcome, Release,
         rejections::{RejectionLog, RejectionSource},
     },
-    lock::{LocalQueues, LockRequest, LockService, LockStatus, Term},
+    lock::{LocalQueues, LockRequest, LockService, Term},
     name::{FenceName, NameError},
     token::Token,
 };
@@ -24,12 +24,11 @@ pub(crate) const UNLIMITED_WAIT: Duration = Duration::from_secs(365 * 24 * 3600)
 /// How long a renewal waits for the database. While the database is down, the lock alone is renewed.
 pub(super) const DATABASE_RENEWAL_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How long a renewal waits for a database that has just been restarted.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the database has to extend a lease of another service. A renewal waits so long after a restart.
+const EXTENSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the lock service has to answer about a list of fences, and about how many it is asked at once.
-const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-const MAX_STATUS_REQUESTS: usize = 32;
+/// How long the database has to tell that it granted a lease itself, which the lock service does not know.
+const OWN_LEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Acquires fences. Clones share their connections.
 #[derive(Debug, Clone)]
@@ -110,7 +109,7 @@ impl Locks {
         let fence = fence.try_into().map_err(Into::into)?;
         Ok(Lease::start(
             self.clone(),
-            self.acquire_grant(&fence, options).await?,
+            self.acquire_grant(&fence, options.labelled()).await?,
         ))
     }
 
@@ -150,29 +149,10 @@ impl Locks {
         N::Error: Into<NameError>,
     {
         let fence = fence.try_into().map_err(Into::into)?;
-        let grant = self.acquire_grant_once(&fence, options, Some(once)).await?;
+        let grant = self
+            .acquire_grant_once(&fence, options.labelled(), Some(once))
+            .await?;
         Ok(Lease::start(self.clone(), grant))
-    }
-
-    /// Returns the holder of a fence, and the number of waiting clients. Either may have changed when the answer arrives.
-    ///
-    /// # Errors
-    /// As the lock service fails.
-    pub async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
-        if let Some(service) = &self.service {
-            return service.status(fence).await;
-        }
-        let found = self.fences.fence(fence).await?;
-        let holder = found.filter(|found| found.is_held).map(|found| LockHolder {
-            number: Some(found.number),
-            label: found.label,
-            expires_in: found.expires_in,
-            is_external: false,
-        });
-        Ok(LockStatus {
-            holder,
-            waiting: None,
-        })
     }
 
     /// Ends the lease of a fence without its token, for operators. The holder learns of it when it next writes or renews. Waiting clients
@@ -231,21 +211,6 @@ impl Locks {
         &self.fences
     }
 
-    /// Updates the holders of these fences, and the numbers of waiting clients, by the answers of the lock service. The database does not
-    /// learn that a lock of another service has expired. Without an answer, a fence stays as it is.
-    pub async fn update_locks(&self, fences: &mut [Fence]) {
-        let Some(service) = &self.service else {
-            return;
-        };
-        let held = fences.iter_mut().filter(|fence| fence.is_held);
-        let update = stream::iter(held).for_each_concurrent(MAX_STATUS_REQUESTS, |fence| async {
-            if let Ok(lock) = service.status(&fence.name).await {
-                fence.update_lock(lock.holder.as_ref(), lock.waiting);
-            }
-        });
-        let _ = tokio::time::timeout(LIST_TIMEOUT, update).await;
-    }
-
     /// Log of the refusals that transactions under these leases met.
     pub(crate) fn rejections(&self) -> &RejectionLog {
         &self.rejections
@@ -276,21 +241,50 @@ impl Locks {
                 return Ok(Term::new(sent, ttl));
             }
             // The lease is from a time when another lock service was configured. Its holder can acquire again at once.
-            self.fences.release(fence, token, false).await?;
+            self.fences
+                .release(fence, token, Release::Job(Outcome::FAILED))
+                .await?;
             return Err(Error::LeaseLost);
         };
         let owner = token.secret.owner();
         // The lock first: the database then learns that the holder is alive, and lets it write again after a restart.
-        let term = service.renew(fence, &owner).await?;
-        match tokio::time::timeout(database_timeout, self.fences.renew(fence, token)).await {
-            Ok(Err(Error::LeaseLost)) => {
+        let term = match service.renew(fence, &owner).await {
+            Err(Error::LeaseLost) => {
+                return self
+                    .renew_if_of_database(fence, token)
+                    .await
+                    .ok_or(Error::LeaseLost);
+            }
+            term => term?,
+        };
+        // In a task, so that a slow database still learns until when the lease lasts.
+        let (fences, lease) = (self.fences.clone(), (fence.clone(), token.clone()));
+        let extension = tokio::spawn(async move {
+            timeout(EXTENSION_TIMEOUT, fences.extend(&lease.0, &lease.1, term.ttl)).await
+        });
+        match timeout(database_timeout, extension).await {
+            Ok(Ok(Ok(Err(Error::LeaseLost)))) => {
                 // The holder acquires again at once, and does not have to wait for its own lock.
                 let _ = service.release(fence, &owner).await;
                 Err(Error::LeaseLost)
             }
             // A database that is slow or unreachable is no reason to lose the lock.
-            Ok(_) | Err(_) => Ok(term),
+            _ => Ok(term),
         }
+    }
+
+    /// Renews a lease if the database granted it, although this process has another lock service. Clients
+    /// renew through any gateway, also while the gateways change their lock service one by one.
+    async fn renew_if_of_database(&self, fence: &FenceName, token: &Token) -> Option<Term> {
+        let sent = Moment::now();
+        let renew = async {
+            let found = self.fences.fence(fence).await.ok()??;
+            if found.service != self.fences.service_name() {
+                return None;
+            }
+            self.fences.renew(fence, token).await.ok()?
+        };
+        Some(Term::new(sent, timeout(OWN_LEASE_TIMEOUT, renew).await.ok()??))
     }
 
     /// Renews a lease whose deadline may have passed, or whose lock was lost. It goes on if no other client has acquired the fence since. A lock in
@@ -305,6 +299,9 @@ impl Locks {
         let Some(service) = self.service.clone() else {
             return self.renew(fence, token).await;
         };
+        if let Some(term) = self.renew_if_of_database(fence, token).await {
+            return Ok(term);
+        }
         let (fences, token) = (self.fences.clone(), token.clone());
         let mut request = LockRequest::new(fence.clone(), token.secret.owner(), ttl);
         // Also if the caller goes away: otherwise the lock could stay until it expires, though the token is not current any more.
@@ -325,7 +322,7 @@ impl Locks {
                 lock => lock?,
             };
             // In this order: a client that had the lock in between has read the generation before.
-            if let Err(error) = fences.regain(&fence, &token).await {
+            if let Err(error) = fences.regain(&fence, &token, noted_ttl(lock.term)).await {
                 let _ = service.release(&fence, &request.owner).await;
                 return Err(error);
             }
@@ -346,7 +343,7 @@ impl Locks {
         let sent = Moment::now();
         match &self.service {
             // This renewal is for the database, however slow that is after its start.
-            Some(_) => self.renew_within(fence, token, RESTART_TIMEOUT).await,
+            Some(_) => self.renew_within(fence, token, EXTENSION_TIMEOUT).await,
             None => Ok(Term::new(
                 sent,
                 self.fences.renew(fence, token).await?.unwrap_or_default(),
@@ -374,6 +371,21 @@ impl Locks {
     /// # Cancel safety
     /// As [`Locks::release`].
     pub async fn release_as(&self, fence: &FenceName, token: &Token, unused: bool) -> Result<bool, Error> {
+        self.end_lease(fence, token, Release::unused_if(unused)).await
+    }
+
+    /// Like [`Locks::release`], for the lease of a job: the history keeps it with its outcome.
+    ///
+    /// # Errors
+    /// As [`Locks::release`].
+    ///
+    /// # Cancel safety
+    /// As [`Locks::release`].
+    pub async fn finish(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<bool, Error> {
+        self.end_lease(fence, token, Release::Job(outcome)).await
+    }
+
+    async fn end_lease(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error> {
         let release_lock = async {
             match &self.service {
                 Some(service) => service.release(fence, &token.secret.owner()).await,
@@ -381,7 +393,8 @@ impl Locks {
             }
         };
         // At the same time: no client is given a token before the last holder is locked out, whether that has released its own or not.
-        let (was_current, was_locked) = tokio::join!(self.fences.release(fence, token, unused), release_lock);
+        let (was_current, was_locked) =
+            tokio::join!(self.fences.release(fence, token, release), release_lock);
         self.queues.released(fence);
         // The next client may have replaced the token already, since it got the lock.
         Ok(was_current? | was_locked?)

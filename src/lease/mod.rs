@@ -3,9 +3,13 @@
 mod acquisition;
 mod external_lock;
 mod group;
+mod jobs;
+mod label;
 mod locks;
 mod renewal;
+mod slots;
 mod state_cache;
+mod status;
 
 use std::{
     sync::{
@@ -19,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use acquisition::{AcquireOptions, DEFAULT_TTL};
 pub use group::LeaseGroup;
+pub use label::default_label;
 #[cfg(feature = "client")]
 pub(crate) use locks::UNLIMITED_WAIT;
 pub use locks::{LeaseGrant, Locks};
@@ -29,7 +34,7 @@ use crate::{
     background_release,
     clock::Moment,
     error::{Error, RefusalReason},
-    fence::{Database, FencedTransaction, Isolation},
+    fence::{Database, FencedTransaction, Isolation, Outcome},
     lock::Term,
     name::FenceName,
     token::Token,
@@ -48,6 +53,8 @@ use crate::{
 #[derive(Debug)]
 pub struct Lease<P: LeaseProvider = Locks> {
     renewed: Arc<RenewedLease<P>>,
+    /// Whether its holder has begun to release it.
+    has_ended: AtomicBool,
     released: AtomicBool,
 }
 
@@ -57,6 +64,7 @@ impl<P: LeaseProvider> Lease<P> {
     pub fn start(provider: P, grant: LeaseGrant) -> Self {
         Self {
             renewed: RenewedLease::start(provider, grant),
+            has_ended: AtomicBool::new(false),
             released: AtomicBool::new(false),
         }
     }
@@ -88,6 +96,19 @@ impl<P: LeaseProvider> Lease<P> {
             true => Duration::ZERO,
             false => self.renewed.term.lock().deadline.remaining(),
         }
+    }
+
+    /// Limits how long the lease is held, counted from its acquisition: for a job that may hang. Then it is
+    /// lost, and no longer renewed. The fence is free when the lease is dropped, and after one TTL at the latest.
+    ///
+    /// # Errors
+    /// [`Error::Option`] if the time is zero.
+    pub fn set_max_hold(&self, max_hold: Duration) -> Result<(), Error> {
+        if max_hold.is_zero() {
+            return Err(Error::Option("max_hold has to be above zero".into()));
+        }
+        *self.renewed.hold_until.lock() = Some(self.renewed.started + max_hold);
+        Ok(())
     }
 
     /// Whether the lease is lost.
@@ -152,6 +173,9 @@ impl<P: LeaseProvider> Lease<P> {
     {
         let lost = &self.renewed;
         lost.stop();
+        if lost.is_held_too_long() {
+            return Err(P::lost());
+        }
         let term = lost
             .provider
             .resume_lease(&lost.fence, &lost.token, self.ttl())
@@ -166,7 +190,9 @@ impl<P: LeaseProvider> Lease<P> {
             token: lost.token.clone(),
             term,
         };
-        Ok(Self::start(lost.provider.clone(), grant))
+        let resumed = Self::start(lost.provider.clone(), grant);
+        *resumed.renewed.hold_until.lock() = *lost.hold_until.lock();
+        Ok(resumed)
     }
 
     /// Releases the lease: its token stops writing, and the fence is free for others.
@@ -177,10 +203,36 @@ impl<P: LeaseProvider> Lease<P> {
     /// # Cancel safety
     /// Dropping the future leaves the release to the background.
     pub async fn release(self) -> Result<(), P::Error> {
-        self.renewed.stop();
+        self.end();
         let released = self.renewed.release().await;
         self.released.store(released.is_ok(), Ordering::Relaxed);
         released
+    }
+
+    /// Releases the lease of a job. The [history](Locks::history) keeps it with its outcome, however short it was.
+    ///
+    /// # Errors
+    /// As [`Lease::release`].
+    ///
+    /// # Cancel safety
+    /// As [`Lease::release`].
+    pub async fn finish(self, outcome: Outcome) -> Result<(), P::Error> {
+        self.set_outcome(outcome);
+        self.release().await
+    }
+
+    /// Sets the outcome that the release reports, also the one after a drop.
+    fn set_outcome(&self, outcome: Outcome) {
+        *self.renewed.outcome.lock() = Some(outcome);
+    }
+
+    /// Stops renewing, before the release. Work that a panic or the loss of its lease has ended is no success.
+    fn end(&self) {
+        let has_failed = self.is_lost() || std::thread::panicking();
+        if !self.has_ended.swap(true, Ordering::Relaxed) && has_failed {
+            self.renewed.outcome.lock().get_or_insert(Outcome::FAILED);
+        }
+        self.renewed.stop();
     }
 }
 
@@ -273,7 +325,7 @@ async fn begin_under<D: Database>(
 
 impl<P: LeaseProvider> Drop for Lease<P> {
     fn drop(&mut self) {
-        self.renewed.stop();
+        self.end();
         if !self.released.load(Ordering::Relaxed) {
             let (renewed, ttl) = (self.renewed.clone(), self.ttl());
             background_release::spawn(async move {
@@ -297,6 +349,10 @@ impl LeaseProvider for Locks {
 
     async fn release_lease(&self, fence: &FenceName, token: &Token) -> Result<(), Error> {
         self.release(fence, token).await.map(drop)
+    }
+
+    async fn finish_lease(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<(), Error> {
+        self.finish(fence, token, outcome).await.map(drop)
     }
 
     fn is_lost(error: &Error) -> bool {

@@ -164,6 +164,7 @@ pub async fn expired_lease_that_nobody_took_goes_on(f: &TwoClients) {
             service: "test",
             label: "",
             once: None,
+            ttl: None,
         };
         assert_eq!(f.backend.locks.fences().take(&late).await.unwrap(), None);
     }

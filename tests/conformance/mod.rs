@@ -1,11 +1,15 @@
 //! Conformance tests: every lock service has to pass the same cases, through [`Locks`] and on real servers.
 
 mod cases;
+mod history;
+mod slots;
+mod two_services;
 
 use std::{any::Any, time::Duration};
 
 use fencegate::{AcquireOptions, Error, Locks, connect, internal::lease::LeaseGrant};
 
+use self::{cases::*, history::*, slots::*, two_services::*};
 use crate::support::{Backend, backend::name, eventually::CONDITION_TIMEOUT};
 
 /// Two clients of one lock service, which share nothing, like two processes.
@@ -77,7 +81,7 @@ macro_rules! conformance {
             $(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
                 async fn $case() {
-                    super::cases::$case(&super::start::$service().await).await;
+                    super::$case(&super::start::$service().await).await;
                 }
             )*
         }
@@ -117,6 +121,10 @@ conformance! {
         hundred_waiters_take_turns_in_one_process
         hundred_waiters_take_turns_in_two_processes
         busy_process_does_not_starve_another
+        lease_of_the_database_keeps_the_service_waiting
+        lease_of_the_service_keeps_the_database_waiting
+        slots_admit_their_number_of_holders
+        history_tells_how_leases_ended
     }
 }
 

@@ -47,6 +47,7 @@ async fn old_requests_do_not_get_in_after_their_fence_was_deleted() {
                 service: "etcd",
                 label: "",
                 once: None,
+                ttl: None,
             };
             assert_eq!(fences.take(&late).await.unwrap(), None, "{condition:?}");
         }

@@ -22,7 +22,7 @@ use fencegate::{
     },
     wait_for_releases,
 };
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 
 use crate::support::{Backend, backend::name, eventually::CONDITION_TIMEOUT};
 
@@ -123,7 +123,7 @@ impl LockServiceAdmin for TestLocks {
     }
 }
 
-fn nothing() -> BeforeAnswer {
+pub fn nothing() -> BeforeAnswer {
     Box::new(|_| Box::pin(async { Ok(()) }))
 }
 
@@ -207,20 +207,125 @@ async fn lock_service_can_be_changed() {
             &backend.locks,
             name("f"),
         );
-        let old = before.acquire_grant(&f, options()).await.unwrap();
+        let old = before.acquire_grant(&f, AcquireOptions::default()).await.unwrap();
         let refused = now.acquire_grant(&f, options()).await.unwrap_err();
-        assert!(refused.to_string().contains("a lock in test"), "{refused}");
+        assert!(matches!(refused, Error::Held { .. }), "{refused}");
         backend.put("f", &old.token, "k", "x").await.unwrap();
         // Its holder learns of the change at the next renewal, and acquires again.
         let renewed = now.renew(&f, &old.token).await;
         assert!(matches!(renewed, Err(Error::LeaseLost)), "{renewed:?}");
         let next = now.acquire_grant(&f, options()).await.unwrap();
         now.release(&f, &next.token).await.unwrap();
-        // The holder has crashed.
-        before.acquire_grant(&f, options()).await.unwrap();
-        now.force_release(&f).await.unwrap();
-        now.acquire_grant(&f, options()).await.unwrap();
+        // The holder has crashed. So has the next one, and the lock service is changed back.
+        let crashed = before.acquire_grant(&f, options()).await.unwrap();
+        let waiting = || AcquireOptions {
+            wait: CONDITION_TIMEOUT,
+            ..options()
+        };
+        let next = now.acquire_grant(&f, waiting()).await.unwrap();
+        assert!(crashed.term.deadline.has_passed());
+        before.acquire_grant(&f, waiting()).await.unwrap();
+        assert!(next.term.deadline.has_passed());
     }
+}
+
+/// The database does not learn when the lock behind a plain `take` ends.
+#[tokio::test]
+async fn token_without_a_time_is_waited_for_by_the_database_only() {
+    let backend = Backend::postgres().await;
+    let (f, mut session) = (name("f"), backend.session().await);
+    let plain = session.take("f").await;
+    let waiting = |wait| AcquireOptions { wait, ..options() };
+    let give_up = Moment::now() + SHORT_TTL;
+    let refused = backend
+        .locks
+        .acquire_grant(&f, waiting(SHORT_TTL))
+        .await
+        .unwrap_err();
+    assert!(
+        give_up.has_passed() && refused.to_string().contains("force"),
+        "{refused}"
+    );
+    let (next, _) = tokio::join!(
+        backend.locks.acquire_grant(&f, waiting(CONDITION_TIMEOUT)),
+        async {
+            tokio::time::sleep(SHORT_TTL / 2).await;
+            session.call("release", "f", &plain).await
+        }
+    );
+    backend.locks.release(&f, &next.unwrap().token).await.unwrap();
+    // Its holder may have shared this lock service, and crashed.
+    session.take("f").await;
+    TestLocks::new(None, nothing())
+        .with(&backend)
+        .acquire_grant(&f, options())
+        .await
+        .unwrap();
+}
+
+/// Otherwise a client of another service would get the fence before the new deadline.
+#[tokio::test]
+async fn repeated_request_extends_the_time_in_the_row() {
+    for backend in backends().await {
+        for (fence, number) in [(name("numbered"), Some(100)), (name("unnumbered"), None)] {
+            let options = AcquireOptions {
+                nonce: Some(Nonce::random()),
+                ..AcquireOptions::default()
+            };
+            let acquire = async || {
+                TestLocks::new(number, nothing())
+                    .with(&backend)
+                    .acquire_grant(&fence, options.clone())
+                    .await
+                    .unwrap()
+            };
+            let first = acquire().await;
+            tokio::time::sleep(SHORT_TTL).await;
+            let repeated = acquire().await;
+            assert_eq!(repeated.token, first.token);
+            let noted = backend
+                .locks
+                .status(&fence)
+                .await
+                .unwrap()
+                .holder
+                .unwrap()
+                .expires_in
+                .unwrap();
+            assert!(
+                noted + Duration::from_millis(2) >= repeated.term.deadline.remaining(),
+                "{fence}: {noted:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn leases_of_another_service_are_extended_in_batches() {
+    let backend = Backend::postgres().await;
+    let locks = TestLocks::new(None, nothing()).with(&backend);
+    let mut grants = Vec::new();
+    for number in 0..50 {
+        let fence = name(&format!("f{number}"));
+        grants.push(
+            locks
+                .acquire_grant(&fence, AcquireOptions::default())
+                .await
+                .unwrap(),
+        );
+    }
+    let mut session = backend.session().await;
+    session
+        .must("update fencegate.current_token set expires_at = now()")
+        .await;
+    for renewed in join_all(grants.iter().map(|grant| locks.renew(&grant.fence, &grant.token))).await {
+        renewed.unwrap();
+    }
+    session.until("select bool_and(held) from fencegate.fences").await;
+    let commits = session
+        .text("select count(distinct xmin::text) from fencegate.current_token")
+        .await;
+    assert!(commits.parse::<u32>().unwrap() <= 5, "{commits} commits");
 }
 
 /// The lock service hands the same lock to two clients.

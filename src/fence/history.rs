@@ -1,0 +1,119 @@
+//! The history of a fence: who held it, from when to when, and how that ended.
+
+use time::OffsetDateTime;
+
+use crate::{database::DatabaseError, name::FenceName};
+
+/// How a job ended. The history keeps the lease of a job, however short it was.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// The job did its work.
+    Succeeded,
+    /// The job failed.
+    Failed {
+        /// The exit code, if the job was a program.
+        exit_code: Option<i32>,
+    },
+}
+
+impl Outcome {
+    /// A failure without an exit code.
+    pub const FAILED: Self = Self::Failed { exit_code: None };
+
+    /// Returns the outcome of a program that exited with this code.
+    pub fn of_exit_code(exit_code: i32) -> Self {
+        match exit_code {
+            0 => Self::Succeeded,
+            _ => Self::Failed {
+                exit_code: Some(exit_code),
+            },
+        }
+    }
+
+    /// The exit code that the history shows: 0 after a success.
+    pub fn exit_code(self) -> Option<i32> {
+        match self {
+            Self::Succeeded => Some(0),
+            Self::Failed { exit_code } => exit_code,
+        }
+    }
+}
+
+/// One lease in the history of a fence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Holding {
+    /// The fence.
+    pub fence: FenceName,
+    /// Number of its token.
+    pub number: i64,
+    /// The lock service that the lease came from.
+    pub service: String,
+    /// The holder's text for people.
+    pub label: String,
+    /// When the token was granted.
+    pub granted_at: OffsetDateTime,
+    /// When the lease ended; `None` while it is held.
+    pub ended_at: Option<OffsetDateTime>,
+    /// How it ended.
+    pub ending: Ending,
+    /// The exit code of the job, if it reported one.
+    pub exit_code: Option<i32>,
+    /// Whether it was the lease of a job: acquired with `once`, or released with an exit code.
+    pub is_job: bool,
+    /// When another client acquired the fence, after this lease had expired.
+    pub taken_over_at: Option<OffsetDateTime>,
+}
+
+/// How a lease ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Ending {
+    /// It has not ended.
+    Held,
+    /// Its holder released it in order.
+    Released,
+    /// Its holder released it after a failure.
+    Failed,
+    /// Its holder stopped renewing it.
+    Expired,
+    /// An operator released it by force.
+    Forced,
+}
+
+impl Ending {
+    /// The name in SQL and in answers.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Held => "held",
+            Self::Released => "released",
+            Self::Failed => "failed",
+            Self::Expired => "expired",
+            Self::Forced => "forced",
+        }
+    }
+
+    pub(crate) fn from_name(name: &str) -> Result<Self, DatabaseError> {
+        let all = [
+            Self::Held,
+            Self::Released,
+            Self::Failed,
+            Self::Expired,
+            Self::Forced,
+        ];
+        let ending = all.into_iter().find(|ending| ending.as_str() == name);
+        ending.ok_or_else(|| DatabaseError::Corrupt(format!("the outcome {name}")))
+    }
+}
+
+/// The newest trouble of a fence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TroubledFence {
+    /// The fence.
+    pub fence: FenceName,
+    /// When it happened.
+    pub at: OffsetDateTime,
+    /// `failed`, `expired` or `forced` for the end of a lease, or `refused` for a write.
+    pub trouble: String,
+}

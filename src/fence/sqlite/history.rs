@@ -1,0 +1,283 @@
+//! The history of fences in an SQLite file: the rules of `sql/history/`, in Rust.
+//!
+//! A lease is recorded in the transaction that ends it, from the row that still has its token.
+
+use std::time::Duration;
+
+use sqlx::{Row, SqliteConnection, sqlite::SqliteRow};
+
+use super::{boot_clock, milliseconds, milliseconds_since_1970, now, read_fence, read_time, unexpected};
+use crate::{
+    error::Error,
+    fence::{Ending, Holding, Outcome, Release, TroubledFence},
+    name::FenceName,
+    token::Token,
+};
+
+/// A shorter lease that ended in order is left out, unless it is a job.
+const MIN_KEPT_LEASE: Duration = Duration::from_secs(1);
+
+/// The most entries of one fence with the same outcome: many successes do not push out a failure.
+const MAX_ENTRIES_OF_A_FENCE: i64 = 100;
+
+/// The most entries of all jobs, and of all other leases.
+const MAX_ENTRIES: i64 = 50_000;
+
+/// [`MAX_ENTRIES`] is enforced with one in this many entries, because counting them takes milliseconds.
+const PRUNE_INTERVAL: i64 = 256;
+
+/// How long after the next holder's token a release still counts as in order.
+const MAX_RELEASE_DELAY: Duration = Duration::from_secs(5);
+
+/// How long a fence counts as troubled.
+const TROUBLE_PERIOD: Duration = Duration::from_secs(24 * 3600);
+
+/// Returns the lease whose token the row has: held, or expired and not yet taken over.
+pub(super) async fn present(
+    connection: &mut SqliteConnection,
+    run: &str,
+    fence: &FenceName,
+) -> Result<Option<Holding>, Error> {
+    let row = sqlx::query(
+        "select *, (select until from reservation where fence = name) as reserved_until
+           from current_token where name = $1 and holder is not null",
+    );
+    let Some(row) = row.bind(fence.as_str()).fetch_optional(connection).await? else {
+        return Ok(None);
+    };
+    let (found, granted_at) = (read_fence(&row, run)?, row.try_get::<i64, _>("granted_at")?);
+    // A lease of another boot or copy ended at an unknown time, before this boot if it is that old.
+    let expires_at: Option<i64> = row.try_get("expires_at")?;
+    let expires_at = expires_at.filter(|_| row.try_get::<&str, _>("server_run").is_ok_and(|of| of == run));
+    let expired_at = (now() - boot_clock() + expires_at.unwrap_or(0)).max(granted_at);
+    Ok(Some(Holding {
+        fence: found.name,
+        number: found.number,
+        service: found.service,
+        label: found.label,
+        granted_at: read_time(granted_at)?,
+        ended_at: (!found.is_held).then(|| read_time(expired_at)).transpose()?,
+        ending: if found.is_held {
+            Ending::Held
+        } else {
+            Ending::Expired
+        },
+        exit_code: None,
+        is_job: row.try_get::<Option<i64>, _>("reserved_until")?.is_some(),
+        taken_over_at: None,
+    }))
+}
+
+/// Records a lease whose token is about to be replaced by that of another client.
+pub(super) async fn record_takeover(connection: &mut SqliteConnection, lease: Holding) -> Result<(), Error> {
+    let taken_over_at = Some(read_time(now())?);
+    let lease = Holding {
+        ending: Ending::Expired,
+        taken_over_at,
+        ..lease
+    };
+    insert(connection, &lease).await
+}
+
+/// Records a lease that is about to be released by force.
+pub(super) async fn record_force_release(
+    connection: &mut SqliteConnection,
+    lease: Holding,
+) -> Result<(), Error> {
+    insert(
+        connection,
+        &Holding {
+            ending: Ending::Forced,
+            ended_at: None,
+            ..lease
+        },
+    )
+    .await
+}
+
+/// Records a lease that its holder is about to release, unless the history leaves it out.
+pub(super) async fn record_release(
+    connection: &mut SqliteConnection,
+    mut lease: Holding,
+    release: Release,
+) -> Result<(), Error> {
+    (lease.ending, lease.ended_at) = (Ending::Released, None);
+    match release {
+        Release::Unused => return Ok(()),
+        Release::Plain
+            if !lease.is_job
+                && now() - milliseconds_since_1970(lease.granted_at) < milliseconds(MIN_KEPT_LEASE) =>
+        {
+            return Ok(());
+        }
+        Release::Plain => {}
+        Release::Job(outcome) => {
+            lease.exit_code = outcome.exit_code();
+            lease.is_job |= lease.exit_code.is_some();
+            if outcome != Outcome::Succeeded {
+                lease.ending = Ending::Failed;
+            }
+        }
+    }
+    insert(connection, &lease).await
+}
+
+/// Removes and returns the takeover of a lease whose release was only overtaken. A holder releases its lock
+/// and its token at the same time, so the next holder's token may arrive first.
+pub(super) async fn remove_overtaken(
+    connection: &mut SqliteConnection,
+    fence: &FenceName,
+    token: &Token,
+) -> Result<Option<Holding>, Error> {
+    let row =
+        sqlx::query("delete from history where fence = $1 and holder = $2 and ended_at > $3 returning *")
+            .bind(fence.as_str())
+            .bind(&token.digest().hash[..])
+            .bind(now() - milliseconds(MAX_RELEASE_DELAY))
+            .fetch_optional(connection)
+            .await?;
+    let lease = row.as_ref().map(read_holding).transpose()?;
+    Ok(lease.map(|lease| Holding {
+        taken_over_at: None,
+        ..lease
+    }))
+}
+
+/// Adds an entry, and deletes the oldest ones. A lease without an end ends now.
+async fn insert(connection: &mut SqliteConnection, lease: &Holding) -> Result<(), Error> {
+    let may_be_overtaken = lease.ending == Ending::Expired && lease.ended_at.is_none();
+    let inserted = sqlx::query(
+        "insert into history (fence, number, service, label, granted_at, ended_at, outcome, exit_code, job,
+                              taken_over_at, holder)
+         values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10,
+                 (select holder from current_token where name = $1 and $11))",
+    )
+    .bind(lease.fence.as_str())
+    .bind(lease.number)
+    .bind(&lease.service)
+    .bind(&lease.label)
+    .bind(milliseconds_since_1970(lease.granted_at))
+    .bind(lease.ended_at.map_or_else(now, milliseconds_since_1970))
+    .bind(lease.ending.as_str())
+    .bind(lease.exit_code)
+    .bind(lease.is_job)
+    .bind(lease.taken_over_at.map(milliseconds_since_1970))
+    .bind(may_be_overtaken)
+    .execute(&mut *connection)
+    .await?;
+    sqlx::query(
+        "delete from history where id in (
+            select id from history where fence = $1 and outcome = $2 order by number desc limit -1 offset $3)",
+    )
+    .bind(lease.fence.as_str())
+    .bind(lease.ending.as_str())
+    .bind(MAX_ENTRIES_OF_A_FENCE)
+    .execute(&mut *connection)
+    .await?;
+    if inserted.last_insert_rowid() % PRUNE_INTERVAL == 0 {
+        for is_job in [false, true] {
+            sqlx::query(
+                "delete from history where job = $1
+                    and id <= (select id from history where job = $1 order by id desc limit 1 offset $2)",
+            )
+            .bind(is_job)
+            .bind(MAX_ENTRIES)
+            .execute(&mut *connection)
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns up to `limit` leases with numbers below `before`, newest first, beginning with the present one.
+pub(super) async fn read(
+    connection: &mut SqliteConnection,
+    run: &str,
+    fence: &FenceName,
+    before: i64,
+    limit: u32,
+) -> Result<Vec<Holding>, Error> {
+    let present = present(connection, run, fence)
+        .await?
+        .filter(|lease| lease.number < before);
+    let rows =
+        sqlx::query("select * from history where fence = $1 and number < $2 order by number desc limit $3")
+            .bind(fence.as_str())
+            .bind(present.as_ref().map_or(before, |lease| lease.number))
+            .bind(limit)
+            .fetch_all(connection)
+            .await?;
+    let leases = present.into_iter().map(Ok).chain(rows.iter().map(read_holding));
+    leases.take(limit as usize).collect()
+}
+
+pub(super) async fn last_success(
+    connection: &mut SqliteConnection,
+    fence: &FenceName,
+) -> Result<Option<Duration>, Error> {
+    let ended_at: Option<i64> =
+        sqlx::query_scalar("select max(ended_at) from history where fence = $1 and outcome = 'released'")
+            .bind(fence.as_str())
+            .fetch_one(connection)
+            .await?;
+    Ok(ended_at.map(|ended_at| Duration::from_millis((now() - ended_at).max(0).unsigned_abs())))
+}
+
+pub(super) async fn troubled(
+    connection: &mut SqliteConnection,
+    run: &str,
+    prefix: &str,
+    limit: u32,
+) -> Result<Vec<TroubledFence>, Error> {
+    // Beside `max`, SQLite returns the other columns of the row that has it.
+    let rows = sqlx::query(
+        "select fence, max(at) as newest, trouble
+           from (select fence, ended_at as at, outcome as trouble from history
+                  where outcome <> 'released' and ended_at > $1
+                 union all
+                 select name, expires_at + $2, 'expired' from current_token indexed by current_token_held
+                  where holder is not null and server_run = $3 and expires_at <= $4
+                 union all
+                 select fence, at, 'refused' from rejection)
+          where at > $1 and substr(fence, 1, length($5)) = $5
+          group by fence order by newest desc limit $6",
+    )
+    .bind(now() - milliseconds(TROUBLE_PERIOD))
+    .bind(now() - boot_clock())
+    .bind(run)
+    .bind(boot_clock())
+    .bind(prefix)
+    .bind(limit)
+    .fetch_all(connection)
+    .await?;
+    let troubled = |row: &SqliteRow| {
+        Ok(TroubledFence {
+            fence: read_name(row)?,
+            at: read_time(row.try_get("newest")?)?,
+            trouble: row.try_get("trouble")?,
+        })
+    };
+    rows.iter().map(troubled).collect()
+}
+
+fn read_name(row: &SqliteRow) -> Result<FenceName, Error> {
+    row.try_get::<&str, _>("fence")?
+        .parse()
+        .map_err(|_| unexpected("a fence name"))
+}
+
+fn read_holding(row: &SqliteRow) -> Result<Holding, Error> {
+    let taken_over_at: Option<i64> = row.try_get("taken_over_at")?;
+    Ok(Holding {
+        fence: read_name(row)?,
+        number: row.try_get("number")?,
+        service: row.try_get("service")?,
+        label: row.try_get("label")?,
+        granted_at: read_time(row.try_get("granted_at")?)?,
+        ended_at: Some(read_time(row.try_get("ended_at")?)?),
+        ending: Ending::from_name(row.try_get("outcome")?)?,
+        exit_code: row.try_get("exit_code")?,
+        is_job: row.try_get("job")?,
+        taken_over_at: taken_over_at.map(read_time).transpose()?,
+    })
+}

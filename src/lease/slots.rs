@@ -1,0 +1,192 @@
+//! At most N holders. Each slot is an ordinary fence, so the rule for writes stays the same.
+//!
+//! Postgres keeps one queue for all slots of a name. With other lock services the first waiter of a process
+//! polls the database for free slots, and tries those in turn.
+
+use std::{collections::HashMap, time::Duration};
+
+use super::{AcquireOptions, Lease, LeaseGrant, Locks, acquisition::Acquire};
+use crate::{
+    clock::Moment,
+    database::DatabaseError,
+    error::Error,
+    fence::Fence,
+    lock::Poll,
+    name::{FenceName, NameError},
+    token::{Nonce, Secret, Token},
+};
+
+/// The most slots of a name.
+const MAX_SLOTS: u32 = 1000;
+
+impl FenceName {
+    /// Returns the fences that [`Locks::acquire_slot`] chooses from: `export.slot-1` to `export.slot-N`.
+    ///
+    /// # Errors
+    /// [`Error::Option`] unless the limit is from 1 to 1,000; [`Error::Name`] if a slot's name is too long.
+    pub fn slots(&self, limit: u32) -> Result<Vec<Self>, Error> {
+        if !(1..=MAX_SLOTS).contains(&limit) {
+            return Err(Error::Option(format!(
+                "limit is from 1 to {MAX_SLOTS}, not {limit}"
+            )));
+        }
+        let slots = (1..=limit).map(|slot| Ok(format!("{}{slot}", self.slot_prefix()).parse()?));
+        slots.collect()
+    }
+
+    fn slot_prefix(&self) -> String {
+        format!("{self}.slot-")
+    }
+}
+
+impl Locks {
+    /// Acquires whichever of `limit` slots is free first, so that at most `limit` clients work at once.
+    ///
+    /// The slot is an ordinary fence, which [`Lease::fence`] names: `export.slot-2`. A holder that has lost
+    /// its slot is refused, and the others go on. Callers that disagree on the limit each use the slots up to
+    /// their own, so the highest limit counts. The fence `export` itself is another lock.
+    ///
+    /// # Errors
+    /// As [`Locks::acquire_with`] and [`FenceName::slots`].
+    ///
+    /// # Cancel safety
+    /// As [`Locks::acquire`].
+    pub async fn acquire_slot<N>(&self, name: N, limit: u32, options: AcquireOptions) -> Result<Lease, Error>
+    where
+        N: TryInto<FenceName>,
+        N::Error: Into<NameError>,
+    {
+        let name = name.try_into().map_err(Into::into)?;
+        let grant = self.acquire_slot_grant(&name, limit, options.labelled()).await?;
+        Ok(Lease::start(self.clone(), grant))
+    }
+
+    /// Like [`Locks::acquire_slot`], without automatic renewal.
+    ///
+    /// # Errors
+    /// As [`Locks::acquire_slot`].
+    ///
+    /// # Cancel safety
+    /// As [`Locks::acquire_grant`].
+    #[doc(hidden)]
+    pub async fn acquire_slot_grant(
+        &self,
+        name: &FenceName,
+        limit: u32,
+        options: AcquireOptions,
+    ) -> Result<LeaseGrant, Error> {
+        options.check()?;
+        let (slots, give_up) = (name.slots(limit)?, Moment::now() + options.wait);
+        let acquired = if self.service.is_none() && self.fences.has_queue() {
+            let asked = Acquire {
+                options,
+                once: None,
+                slots: Some(limit),
+            };
+            let place = self.queues.place(name).into();
+            Box::pin(self.acquire_from_database(name, &asked, give_up, place)).await
+        } else {
+            Box::pin(self.poll_slots(name, &slots, &options, give_up)).await
+        };
+        match acquired {
+            // The fence of that name is another lock, so its holder is not in the way.
+            Err(Error::Held { .. }) => Err(Error::Held {
+                fence: name.clone(),
+                holder: None,
+            }),
+            acquired => acquired,
+        }
+    }
+
+    async fn poll_slots(
+        &self,
+        name: &FenceName,
+        slots: &[FenceName],
+        options: &AcquireOptions,
+        give_up: Moment,
+    ) -> Result<LeaseGrant, Error> {
+        if let Some(nonce) = &options.nonce
+            && let Some(slot) = self.repeated_slot(name, nonce).await?
+            && let Some(grant) = self.try_slot(&slot, options).await?
+        {
+            return Ok(grant);
+        }
+        // One local queue for each limit. A caller that does not get to its front still tries once: another
+        // slot may be free.
+        let _place = match slots.last() {
+            Some(last) => self.queues.first_place(&last.queue_of_slots(), give_up).await,
+            None => None,
+        };
+        let attempt = || self.try_free_slots(name, slots, options);
+        let acquired = Poll::default()
+            .until_acquired(give_up.remaining(), attempt)
+            .await?;
+        acquired.ok_or_else(|| Error::Held {
+            fence: name.clone(),
+            holder: None,
+        })
+    }
+
+    async fn try_free_slots(
+        &self,
+        name: &FenceName,
+        slots: &[FenceName],
+        options: &AcquireOptions,
+    ) -> Result<Option<LeaseGrant>, Error> {
+        let held = self.held_slots(name).await?;
+        for slot in slots.iter().filter(|slot| !held.contains_key(slot)) {
+            if let Some(grant) = self.try_slot(slot, options).await? {
+                return Ok(Some(grant));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn try_slot(
+        &self,
+        slot: &FenceName,
+        options: &AcquireOptions,
+    ) -> Result<Option<LeaseGrant>, Error> {
+        let options = AcquireOptions {
+            wait: Duration::ZERO,
+            nonce: options.nonce.as_ref().map(|nonce| nonce.for_fence(slot)),
+            ..options.clone()
+        };
+        match self.acquire_grant(slot, options).await {
+            Err(
+                Error::Held { .. }
+                | Error::Database(DatabaseError::Conflict(_) | DatabaseError::LockedElsewhere(_)),
+            ) => Ok(None),
+            acquired => acquired.map(Some),
+        }
+    }
+
+    /// Returns the slot that an earlier request with this nonce has acquired. Its answer was lost.
+    async fn repeated_slot(&self, name: &FenceName, nonce: &Nonce) -> Result<Option<FenceName>, Error> {
+        for (slot, found) in self.held_slots(name).await? {
+            let server_run = self.states.get(&*self.fences, &slot).await?.server_run;
+            let token = Token {
+                number: found.number,
+                secret: Secret::new(&nonce.for_fence(&slot), &server_run),
+            };
+            match self.fences.check(&slot, &token.digest()).await {
+                Ok(()) => return Ok(Some(slot)),
+                Err(Error::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the slots that have a living lease. Of a token without a time, only the lock service can tell.
+    async fn held_slots(&self, name: &FenceName) -> Result<HashMap<FenceName, Fence>, Error> {
+        let in_use = self
+            .fences
+            .fences_in_use(&name.slot_prefix(), "", MAX_SLOTS)
+            .await?;
+        let held = in_use
+            .into_iter()
+            .filter(|slot| slot.is_held && slot.expires_in.is_some());
+        Ok(held.map(|slot| (slot.name.clone(), slot)).collect())
+    }
+}

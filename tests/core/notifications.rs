@@ -1,0 +1,105 @@
+//! A release in Postgres wakes the first waiter of another process.
+
+use std::time::Duration;
+
+use fencegate::{
+    Locks, Nonce, connect,
+    internal::{
+        connect::open_for_one_fence,
+        fence::{AcquireRequest, Acquisition},
+    },
+};
+use futures::StreamExt;
+use tokio::time::timeout;
+
+use crate::support::{Backend, PgBouncer, Session, backend::name, eventually::CONDITION_TIMEOUT};
+
+const TTL: Duration = Duration::from_secs(30);
+const LISTENERS: &str =
+    "(select count(*) from pg_stat_activity where query like 'LISTEN%' and state = 'idle')";
+
+async fn until_listeners(admin: &mut Session, count: u32) {
+    admin.until(&format!("select {LISTENERS} = {count}")).await;
+}
+
+#[tokio::test]
+async fn waiter_is_woken_long_before_its_pause_ends() {
+    let backend = Backend::postgres().await;
+    let mut admin = backend.session().await;
+    let held = admin.acquire("f").await;
+    // Behind so many waiters, the database advises its longest pause.
+    admin
+        .must("insert into fencegate.waiter (fence, nonce, since, expires_at)
+               select 'f', gen_random_uuid(), now() - interval '1 min', now() + interval '1 h' from generate_series(1, 2000)")
+        .await;
+    let locks = backend.locks.clone();
+    let waiter = tokio::spawn(async move { locks.acquire("f", TTL).await });
+    until_listeners(&mut admin, 1).await;
+    let has_just_asked = "select exists (select from fencegate.waiter
+                           where expires_at - clock_timestamp() between '2.8 s' and '1 min')";
+    admin.until(has_just_asked).await;
+    admin
+        .must("delete from fencegate.waiter where expires_at > now() + interval '1 min'")
+        .await;
+    assert_eq!(admin.call("release", "f", &held).await, Ok(true));
+    timeout(Duration::from_secs(1), waiter)
+        .await
+        .expect("no notification")
+        .unwrap()
+        .unwrap();
+    until_listeners(&mut admin, 0).await;
+}
+
+#[tokio::test]
+async fn listener_comes_back_after_its_connection_has_ended() {
+    let backend = Backend::postgres().await;
+    let mut admin = backend.session().await;
+    let held = admin.acquire("f").await;
+    let (fences, nonce) = (backend.locks.fences(), Nonce::random());
+    let woken = tokio::spawn(fences.notifications(&nonce).into_future());
+    until_listeners(&mut admin, 1).await;
+    admin
+        .must("select pg_terminate_backend(pid, 5000) from pg_stat_activity where query like 'LISTEN%'")
+        .await;
+    until_listeners(&mut admin, 1).await;
+    let request = AcquireRequest {
+        fence: name("f"),
+        slots: None,
+        ttl: TTL,
+        once: None,
+        label: String::new(),
+        nonce,
+        over: held.number(),
+        waits: Some(true),
+    };
+    assert!(matches!(
+        fences.acquire(&request).await,
+        Ok(Acquisition::NotGranted { .. })
+    ));
+    assert_eq!(admin.call("release", "f", &held).await, Ok(true));
+    assert_eq!(
+        timeout(CONDITION_TIMEOUT, woken).await.unwrap().unwrap().0,
+        Some(())
+    );
+}
+
+#[tokio::test]
+async fn waiter_only_polls_behind_a_pooler_or_with_one_connection() {
+    let backend = Backend::postgres().await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 2).await;
+    let mut admin = backend.session().await;
+    let clients: [Locks; 2] = [
+        connect(&pooler.url(), None).await.unwrap(),
+        open_for_one_fence(&backend.url, None).await.unwrap().0,
+    ];
+    for locks in clients {
+        let held = admin.acquire("f").await;
+        let waiter = tokio::spawn(async move { locks.acquire("f", TTL).await });
+        admin
+            .until("select exists (select from fencegate.waiter where since < clock_timestamp() - interval '0.5 s')")
+            .await;
+        assert_eq!(admin.text(&format!("select {LISTENERS}")).await, "0");
+        assert_eq!(admin.call("release", "f", &held).await, Ok(true));
+        waiter.await.unwrap().unwrap().release().await.unwrap();
+    }
+}
