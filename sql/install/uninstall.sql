@@ -30,6 +30,23 @@ begin
         raise exception '% belongs to another role: nothing was removed', foreign_object
             using errcode = 'insufficient_privilege', hint = 'Call it as a superuser, or as a member of the owners.';
     end if;
+    -- Dropping the schema would take them along.
+    select string_agg(distinct pg_describe_object(d.classid, d.objid, d.objsubid), ', ') into foreign_object
+      from pg_depend d
+     where d.deptype = 'n' and d.refobjid >= 16384
+       and (pg_identify_object(d.refclassid, d.refobjid, 0)).schema = 'fencegate'
+       and (pg_identify_object_as_address(d.classid, d.objid, 0)).object_names[1] is distinct from 'fencegate'
+       and (pg_identify_object(d.classid, d.objid, 0)).schema is distinct from 'fencegate'
+       and (d.classid, d.objid) not in (
+           select t.tableoid, t.oid from pg_trigger t join pg_proc p on p.oid = t.tgfoid
+            where p.pronamespace = 'fencegate'::regnamespace
+           union all
+           select t.tableoid, t.oid from pg_event_trigger t);
+    if foreign_object is not null then
+        raise exception 'nothing was removed, because objects of yours use fencegate: %',
+            replace(foreign_object, 'rule _RETURN on ', '')
+            using errcode = 'dependent_objects_still_exist', hint = 'Drop or change them, then uninstall again.';
+    end if;
     select count(*) into records from fencegate.record;
     if records > 0 and delete_records is not true then
         raise exception 'gateways have stored % records here: nothing was removed', records

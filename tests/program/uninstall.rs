@@ -146,3 +146,30 @@ async fn owner_removes_it_without_a_superuser() {
     terminal.run("psql -v ON_ERROR_STOP=1 $DATABASE_URL -c 'call fencegate.uninstall()'");
     assert_eq!(session.text(SCHEMAS).await, "0");
 }
+
+#[tokio::test]
+async fn objects_that_use_fencegate_are_named_and_stay() {
+    let (_backend, mut session, terminal) = open().await;
+    session
+        .must(
+            "create view held as select name from fencegate.fences;
+             create policy guarded on a using (fencegate.is_guarded('f'));
+             create table c (name text check (fencegate.is_fence_name(name)), copy fencegate.fences)",
+        )
+        .await;
+    let error = terminal.fail(1, "fencegate uninstall");
+    for name in [
+        "view held",
+        "policy guarded",
+        "constraint c_name_check",
+        "column copy",
+    ] {
+        assert!(error.contains(name), "{error}");
+    }
+    assert_eq!(session.run("insert into a values (1)").await, Err("ZF003".into()));
+    session
+        .must("drop view held; drop policy guarded on a; drop table c")
+        .await;
+    terminal.run("fencegate uninstall");
+    assert_eq!(session.text(SCHEMAS).await, "0");
+}
