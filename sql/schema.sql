@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 4;
+    revision constant int := 5;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -447,7 +447,7 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 4$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 5$$;
 
 
 -- sql/leases/lease_end.sql
@@ -2514,31 +2514,10 @@ end;
 $$;
 $file$;
 
--- sql/tables/check_statement.sql
-execute $file$
--- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode.
-create or replace function fencegate.check_statement() returns trigger
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
-as $$
-declare
-    -- As in fencegate.check_write.
-    is_done boolean;
-begin
-    if tg_argv[0] = 'fence' then
-        is_done := fencegate.check_write(tg_argv[1], tg_relid, tg_argv[2] = 'report') is null;
-    elsif tg_argv[2] = 'report' then
-        perform fencegate.report_refusal('truncate', null, null, null, tg_relid::regclass::text);
-    else
-        is_done := fencegate.refuse('truncate', null, null, null, tg_relid::regclass::text) is null;
-    end if;
-    return null;
-end;
-$$;
-$file$;
-
 -- sql/tables/check_row.sql
 execute $file$
--- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change it any more. Arguments as in
+-- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change
+-- it any more, and for the first row of each fence only: see fencegate.is_first_row. Arguments as in
 -- fencegate.check_statement.
 create or replace function fencegate.check_row() returns trigger
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
@@ -2552,11 +2531,11 @@ declare
 begin
     if tg_argv[0] = 'fence' then
         is_done := fencegate.check_write(tg_argv[1], tg_relid, is_report) is null;
-        return null;
+        return new;
     end if;
     if not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
         is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
-        return null;
+        return new;
     end if;
     -- Only this column is read, and never the whole row: a cast that another role defined would run with the rights of fencegate's owner.
     if tg_op = 'INSERT' then
@@ -2573,17 +2552,19 @@ begin
         end if;
         is_done := fencegate.check_write(after, tg_relid, is_report) is null;
     end if;
-    return null;
+    return new;
 end;
 $$;
 $file$;
 
 -- sql/tables/check_rows.sql
 execute $file$
--- Trigger of a protected table whose column names the fence of each row. It runs after a statement, for all rows that the statement wrote, also to
--- partitions, and asks once for each fence. Arguments as in fencegate.check_statement.
+-- Trigger of a protected table whose column names the fence of each row. It runs after a statement, and checks
+-- the rows in its transition tables. Postgres leaves some rows of a merge out of those, so this is only a
+-- second line, where the row triggers cannot see everything. Arguments as in fencegate.check_statement.
 create or replace function fencegate.check_rows() returns trigger
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    set plan_cache_mode = force_generic_plan
 as $$
 declare
     is_report boolean := tg_argv[2] = 'report';
@@ -2595,6 +2576,14 @@ declare
     -- As in fencegate.check_write.
     is_done boolean;
 begin
+    -- The row triggers may be gone with their column, or be those of an earlier version. A table that
+    -- inherits from this one may have none yet.
+    perform from pg_trigger t join pg_class c on c.oid = t.tgrelid
+      where t.tgrelid = tg_relid and t.tgname like 'fencegate\_row\_%'
+        and (c.relkind = 'p' or not c.relhassubclass) limit 1;
+    if found then
+        return null;
+    end if;
     if tg_op = 'INSERT' then
         perform from new_rows limit 2;
     else
@@ -2639,54 +2628,264 @@ end;
 $$;
 $file$;
 
+-- sql/tables/check_statement.sql
+execute $file$
+-- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode.
+create or replace function fencegate.check_statement() returns trigger
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if tg_argv[0] = 'fence' then
+        is_done := fencegate.check_write(tg_argv[1], tg_relid, tg_argv[2] = 'report') is null;
+    elsif tg_argv[2] = 'report' then
+        perform fencegate.report_refusal('truncate', null, null, null, tg_relid::regclass::text);
+    else
+        is_done := fencegate.refuse('truncate', null, null, null, tg_relid::regclass::text) is null;
+    end if;
+    return null;
+end;
+$$;
+$file$;
+
+-- sql/tables/own_triggers.sql
+execute $file$
+-- Returns fencegate's triggers on a table, without those that it inherits as a partition.
+create or replace function fencegate.own_triggers(relation regclass) returns setof pg_catalog.pg_trigger
+    language sql stable
+begin atomic
+    select * from pg_trigger t
+     where t.tgrelid = relation and t.tgparentid = 0
+       and t.tgfoid in ('fencegate.check_row()'::regprocedure, 'fencegate.check_rows()'::regprocedure,
+                        'fencegate.check_statement()'::regprocedure);
+end;
+$file$;
+
+-- sql/tables/outdated_protections.sql
+execute $file$
+-- Lists the tables that have the triggers of an earlier version, with the arguments that these were created
+-- with. It reads the triggers, because fencegate.protected_table does not know detached partitions.
+create or replace function fencegate.outdated_protections()
+    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
+    language sql stable set search_path = pg_catalog, pg_temp
+begin atomic
+    select s.tgrelid::regclass, case a.arguments[1] when 'fence' then a.arguments[2] end,
+           case a.arguments[1] when 'fence_column' then a.arguments[2]::name end, a.arguments[3],
+           -- The bits of pg_trigger.tgtype. fencegate_partition had one more.
+           array(select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
+                  where exists (select from fencegate.own_triggers(s.tgrelid) t
+                                 where t.tgtype & e.bit > 0 and t.tgname <> 'fencegate_partition'))
+      from pg_trigger s
+     cross join lateral (
+          -- A zero byte ends each argument.
+          select array_agg(convert_from(decode(m.hex[1], 'hex'), current_setting('server_encoding')) order by m.n)
+            from regexp_matches(encode(s.tgargs, 'hex'), '((?:[1-9a-f].|0[1-9a-f])*)00', 'g')
+                 with ordinality m (hex, n)) a (arguments)
+     where s.tgname = 'fencegate_statement' and s.tgfoid = 'fencegate.check_statement()'::regprocedure
+       and not exists (select from fencegate.own_triggers(s.tgrelid) t where t.tgname like 'fencegate\_row\_%')
+       -- With the table that it is a partition of.
+       and not exists (select from pg_partition_ancestors(s.tgrelid) p join pg_trigger t on t.tgrelid = p.relid
+                        where p.relid <> s.tgrelid and t.tgname = 'fencegate_statement');
+end;
+$file$;
+
+-- sql/tables/renew_protections.sql
+execute $file$
+-- Replaces the triggers of earlier versions on the tables that this role owns, and warns of the others.
+-- `migrate` calls it. Not in a transaction block, unless `timeout` is zero:
+--
+--   call fencegate.renew_protections();
+--
+-- It tries again until the timeout while other transactions use a table. Each lock is awaited for less than
+-- deadlock_timeout, so that Postgres ends no job's transaction, and writers queue for a moment only.
+create or replace procedure fencegate.renew_protections(timeout interval default '10 s')
+    language plpgsql
+as $$
+declare
+    give_up timestamptz := clock_timestamp() + timeout;
+    present text := current_setting('lock_timeout');
+    old record;
+    problem text;
+    is_busy boolean;
+begin
+    for old in
+        select o.*, o.relation::text as name, c.relowner::regrole as owner
+          from fencegate.outdated_protections() o join pg_catalog.pg_class c on c.oid = o.relation
+    loop
+        loop
+            problem := null;
+            is_busy := false;
+            begin
+                perform set_config('lock_timeout', case when timeout > '0' then '400ms' else '1ms' end, true);
+                perform fencegate.create_triggers(old.relation, old.fence, old.fence_column, old.mode, old.operations);
+                perform set_config('lock_timeout', present, true);
+            exception
+                when lock_not_available or deadlock_detected then
+                    is_busy := true;
+                    problem := 'other transactions use it';
+                when sqlstate 'ZF003' then
+                    problem := 'its schema is protected, so this needs the token of the schema''s fence';
+                when insufficient_privilege or undefined_column then
+                    problem := sqlerrm;
+            end;
+            exit when timeout <= '0';
+            commit;
+            exit when not is_busy or clock_timestamp() > give_up;
+            perform pg_sleep(0.1);
+        end loop;
+        if problem is not null then
+            raise warning '% keeps the triggers of an earlier version, which stale writes can get past: %. '
+                          'As %, run: call fencegate.renew_protections()', old.name, problem, old.owner;
+        end if;
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/tables/wanted_triggers.sql
+execute $file$
+-- Returns the triggers that protect a table and its present partitions, given the arguments of
+-- fencegate.protect. `definition` is the statement that creates one.
+--
+--   fencegate_row_*         see every written row, whichever table the statement names. A partition inherits
+--                           those of the tables above it, which have their level as a suffix. It has its own,
+--                           too, because Postgres drops the inherited ones when it detaches the partition.
+--   fencegate_move          sees the new fence of a row that moves to another partition, if inserts are free.
+--   fencegate_insert, ...   are a second line for a fence column: see fencegate.check_rows.
+--   fencegate_statement     sees truncate. With one fence, it refuses a statement before any work is done.
+create or replace function fencegate.wanted_triggers(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns table (relation regclass, name name, definition text)
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+declare
+    arguments text := case when fence is null then format('%L, %L, %L', 'fence_column', fence_column, mode)
+                           else format('%L, %L, %L', 'fence', fence, mode) end;
+    template constant text := 'create or replace trigger %I %s on %s %s execute function fencegate.%s(%s)';
+    -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
+    -- may count as one.
+    hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
+    is_generated boolean := exists (
+        select from pg_partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
+         where a.attname = fence_column and a.attgenerated <> '');
+    -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
+    has_transition_tables boolean := fence is null and not is_generated and not exists (
+        select from pg_partition_tree(target) p join pg_class c on c.oid = p.relid where c.relkind = 'f');
+    part record;
+    event text;
+    events text[];
+    key text;
+    condition text;
+begin
+    for part in
+        select c.oid, c.relkind, coalesce(p.level, 0) as level
+          from pg_class c left join pg_partition_tree(target) p on p.relid = c.oid
+         where c.oid = any (target || array(select t.relid from pg_partition_tree(target) t))
+    loop
+        relation := part.oid;
+
+        -- Once the table is a partition, an update that moves a row out of it is a delete.
+        events := operations || case when 'update' = any (operations) then array['delete'] end;
+        for event in select distinct e from unnest(events) e loop
+            name := 'fencegate_row_' || event;
+            name := name || case when part.relkind = 'p' then '_' || part.level else '' end;
+            key := 'fencegate.statement_seed()';
+            if fence is null and event <> 'delete' then
+                key := format(hash, 'new', fence_column, key);
+            end if;
+            if fence is null and event <> 'insert' then
+                key := format(hash, 'old', fence_column, key);
+            end if;
+            condition := concat(
+                case when event <> all (operations)
+                     then format('pg_partition_root(%L) is not null and ', relation) end,
+                case when part.level > 0
+                     then format('not fencegate.inherits_trigger(%L, %L) and ', relation, name) end,
+                format('fencegate.is_first_row(%s)', key));
+            definition := format(template, name, 'after ' || event, relation,
+                                 format('for each row when (%s)', condition), 'check_row', arguments);
+            return next;
+        end loop;
+
+        -- Before a row is written, it has no generated value yet.
+        if part.relkind = 'p' and part.level = 0 and fence is null and not is_generated
+           and 'update' = any (operations) and 'insert' <> all (operations) then
+            name := 'fencegate_move';
+            condition := format('old.%1$I::text collate "C" is distinct from new.%1$I::text', fence_column);
+            definition := format(template, name, 'before update', relation,
+                                 format('for each row when (%s)', condition), 'check_row', arguments);
+            return next;
+        end if;
+
+        for event in select distinct e from unnest(operations) e where has_transition_tables loop
+            name := 'fencegate_' || event;
+            definition := format(
+                template, name, 'after ' || event, relation,
+                concat('referencing', case when event <> 'insert' then ' old table as old_rows' end,
+                       case when event <> 'delete' then ' new table as new_rows' end),
+                'check_rows', arguments);
+            return next;
+        end loop;
+
+        events := case when fence is not null then operations end;
+        -- Before PostgreSQL 16, foreign tables have no triggers for truncate.
+        if part.relkind <> 'f' or current_setting('server_version_num')::int >= 160000 then
+            events := events || array['truncate'];
+        end if;
+        if events is not null then
+            name := 'fencegate_statement';
+            definition := format(template, name, 'before ' || array_to_string(events, ' or '), relation, '',
+                                 'check_statement', arguments);
+            return next;
+        end if;
+    end loop;
+end;
+$$;
+$file$;
+
 -- sql/tables/broken_protections.sql
 execute $file$
--- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or another table has their name.
--- A table that was dropped or renamed is not listed until another one has its name.
--- A trigger has to have the arguments and events that fencegate.protect gave it: the role that replaced it may have chosen others.
+-- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
+-- from an earlier version, or another table has their name. A table that was dropped or renamed is not listed
+-- until another one has its name.
+--
+-- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
 create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
     language sql stable security definer set search_path = pg_catalog, pg_temp
 begin atomic
+    with outdated as (select o.relation from fencegate.outdated_protections() o)
+    select o.relation::text,
+           'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
+      from outdated o
+    union all
     select format('%I.%I', p.schema_name, p.table_name),
            case when c.oid <> p.relation then 'another table has its name now'
                 else 'a trigger was dropped, disabled or replaced' end
       from fencegate.protected_table p
-      cross join lateral (
+      join pg_namespace n on n.nspname = p.schema_name
+      join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
+     cross join lateral (
+          -- As in pg_trigger.tgargs and tgtype.
           select convert_to(case when p.fence is null then 'fence_column' else 'fence' end, 'UTF8') || '\x00'
-                     || convert_to(coalesce(p.fence, p.fence_column), 'UTF8') || '\x00' || convert_to(p.mode, 'UTF8') || '\x00',
-                 -- As in pg_trigger.tgtype.
+                     || convert_to(coalesce(p.fence, p.fence_column), current_setting('server_encoding'))
+                     || '\x00' || convert_to(p.mode, 'UTF8') || '\x00',
                  4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
                      + 16 * ('update' = any (p.operations))::int
       ) as expected (arguments, events)
-      join pg_namespace n on n.nspname = p.schema_name
-      join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
-     where not exists (select from pg_trigger t
-                        where t.tgrelid = c.oid and t.tgname = 'fencegate_statement' and t.tgenabled = 'A'
-                          and t.tgfoid = 'fencegate.check_statement()'::regprocedure and t.tgargs = expected.arguments
-                          and t.tgtype = 2 + 32 + case when p.fence is null then 0 else expected.events end)
-        or not exists (select from pg_trigger t
-                        where t.tgrelid = c.oid and t.tgname = 'fencegate_row' and t.tgenabled in ('A', 'R')
-                          and t.tgfoid = 'fencegate.check_row()'::regprocedure and t.tgargs = expected.arguments
-                          and t.tgtype = 1 + expected.events)
-        -- Each row of the table and of its partitions is checked, or each statement that names one of them.
-        or exists (select from (select c.oid union select part.relid from pg_partition_tree(c.oid) part) part (id)
-                    where not exists (select from pg_trigger t where t.tgrelid = part.id and t.tgname = 'fencegate_row' and t.tgenabled = 'A')
-                      and not (
-                          exists (select from pg_trigger t where t.tgrelid = part.id and t.tgname = 'fencegate_row' and t.tgenabled = 'R')
-                          and (exists (select from pg_trigger t where t.tgrelid = part.id and t.tgname = 'fencegate_partition' and t.tgenabled <> 'D'
-                                                                  and pg_get_triggerdef(t.oid) like '%has_new_partition%')
-                                  and not exists (select from pg_trigger t where t.tgrelid = part.id and t.tgname = 'fencegate_statement')
-                               or (select bool_and(expected.events = (
-                                      select coalesce(bit_or(t.tgtype), 0) & expected.events from pg_trigger t
-                                       where t.tgrelid = named.id and t.tgenabled = 'A' and t.tgargs = expected.arguments
-                                         and t.tgfoid = case when p.fence is null then 'fencegate.check_rows()'::regprocedure
-                                                             else 'fencegate.check_statement()'::regprocedure end))
-                             from unnest(array[part.id, c.oid]) named (id)))
-                          -- Statements may name a table above it.
-                          and (not exists (select from pg_inherits i where i.inhrelid = part.id)
-                               or exists (select from pg_trigger t
-                                           where t.tgrelid = part.id and t.tgname = 'fencegate_partition' and t.tgenabled <> 'D'
-                                             and (pg_partition_root(part.id) is not null or pg_get_triggerdef(t.oid) like '%has_parent%')))));
+     where c.oid not in (select o.relation from outdated o)
+       and (exists (
+                select from fencegate.wanted_triggers(c.oid, p.fence, p.fence_column, p.mode, p.operations) w
+                 where w.relation = c.oid and not exists (
+                     select from fencegate.own_triggers(c.oid) t
+                      where t.tgname = w.name and t.tgargs = expected.arguments
+                        and (t.tgname <> 'fencegate_statement'
+                             or t.tgtype = 2 + 32 + case when p.fence is null then 0 else expected.events end)))
+            or exists (
+                select from (select c.oid union select part.relid from pg_partition_tree(c.oid) part) part (id)
+                  join pg_trigger t on t.tgrelid = part.id
+                 where t.tgname like 'fencegate\_%' and t.tgenabled <> 'A'));
 end;
 $file$;
 
@@ -2699,56 +2898,86 @@ create or replace function fencegate.check_write(fence text, relation oid, is_re
     language plpgsql volatile
 as $$
 declare
-    token text;
+    tokens text := current_setting('fencegate.token', true);
     presented text;
-    refusal record;
-    reason text;
+    reason text := 'no-fence';
     current bigint;
     -- `perform` would add its SQL to the context of the error.
     is_done boolean;
 begin
     -- Nearly all writes have one token, and it is current.
-    if not is_report and fencegate.admits(fence, fencegate.token_hash(current_setting('fencegate.token', true))) then
+    if not is_report and fencegate.admits(fence, fencegate.token_hash(split_part(tokens, ' ', 1))) then
         return;
     end if;
-    reason := case when fencegate.is_fence_name(fence) then 'missing' else 'no-fence' end;
-    if reason = 'missing' then
-        foreach token in array string_to_array(coalesce(current_setting('fencegate.token', true), ''), ' ') loop
-            if not is_report and fencegate.admits(fence, fencegate.token_hash(token)) then
-                return;
-            end if;
-            if fencegate.is_token(token) then
-                refusal := fencegate.refusal(fence, fencegate.token_hash(token));
-                -- Report mode takes no locks: neither this writer nor the next holder has to wait.
-                if is_report and refusal.reason is null then
-                    return;
-                end if;
-                if presented is null or refusal.reason is distinct from 'stale' then
-                    presented := token;
-                    -- Null if the lease was renewed meanwhile.
-                    reason := coalesce(refusal.reason, 'not-renewed');
-                    current := refusal.current;
-                end if;
-            end if;
-        end loop;
+    if fencegate.is_fence_name(fence) then
+        presented := fencegate.token_for(fence, tokens);
+        if not is_report and fencegate.admits(fence, fencegate.token_hash(presented)) then
+            return;
+        end if;
+        if presented is null then
+            presented := (select t from string_to_table(tokens, ' ') t where fencegate.is_token(t) limit 1);
+        end if;
+        reason := 'missing';
+    end if;
+    if presented is not null then
+        select r.reason, r.current into reason, current
+          from fencegate.refusal(fence, fencegate.token_hash(presented)) r;
+        -- Report mode takes no locks: neither this writer nor the next holder has to wait.
+        if is_report and reason is null then
+            return;
+        end if;
+        -- Null if the lease was renewed meanwhile.
+        reason := coalesce(reason, 'not-renewed');
     end if;
     if reason = 'not-renewed' and not is_report and fencegate.wait_for_renewal(fence, fencegate.token_hash(presented))
        and fencegate.admits(fence, fencegate.token_hash(presented)) then
         return;
     end if;
     if is_report then
-        perform fencegate.report_refusal(reason, fence, split_part(presented, '-', 1)::bigint, current, relation::regclass::text);
+        -- A statement counts once, however many partitions it writes.
+        perform fencegate.report_refusal(reason, fence, split_part(presented, '-', 1)::bigint, current,
+                                         coalesce(pg_partition_root(relation), relation)::text);
     else
         -- Of several stale tokens, fencegate.refuse chooses the one to name.
-        is_done := fencegate.refuse(reason, fence, case reason when 'stale' then current_setting('fencegate.token') else presented end,
+        is_done := fencegate.refuse(reason, fence, case reason when 'stale' then tokens else presented end,
                                     current, relation::regclass::text) is null;
     end if;
 end;
 $$;
 $file$;
 
+-- sql/tables/create_triggers.sql
+execute $file$
+-- Gives a table and its partitions the triggers of fencegate.wanted_triggers, and drops its other ones.
+create or replace function fencegate.create_triggers(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    trigger record;
+begin
+    for trigger in
+        select t.tgrelid::regclass as relation, t.tgname as name
+          from (select target union select p.relid from pg_partition_tree(target) p) part (relation)
+         cross join fencegate.own_triggers(part.relation) t
+        except
+        select w.relation, w.name from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) w
+    loop
+        execute format('drop trigger %I on %s', trigger.name, trigger.relation);
+    end loop;
+    for trigger in select * from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) loop
+        execute trigger.definition;
+        -- Also for logical replication, and whatever session_replication_role says.
+        execute format('alter table %s enable always trigger %I', trigger.relation, trigger.name);
+    end loop;
+end;
+$$;
+$file$;
+
 -- sql/tables/has_new_partition.sql
 execute $file$
+-- Only for the triggers of earlier versions, until fencegate.renew_protections has replaced them.
 -- Returns whether a partition was added since the last fencegate.protect, so that statements on it have no triggers of their own. It is declared
 -- immutable for the same reason as fencegate.has_parent. An old snapshot hides no partition: pg_partition_tree returns the present ones.
 create or replace function fencegate.has_new_partition(relation regclass) returns boolean
@@ -2765,6 +2994,7 @@ $file$;
 
 -- sql/tables/has_parent.sql
 execute $file$
+-- Only for the triggers of earlier versions, until fencegate.renew_protections has replaced them.
 -- Returns whether a table is a partition, or inherits from another table. It is declared immutable, although it is not, so that Postgres evaluates
 -- it once for each statement in the condition of the trigger fencegate_partition, and not for each row.
 -- Its names are qualified, because `set search_path` would take longer than all the rest.
@@ -2773,6 +3003,23 @@ create or replace function fencegate.has_parent(relation regclass) returns boole
 as $$
 begin
     return exists (select from pg_catalog.pg_inherits i where i.inhrelid operator(pg_catalog.=) relation);
+end;
+$$;
+$file$;
+
+-- sql/tables/inherits_trigger.sql
+execute $file$
+-- Returns whether a partition has inherited a trigger that does the work of its own one with this name. It is
+-- declared immutable for the same reason as fencegate.statement_seed.
+create or replace function fencegate.inherits_trigger(relation regclass, name name) returns boolean
+    language plpgsql immutable set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
+as $$
+begin
+    return exists (
+        select from pg_trigger own join pg_trigger t using (tgrelid, tgfoid, tgtype, tgargs)
+         where own.tgrelid = relation and own.tgname = name and t.tgparentid <> 0 and t.tgenabled = 'A'
+           -- An old snapshot still shows the triggers that went when the partition was detached.
+           and pg_describe_object(t.tableoid, t.oid, 0) is not null);
 end;
 $$;
 $file$;
@@ -2792,6 +3039,26 @@ end;
 $$;
 $file$;
 
+-- sql/tables/is_first_row.sql
+execute $file$
+-- The condition of the row triggers: returns whether this is the first row with this key. The key is a hash
+-- of the row's fence and of fencegate.statement_seed. So fencegate.check_row runs once for each fence that
+-- a statement writes, and the other rows cost a hash and a lookup.
+--
+-- The keys are kept in 64 settings of the transaction. A session can change those, but gains nothing: it
+-- cannot foresee a key, and a key that is missing only repeats the check. For that reason old keys may drop
+-- out. It is a single expression, so that Postgres inlines it.
+create or replace function fencegate.is_first_row(key bigint) returns boolean
+    language sql volatile
+    return case
+        when strpos(current_setting('fencegate.rows_' || (key & 63)::text, true), key::text collate "C") > 0
+        then false
+        else set_config('fencegate.rows_' || (key & 63)::text,
+                        left(concat(key, ' ', current_setting('fencegate.rows_' || (key & 63)::text, true)), 2000),
+                        true) is not null
+    end;
+$file$;
+
 -- sql/tables/protect.sql
 execute $file$
 -- Protects a table: nothing writes to it without the current token of its fence. The fence is one for the whole table, or the one that a
@@ -2809,14 +3076,8 @@ create or replace function fencegate.protect(
 as $$
 declare
     relation pg_class;
-    is_checked_by_statement boolean;
-    has_subpartitions boolean;
     guarded text[] := regexp_split_to_array(lower(btrim(operations)), '\s*,\s*');
-    events text;
-    arguments text;
-    part record;
-    event text;
-    checked_before text[];
+    child regclass;
     role record;
 begin
     select c.* into relation from pg_class c where c.oid = target;
@@ -2850,77 +3111,15 @@ begin
     elsif fence is not null then
         perform fencegate.require_fence_name(fence);
     end if;
-    arguments := case when fence is null then format('%L, %L, %L', 'fence_column', fence_column, mode)
-                      else format('%L, %L, %L', 'fence', fence, mode) end;
-    events := array_to_string(guarded, ' or ');
 
-    -- Statement triggers check all rows at once. They do not see the rows of statements on a table that this one inherits from, and their tables of
-    -- changed rows cannot have rows of foreign tables. There, each row is checked.
-    is_checked_by_statement := not exists (select from pg_inherits i where i.inhrelid = target)
-        -- An update that moves a row to another partition is a delete and an insert, which only triggers for rows tell.
-        and (relation.relkind = 'r' or 'update' = any (guarded))
-        and (fence is not null or not exists (
-        select from pg_partition_tree(target) p join pg_class c on c.oid = p.relid where c.relkind = 'f'));
-
-    has_subpartitions := exists (select from pg_partition_tree(target) p where p.level = 1 and not p.isleaf);
-
-    -- Triggers of the last call, and of a partition that was protected before it became one.
-    for part in
-        select t.tgname, t.tgrelid::regclass as name, t.tgrelid <> target and t.tgname in ('fencegate_row', 'fencegate_partition') as was_protected
-          from pg_trigger t
-         where t.tgrelid in (select target union all select p.relid from pg_partition_tree(target) p) and t.tgparentid = 0
-           and case when t.tgname in ('fencegate_row', 'fencegate_partition') then t.tgrelid <> target
-                    when t.tgfoid = 'fencegate.check_rows()'::regprocedure
-                    then fence is not null or not is_checked_by_statement or substr(t.tgname, 11) <> all (guarded) end
-    loop
-        execute format('drop trigger %I on %s', part.tgname, part.name);
-        if part.was_protected then
-            perform fencegate.remember_protection(part.name, null, null, null, null);
-        end if;
-    end loop;
-
-    -- Partitions inherit the row triggers, also those to come, which have no statement triggers yet. Where there are some, the first row trigger is left
-    -- to logical replication, and the second one to statements on a parent that the table got later. If partitions have partitions, those to come inherit
-    -- that, too, and the second one checks all rows until the next call.
-    execute format('create or replace trigger fencegate_row after %s on %s for each row execute function fencegate.check_row(%s)',
-                   events, target, arguments);
-    execute format('alter table %s enable always trigger fencegate_row', target);
-    execute format('create or replace trigger fencegate_partition after %s on %s for each row when (%s)
-                       execute function fencegate.check_row(%s)',
-                   events || case when 'update' = any (guarded) and 'delete' <> all (guarded) then ' or delete' else '' end,
-                   target, format(case when fence is null then 'fencegate.has_parent(%L)' else 'pg_partition_root(%1$L) <> %1$L::regclass' end
-                                  || case when has_subpartitions then ' or fencegate.has_new_partition(%1$L)' else '' end, target), arguments);
-    for part in
-        select target as name, relation.relkind, 0 as level
-        union all select p.relid, c.relkind, p.level from pg_partition_tree(target) p join pg_class c on c.oid = p.relid where p.level > 0
-    loop
-        -- Before PostgreSQL 16, foreign tables have no triggers for truncate.
-        checked_before := case when part.relkind = 'f' and current_setting('server_version_num')::int < 160000 then '{}' else array['truncate'] end
-                          || case when fence is null then '{}' else guarded end;
-        if checked_before <> '{}' then
-            execute format('create or replace trigger fencegate_statement before %s on %s
-                               for each statement execute function fencegate.check_statement(%s)',
-                           array_to_string(checked_before, ' or '), part.name, arguments);
-            execute format('alter table only %s enable always trigger fencegate_statement', part.name);
-        end if;
-        if is_checked_by_statement then
-            -- With their partitions: pg_dump restores a setting too early if it differs from that of a parent which is a partition itself.
-            if part.relkind <> 'p' and part.level = 0 or part.level = 1 then
-                execute format('alter table %s enable replica trigger fencegate_row', part.name);
-            end if;
-            foreach event in array case when fence is null then guarded else '{}' end loop
-                execute format('create or replace trigger %I after %s on %s referencing %s for each statement execute function fencegate.check_rows(%s)',
-                               'fencegate_' || event, event, part.name,
-                               case event when 'insert' then 'new table as new_rows' when 'delete' then 'old table as old_rows'
-                                          else 'old table as old_rows new table as new_rows' end, arguments);
-                execute format('alter table only %s enable always trigger %I', part.name, 'fencegate_' || event);
-            end loop;
-        end if;
-    end loop;
-
-    if relation.relkind <> 'p' then
-        for part in select i.inhrelid::regclass as name from pg_inherits i where i.inhparent = target loop
-            perform fencegate.protect(part.name, fence, fence_column, mode, operations);
+    perform fencegate.create_triggers(target, fence, fence_column, mode, guarded);
+    if relation.relkind = 'p' then
+        -- A partition may have been protected before it became one.
+        perform fencegate.remember_protection(p.relid, null, null, null, null)
+           from pg_partition_tree(target) p where p.level > 0;
+    else
+        for child in select i.inhrelid from pg_inherits i where i.inhparent = target loop
+            perform fencegate.protect(child, fence, fence_column, mode, operations);
         end loop;
     end if;
     perform fencegate.remember_protection(target, fence, fence_column, mode, guarded);
@@ -3040,6 +3239,20 @@ end;
 $$;
 $file$;
 
+-- sql/tables/statement_seed.sql
+execute $file$
+-- Returns a random number for fencegate.is_first_row. It is declared immutable, although it is not, so that
+-- Postgres evaluates it once for each statement in the condition of a trigger, and not for each row.
+-- Its names are qualified, because `set search_path` would take longer than all the rest.
+create or replace function fencegate.statement_seed() returns bigint
+    language plpgsql immutable
+as $$
+begin
+    return pg_catalog.uuid_hash_extended(pg_catalog.gen_random_uuid(), 0);
+end;
+$$;
+$file$;
+
 -- sql/tables/unprotect.sql
 execute $file$
 -- Removes the protection of a table, of its partitions and of tables that inherit from it. For the table's owner.
@@ -3057,8 +3270,7 @@ begin
         with recursive tree (id) as (
             select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
         select tree.id::regclass as name, t.tgname
-          from tree left join pg_trigger t on t.tgrelid = tree.id and t.tgparentid = 0
-               and t.tgfoid in ('fencegate.check_row()'::regprocedure, 'fencegate.check_rows()'::regprocedure, 'fencegate.check_statement()'::regprocedure)
+          from tree left join fencegate.own_triggers(tree.id) t on true
     loop
         if part.tgname is not null then
             execute format('drop trigger %I on %s', part.tgname, part.name);
@@ -3099,7 +3311,8 @@ execute $file$
 create or replace function fencegate.add_token(token text) returns text
     language sql volatile
     return set_config('fencegate.token', case
-        when token collate "C" = any (string_to_array(current_setting('fencegate.token', true), ' ')) then current_setting('fencegate.token')
+        when strpos(' ' || current_setting('fencegate.token', true) || ' ', ' ' || token collate "C" || ' ') > 0
+        then current_setting('fencegate.token')
         else rtrim(token || ' ' || coalesce(current_setting('fencegate.token', true), '')) end, true);
 $file$;
 
@@ -3425,27 +3638,29 @@ create or replace function fencegate.token_for(fence text, tokens text) returns 
 as $$
 declare
     holder bytea := (select t.holder from fencegate.current_token t where t.name = fence collate "C");
+    -- The newest tokens come first.
+    candidates text := substr(tokens, 1, 500);
     token text;
 begin
-    if holder is null then
+    if holder is null or tokens is null then
         return null;
     end if;
-    -- The newest ones come first.
-    foreach token in array string_to_array(left(coalesce(tokens, ''), 500), ' ') loop
-        if fencegate.token_hash(token) = holder then
-            return token;
+    for attempt in 1..3 loop
+        foreach token in array string_to_array(coalesce(candidates, ''), ' ') loop
+            if fencegate.token_hash(token) = holder then
+                return token;
+            end if;
+        end loop;
+        exit when octet_length(tokens) <= 500;
+        -- Thousands of tokens are sorted into settings of the transaction, by the first byte of their hash.
+        -- Otherwise a statement would hash all of them again for each of its fences.
+        if attempt = 2 then
+            perform set_config('fencegate.tokens_' || get_byte(fencegate.token_hash(t), 0), string_agg(t, ' '), true)
+               from string_to_table(tokens, ' ') t group by get_byte(fencegate.token_hash(t), 0);
         end if;
+        candidates := current_setting('fencegate.tokens_' || get_byte(holder, 0), true);
     end loop;
-    -- Thousands of tokens are hashed once in a transaction, and not once for each of their fences.
-    if tokens is distinct from current_setting('fencegate.hashed_tokens', true) then
-        perform set_config('fencegate.hashed_tokens', tokens, true),
-                set_config('fencegate.token_hashes',
-                           string_agg(fencegate.token_lock(fencegate.token_hash(t)) || '=' || t, ' '), true)
-           from string_to_table(tokens, ' ') t;
-    end if;
-    token := split_part(current_setting('fencegate.token_hashes'), fencegate.token_lock(holder) || '=', 2);
-    token := split_part(token, ' ', 1);
-    return case when fencegate.token_hash(token) = holder then token end;
+    return null;
 end;
 $$;
 $file$;
@@ -3500,6 +3715,23 @@ begin
     if found then
         raise exception '% belongs to another role: nothing was removed', foreign_object
             using errcode = 'insufficient_privilege', hint = 'Call it as a superuser, or as a member of the owners.';
+    end if;
+    -- Dropping the schema would take them along.
+    select string_agg(distinct pg_describe_object(d.classid, d.objid, d.objsubid), ', ') into foreign_object
+      from pg_depend d
+     where d.deptype = 'n' and d.refobjid >= 16384
+       and (pg_identify_object(d.refclassid, d.refobjid, 0)).schema = 'fencegate'
+       and (pg_identify_object_as_address(d.classid, d.objid, 0)).object_names[1] is distinct from 'fencegate'
+       and (pg_identify_object(d.classid, d.objid, 0)).schema is distinct from 'fencegate'
+       and (d.classid, d.objid) not in (
+           select t.tableoid, t.oid from pg_trigger t join pg_proc p on p.oid = t.tgfoid
+            where p.pronamespace = 'fencegate'::regnamespace
+           union all
+           select t.tableoid, t.oid from pg_event_trigger t);
+    if foreign_object is not null then
+        raise exception 'nothing was removed, because objects of yours use fencegate: %',
+            replace(foreign_object, 'rule _RETURN on ', '')
+            using errcode = 'dependent_objects_still_exist', hint = 'Drop or change them, then uninstall again.';
     end if;
     select count(*) into records from fencegate.record;
     if records > 0 and delete_records is not true then
@@ -3621,12 +3853,20 @@ grant execute on function
     fencegate.remember_protection(regclass, text, name, text, text[]),
     fencegate.broken_protections(),
     fencegate.is_fence_column(oid, name),
+    fencegate.wanted_triggers(regclass, text, name, text, text[]),
+    fencegate.own_triggers(regclass),
+    fencegate.create_triggers(regclass, text, name, text, text[]),
+    fencegate.outdated_protections(),
+    fencegate.inherits_trigger(regclass, name),
+    fencegate.statement_seed(),
+    fencegate.is_first_row(bigint),
     fencegate.has_parent(regclass),
     fencegate.has_new_partition(regclass),
     fencegate.check_row(),
     fencegate.check_rows(),
     fencegate.check_statement()
 to public;
+grant execute on procedure fencegate.renew_protections(interval) to public;
 $file$;
 
 -- sql/tokens/grants.sql
@@ -3659,6 +3899,7 @@ update fencegate.protected_table p set schema_name = n.nspname, table_name = c.r
 
 delete from fencegate.protected_table p where to_regclass(format('%I.%I', p.schema_name, p.table_name)) is null;
 $file$;
+    call fencegate.renew_protections(timeout => '0');
 
 -- sql/install/warn_of_missing_grant.sql
 execute $file$

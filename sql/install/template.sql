@@ -86,6 +86,7 @@ begin
     @file install/revoke.sql
     @grants
     @file install/follow_tables.sql
+    call fencegate.renew_protections(timeout => '0');
     @file install/warn_of_missing_grant.sql
 
     -- The caller's transaction may go on.

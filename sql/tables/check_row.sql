@@ -1,4 +1,5 @@
--- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change it any more. Arguments as in
+-- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change
+-- it any more, and for the first row of each fence only: see fencegate.is_first_row. Arguments as in
 -- fencegate.check_statement.
 create or replace function fencegate.check_row() returns trigger
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
@@ -12,11 +13,11 @@ declare
 begin
     if tg_argv[0] = 'fence' then
         is_done := fencegate.check_write(tg_argv[1], tg_relid, is_report) is null;
-        return null;
+        return new;
     end if;
     if not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
         is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
-        return null;
+        return new;
     end if;
     -- Only this column is read, and never the whole row: a cast that another role defined would run with the rights of fencegate's owner.
     if tg_op = 'INSERT' then
@@ -33,6 +34,6 @@ begin
         end if;
         is_done := fencegate.check_write(after, tg_relid, is_report) is null;
     end if;
-    return null;
+    return new;
 end;
 $$;

@@ -1,7 +1,9 @@
--- Trigger of a protected table whose column names the fence of each row. It runs after a statement, for all rows that the statement wrote, also to
--- partitions, and asks once for each fence. Arguments as in fencegate.check_statement.
+-- Trigger of a protected table whose column names the fence of each row. It runs after a statement, and checks
+-- the rows in its transition tables. Postgres leaves some rows of a merge out of those, so this is only a
+-- second line, where the row triggers cannot see everything. Arguments as in fencegate.check_statement.
 create or replace function fencegate.check_rows() returns trigger
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    set plan_cache_mode = force_generic_plan
 as $$
 declare
     is_report boolean := tg_argv[2] = 'report';
@@ -13,6 +15,14 @@ declare
     -- As in fencegate.check_write.
     is_done boolean;
 begin
+    -- The row triggers may be gone with their column, or be those of an earlier version. A table that
+    -- inherits from this one may have none yet.
+    perform from pg_trigger t join pg_class c on c.oid = t.tgrelid
+      where t.tgrelid = tg_relid and t.tgname like 'fencegate\_row\_%'
+        and (c.relkind = 'p' or not c.relhassubclass) limit 1;
+    if found then
+        return null;
+    end if;
     if tg_op = 'INSERT' then
         perform from new_rows limit 2;
     else

@@ -5,48 +5,48 @@ create or replace function fencegate.check_write(fence text, relation oid, is_re
     language plpgsql volatile
 as $$
 declare
-    token text;
+    tokens text := current_setting('fencegate.token', true);
     presented text;
-    refusal record;
-    reason text;
+    reason text := 'no-fence';
     current bigint;
     -- `perform` would add its SQL to the context of the error.
     is_done boolean;
 begin
     -- Nearly all writes have one token, and it is current.
-    if not is_report and fencegate.admits(fence, fencegate.token_hash(current_setting('fencegate.token', true))) then
+    if not is_report and fencegate.admits(fence, fencegate.token_hash(split_part(tokens, ' ', 1))) then
         return;
     end if;
-    reason := case when fencegate.is_fence_name(fence) then 'missing' else 'no-fence' end;
-    if reason = 'missing' then
-        foreach token in array string_to_array(coalesce(current_setting('fencegate.token', true), ''), ' ') loop
-            if not is_report and fencegate.admits(fence, fencegate.token_hash(token)) then
-                return;
-            end if;
-            if fencegate.is_token(token) then
-                refusal := fencegate.refusal(fence, fencegate.token_hash(token));
-                -- Report mode takes no locks: neither this writer nor the next holder has to wait.
-                if is_report and refusal.reason is null then
-                    return;
-                end if;
-                if presented is null or refusal.reason is distinct from 'stale' then
-                    presented := token;
-                    -- Null if the lease was renewed meanwhile.
-                    reason := coalesce(refusal.reason, 'not-renewed');
-                    current := refusal.current;
-                end if;
-            end if;
-        end loop;
+    if fencegate.is_fence_name(fence) then
+        presented := fencegate.token_for(fence, tokens);
+        if not is_report and fencegate.admits(fence, fencegate.token_hash(presented)) then
+            return;
+        end if;
+        if presented is null then
+            presented := (select t from string_to_table(tokens, ' ') t where fencegate.is_token(t) limit 1);
+        end if;
+        reason := 'missing';
+    end if;
+    if presented is not null then
+        select r.reason, r.current into reason, current
+          from fencegate.refusal(fence, fencegate.token_hash(presented)) r;
+        -- Report mode takes no locks: neither this writer nor the next holder has to wait.
+        if is_report and reason is null then
+            return;
+        end if;
+        -- Null if the lease was renewed meanwhile.
+        reason := coalesce(reason, 'not-renewed');
     end if;
     if reason = 'not-renewed' and not is_report and fencegate.wait_for_renewal(fence, fencegate.token_hash(presented))
        and fencegate.admits(fence, fencegate.token_hash(presented)) then
         return;
     end if;
     if is_report then
-        perform fencegate.report_refusal(reason, fence, split_part(presented, '-', 1)::bigint, current, relation::regclass::text);
+        -- A statement counts once, however many partitions it writes.
+        perform fencegate.report_refusal(reason, fence, split_part(presented, '-', 1)::bigint, current,
+                                         coalesce(pg_partition_root(relation), relation)::text);
     else
         -- Of several stale tokens, fencegate.refuse chooses the one to name.
-        is_done := fencegate.refuse(reason, fence, case reason when 'stale' then current_setting('fencegate.token') else presented end,
+        is_done := fencegate.refuse(reason, fence, case reason when 'stale' then tokens else presented end,
                                     current, relation::regclass::text) is null;
     end if;
 end;

@@ -5,9 +5,17 @@ grant execute on function
     fencegate.remember_protection(regclass, text, name, text, text[]),
     fencegate.broken_protections(),
     fencegate.is_fence_column(oid, name),
+    fencegate.wanted_triggers(regclass, text, name, text, text[]),
+    fencegate.own_triggers(regclass),
+    fencegate.create_triggers(regclass, text, name, text, text[]),
+    fencegate.outdated_protections(),
+    fencegate.inherits_trigger(regclass, name),
+    fencegate.statement_seed(),
+    fencegate.is_first_row(bigint),
     fencegate.has_parent(regclass),
     fencegate.has_new_partition(regclass),
     fencegate.check_row(),
     fencegate.check_rows(),
     fencegate.check_statement()
 to public;
+grant execute on procedure fencegate.renew_protections(interval) to public;

@@ -1,3 +1,4 @@
+-- Only for the triggers of earlier versions, until fencegate.renew_protections has replaced them.
 -- Returns whether a table is a partition, or inherits from another table. It is declared immutable, although it is not, so that Postgres evaluates
 -- it once for each statement in the condition of the trigger fencegate_partition, and not for each row.
 -- Its names are qualified, because `set search_path` would take longer than all the rest.

@@ -13,8 +13,7 @@ begin
         with recursive tree (id) as (
             select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
         select tree.id::regclass as name, t.tgname
-          from tree left join pg_trigger t on t.tgrelid = tree.id and t.tgparentid = 0
-               and t.tgfoid in ('fencegate.check_row()'::regprocedure, 'fencegate.check_rows()'::regprocedure, 'fencegate.check_statement()'::regprocedure)
+          from tree left join fencegate.own_triggers(tree.id) t on true
     loop
         if part.tgname is not null then
             execute format('drop trigger %I on %s', part.tgname, part.name);

@@ -3,5 +3,6 @@
 create or replace function fencegate.add_token(token text) returns text
     language sql volatile
     return set_config('fencegate.token', case
-        when token collate "C" = any (string_to_array(current_setting('fencegate.token', true), ' ')) then current_setting('fencegate.token')
+        when strpos(' ' || current_setting('fencegate.token', true) || ' ', ' ' || token collate "C" || ' ') > 0
+        then current_setting('fencegate.token')
         else rtrim(token || ' ' || coalesce(current_setting('fencegate.token', true), '')) end, true);

@@ -5,26 +5,28 @@ create or replace function fencegate.token_for(fence text, tokens text) returns 
 as $$
 declare
     holder bytea := (select t.holder from fencegate.current_token t where t.name = fence collate "C");
+    -- The newest tokens come first.
+    candidates text := substr(tokens, 1, 500);
     token text;
 begin
-    if holder is null then
+    if holder is null or tokens is null then
         return null;
     end if;
-    -- The newest ones come first.
-    foreach token in array string_to_array(left(coalesce(tokens, ''), 500), ' ') loop
-        if fencegate.token_hash(token) = holder then
-            return token;
+    for attempt in 1..3 loop
+        foreach token in array string_to_array(coalesce(candidates, ''), ' ') loop
+            if fencegate.token_hash(token) = holder then
+                return token;
+            end if;
+        end loop;
+        exit when octet_length(tokens) <= 500;
+        -- Thousands of tokens are sorted into settings of the transaction, by the first byte of their hash.
+        -- Otherwise a statement would hash all of them again for each of its fences.
+        if attempt = 2 then
+            perform set_config('fencegate.tokens_' || get_byte(fencegate.token_hash(t), 0), string_agg(t, ' '), true)
+               from string_to_table(tokens, ' ') t group by get_byte(fencegate.token_hash(t), 0);
         end if;
+        candidates := current_setting('fencegate.tokens_' || get_byte(holder, 0), true);
     end loop;
-    -- Thousands of tokens are hashed once in a transaction, and not once for each of their fences.
-    if tokens is distinct from current_setting('fencegate.hashed_tokens', true) then
-        perform set_config('fencegate.hashed_tokens', tokens, true),
-                set_config('fencegate.token_hashes',
-                           string_agg(fencegate.token_lock(fencegate.token_hash(t)) || '=' || t, ' '), true)
-           from string_to_table(tokens, ' ') t;
-    end if;
-    token := split_part(current_setting('fencegate.token_hashes'), fencegate.token_lock(holder) || '=', 2);
-    token := split_part(token, ' ', 1);
-    return case when fencegate.token_hash(token) = holder then token end;
+    return null;
 end;
 $$;

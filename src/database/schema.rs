@@ -6,7 +6,7 @@ use sqlx::Row;
 
 use super::{
     DatabaseError,
-    postgres::{PrimaryPool, begin, commit, one},
+    postgres::{PrimaryPool, acquire, begin, commit, one},
 };
 
 /// Everything that [`migrate`] does, as one statement. `tools/generate-schema` writes it.
@@ -28,21 +28,26 @@ pub static REVISION: LazyLock<i32> = LazyLock::new(|| {
 /// [`DatabaseError::Refused`] if the schema belongs to another role, or was made by a version from before
 /// the first release.
 pub async fn migrate(pool: impl Into<PrimaryPool>) -> Result<(), DatabaseError> {
-    let mut transaction = begin(&pool.into()).await?;
+    let pool = &pool.into();
+    let mut transaction = begin(pool).await?;
     match sqlx::raw_sql(SCRIPT).execute(&mut *transaction).await {
         // The script's own refusals.
         Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("P0001") => {
-            Err(DatabaseError::Refused(error.message().to_owned()))
+            return Err(DatabaseError::Refused(error.message().to_owned()));
         }
-        Err(error) => Err(error.into()),
-        Ok(_) => commit(transaction).await,
-    }
+        ran => ran?,
+    };
+    commit(transaction).await?;
+    // The script leaves out tables that are in use. This call waits for them, in transactions of its own.
+    let renew = sqlx::raw_sql("call fencegate.renew_protections()");
+    renew.execute(&mut *acquire(pool).await?).await?;
+    Ok(())
 }
 
-/// Checks that the schema is as new as this program.
+/// Checks that the schema is as new as this program, and then that this role may use its tables.
 ///
 /// # Errors
-/// [`DatabaseError::NotMigrated`] if not.
+/// [`DatabaseError::NotMigrated`] or [`DatabaseError::NotPermitted`] if not.
 pub async fn check_migrated(pool: &PrimaryPool) -> Result<(), DatabaseError> {
     let found: i32 = one(pool, || sqlx::query("select fencegate.revision()"))
         .await?
@@ -53,5 +58,30 @@ pub async fn check_migrated(pool: &PrimaryPool) -> Result<(), DatabaseError> {
             *REVISION
         )));
     }
-    Ok(())
+    // A dump without data has the functions, too.
+    let row = one(pool, || {
+        sqlx::query("select exists (select from fencegate.migration)")
+    });
+    match row.await?.try_get(0)? {
+        true => Ok(()),
+        false => Err(DatabaseError::NotMigrated("the schema lacks its rows".into())),
+    }
+}
+
+/// Returns the functions that are not those of [`SCRIPT`], although the schema has its revision: an earlier
+/// program has put its own back, or they were edited.
+///
+/// # Errors
+/// [`DatabaseError::NotMigrated`] if the schema has no revision.
+pub async fn replaced_functions(pool: &PrimaryPool) -> Result<Vec<String>, DatabaseError> {
+    let row = one(pool, || {
+        sqlx::query(
+            "select array(select distinct p.proname::text from pg_proc p
+                           where p.pronamespace = 'fencegate'::regnamespace and fencegate.revision() = $1
+                             and strpos($2, p.prosrc) = 0 order by 1)",
+        )
+        .bind(*REVISION)
+        .bind(SCRIPT)
+    });
+    Ok(row.await?.try_get(0)?)
 }

@@ -365,3 +365,69 @@ async fn transaction_enters_several_fences() {
             .await;
     }
 }
+
+#[tokio::test]
+async fn token_of_several_locks_enters_each_of_their_fences() {
+    let (_backend, mut session) = backend().await;
+    let tokens = [session.take("f").await, session.take("g").await];
+    let both = tokens.each_ref().map(fencegate::Token::expose).join(" ");
+    let enter = |fence: &str| format!("begin; select fencegate.enter('{fence}', '{both}')");
+    for fence in ["f", "g"] {
+        session.must(&enter(fence)).await;
+        assert_eq!(
+            session
+                .text(&format!("select fencegate.is_guarded('{fence}')"))
+                .await,
+            "t"
+        );
+        session.must("rollback").await;
+    }
+    session.take("f").await;
+    for (fence, has_entered) in [("f", "f"), ("g", "t")] {
+        let tried = format!("select fencegate.try_enter('{fence}', '{both}')");
+        assert_eq!(session.text(&tried).await, has_entered);
+    }
+    assert_eq!(session.run(&enter("f")).await, Err("ZF001".into()));
+}
+
+#[tokio::test]
+async fn session_that_has_entered_is_disconnected_until_it_leaves() {
+    let (backend, mut next) = backend().await;
+    for leaves in [false, true] {
+        let mut session = backend.session().await;
+        let token = session.take("f").await;
+        assert_eq!(session.call("enter_session", "f", &token).await, Ok(true));
+        assert_eq!(session.text("show fencegate.token").await, token.expose());
+        if leaves {
+            assert_eq!(session.call("leave_session", "f", &token).await, Ok(true));
+            assert_eq!(session.text("show fencegate.token").await, "");
+        }
+        next.take("f").await;
+        assert_eq!(session.run("select").await.is_ok(), leaves);
+        assert_eq!(next.call("enter_session", "f", &token).await, Err("ZF001".into()));
+    }
+}
+
+/// Nothing analyzes the table between its first row and the others.
+#[tokio::test]
+async fn plan_from_a_small_table_reads_no_other_fences() {
+    let (_backend, mut session) = backend().await;
+    let token = session.take("f").await;
+    let write = format!(
+        "select fencegate.enter('f', '{}'); insert into rows values ('f')",
+        token.expose()
+    );
+    session
+        .must(
+            "create table rows (fence text); select fencegate.protect('rows', fence_column => 'fence');
+             analyze fencegate.current_token",
+        )
+        .await;
+    let scans = "select seq_scan from pg_stat_xact_user_tables where relname = 'current_token'";
+    session.must("begin").await;
+    let before = session.text(scans).await;
+    for _ in 0..10 {
+        session.must(&write).await;
+    }
+    assert_eq!(session.text(scans).await, before);
+}

@@ -23,6 +23,7 @@ mod durability;
 mod enter;
 #[cfg(feature = "etcd")]
 mod external_locks;
+mod generated_writes;
 mod handover;
 mod idle_fences;
 mod jobs;

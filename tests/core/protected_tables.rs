@@ -293,7 +293,6 @@ async fn present_and_later_partitions_are_protected() {
     }
 }
 
-/// They inherit the setting that leaves rows to the statement triggers, which they do not have.
 #[tokio::test]
 async fn later_partitions_of_partitions_are_protected() {
     for (by, trigger) in [
@@ -546,7 +545,7 @@ async fn broken_protections_are_listed() {
     table.session.must("rollback").await;
     let trigger = "public.t: a trigger was dropped, disabled or replaced";
     for (change, problem) in [
-        ("drop trigger fencegate_row on t", trigger),
+        ("drop trigger fencegate_row_update on t", trigger),
         ("drop trigger fencegate_statement on t", trigger),
         ("alter table t disable trigger fencegate_statement", trigger),
         ("alter table t enable trigger fencegate_statement", trigger),
@@ -578,8 +577,8 @@ async fn broken_protections_are_listed() {
         ),
         ("alter table t rename to old; create table t (like old including all)", "public.t: another table has its name now"),
         ("drop table t", ""),
-        ("alter table t inherit base", trigger),
-        ("alter table p1 disable trigger fencegate_row", "public.part: a trigger was dropped, disabled or replaced"),
+        ("alter table t inherit base", ""),
+        ("alter table p1 disable trigger fencegate_row_insert_0", "public.part: a trigger was dropped, disabled or replaced"),
     ] {
         table.session.must("begin").await;
         table.session.must(change).await;
@@ -587,7 +586,7 @@ async fn broken_protections_are_listed() {
         table.session.must("rollback").await;
     }
     let quoted = r#"create schema "Sales"; create table "Sales"."Order" (id int);
-        select fencegate.protect('"Sales"."Order"', fence => 'f'); drop trigger fencegate_row on "Sales"."Order" "#;
+        select fencegate.protect('"Sales"."Order"', fence => 'f'); drop trigger fencegate_row_insert on "Sales"."Order" "#;
     table.session.must(quoted).await;
     let problem = table.session.text(broken).await;
     assert_eq!(

@@ -230,41 +230,106 @@ async fn foreign_partitions_are_protected() {
     }
 }
 
-/// Tables that an earlier version protected have a trigger for each row.
+/// Postgres drops the row triggers with the column, and a table that inherits gets none.
 #[tokio::test]
-async fn earlier_triggers_go_on_protecting() {
+async fn rows_are_checked_where_row_triggers_are_missing() {
     let mut table = with(
-        "create table t (id int, fence text); insert into t values (1, 'f'); select fencegate.protect('t', fence_column => 'fence');
-         drop trigger fencegate_insert on t; drop trigger fencegate_update on t; drop trigger fencegate_delete on t; drop trigger fencegate_partition on t;
-         alter table t enable always trigger fencegate_row",
+        "create table t (id int, fence text); select fencegate.protect('t', fence_column => 'fence');
+         create table child () inherits (t); insert into child values (1, 'f')",
     )
     .await;
-    let broken = "select fencegate.broken_protections()";
-    assert_eq!(table.session.run(broken).await, Ok(0));
-    for write in [
-        "insert into t values (2, 'f')",
-        "update t set id = 2",
-        "delete from t",
-    ] {
-        table.needs_f(write).await;
-    }
+    table.needs_f("update t set id = 2").await;
+    table.needs_f("delete from t").await;
     table
         .session
-        .must("alter table t enable replica trigger fencegate_row")
+        .must("drop table child; alter table t drop column fence cascade")
         .await;
-    assert_eq!(table.session.run(broken).await, Ok(1));
-    table
-        .session
-        .must("select fencegate.protect('t', fence_column => 'fence')")
-        .await;
-    assert_eq!(table.session.run(broken).await, Ok(0));
     assert_eq!(
-        table
-            .session
-            .run("select from pg_trigger where tgname = 'fencegate_update'")
-            .await,
+        table.session.run("insert into t values (1)").await,
+        Err("ZF003".into())
+    );
+    table.session.must("alter table t add column fence text").await;
+    table.needs_f("insert into t values (1, 'f')").await;
+    assert_eq!(
+        table.session.run("select fencegate.broken_protections()").await,
         Ok(1)
     );
+}
+
+/// The writer's snapshot is older than the change, and shows other triggers and parents than there are.
+#[tokio::test]
+async fn old_snapshot_hides_no_change_of_the_layout() {
+    for (layout, change) in [
+        (
+            "create table t (like u); insert into t values (1, 'f'); select fencegate.protect('t', fence_column => 'fence')",
+            "alter table u attach partition t default",
+        ),
+        (
+            "create table live (like u) partition by list (id); create table t partition of live default;
+             insert into t values (1, 'f'); select fencegate.protect('live', fence_column => 'fence')",
+            "alter table live detach partition t; alter table u attach partition t default",
+        ),
+    ] {
+        let mut table = with(&format!(
+            "create table u (id int, fence text) partition by list (id); {layout}"
+        ))
+        .await;
+        let mut writer = table.backend.session().await;
+        writer
+            .must("begin isolation level repeatable read; select 1")
+            .await;
+        table.session.must(change).await;
+        assert_eq!(writer.run("delete from u").await, Err("ZF003".into()), "{change}");
+    }
+}
+
+/// The settings keep what an earlier statement, with the token, left in them.
+#[tokio::test]
+async fn settings_do_not_spare_a_row_its_check() {
+    for by in ["fence => 'f'", "fence_column => 'fence'"] {
+        let mut table = with(&format!(
+            "create table parent (id int, fence text); create table t () inherits (parent);
+             insert into t values (1, 'f'); select fencegate.protect('t', {by})"
+        ))
+        .await;
+        table
+            .commit_under_f(
+                "update parent set id = 2;
+                 select set_config('fencegate.rows_' || n, current_setting('fencegate.rows_' || n, true), false)
+                   from generate_series(0, 63) n",
+            )
+            .await;
+        assert_eq!(
+            table.session.run("update parent set id = 3").await,
+            Err("ZF003".into()),
+            "{by}"
+        );
+    }
+}
+
+/// It counts calls, which do not depend on the machine's load.
+#[tokio::test]
+async fn statement_checks_each_of_many_fences_once() {
+    let mut table = with(
+        "create table t as select 'm' || n % 500 as fence, 0 as n from generate_series(1, 5000) n;
+         select fencegate.protect('t', fence_column => 'fence');
+         create table token as select fence, fencegate.take(fence) as token from t group by fence",
+    )
+    .await;
+    let session = &mut table.session;
+    let enter = "begin; select fencegate.enter(fence, token) from token";
+    session
+        .must(&format!(
+            "{enter}; set local track_functions = 'pl'; update t set n = 1"
+        ))
+        .await;
+    let calls = session
+        .text("select calls from pg_stat_xact_user_functions where funcname = 'admits'")
+        .await;
+    assert!((500..=1000).contains(&calls.parse::<u32>().unwrap()), "{calls}");
+    session.must("rollback").await;
+    session.must(&format!("{enter} where fence <> 'm250'")).await;
+    assert_eq!(session.run("update t set n = 1").await, Err("ZF001".into()));
 }
 
 /// Apply workers fire no statement triggers.

@@ -211,7 +211,7 @@ async fn broken_protections_are_found() {
              create table entry_1 partition of entry for values from ('2027-01-01') to ('2027-02-01')",
         )
         .await;
-    let outdated = "public.entry has a new partition, or was protected by an earlier version";
+    let outdated = "public.entry has a new partition";
     check(&terminal, "", HEALTHY_STATUS, [("note", outdated)]);
     terminal.run("fencegate protect entry --column ledger");
     assert!(!terminal.run("fencegate doctor").contains("public.entry"));

@@ -3,6 +3,8 @@
 use anyhow::Context;
 use clap::Args;
 use fencegate::internal::connect;
+#[cfg(feature = "postgres")]
+use fencegate::internal::database::postgres::{self, PoolSize, PrimaryPool, begin_to_read};
 
 use crate::cli::{
     args::{StoreArgs, values},
@@ -40,22 +42,40 @@ impl MigrateCommand {
         ))?;
         #[cfg(feature = "postgres")]
         if !url.starts_with("sqlite:") {
-            note_missing_grant(&url).await?;
+            note_remaining_steps(&url).await?;
         }
         Ok(())
     }
 }
 
+/// Returns the tables that have the triggers of an earlier version, each with its owner.
 #[cfg(feature = "postgres")]
-async fn note_missing_grant(url: &str) -> anyhow::Result<()> {
-    use fencegate::internal::database::postgres::{PoolSize, begin_to_read, connect};
-    let pool = connect(url, &PoolSize::default())?;
+pub async fn outdated_protections(pool: &PrimaryPool) -> anyhow::Result<Vec<(String, String)>> {
+    let query = sqlx::query_as(
+        "select format('%s.%I', c.relnamespace::regnamespace, c.relname), c.relowner::regrole::text
+           from fencegate.outdated_protections() o join pg_class c on c.oid = o.relation order by 1",
+    );
+    Ok(query.fetch_all(&mut *begin_to_read(pool).await?).await?)
+}
+
+/// Tells what the migration has left to other roles.
+#[cfg(feature = "postgres")]
+async fn note_remaining_steps(url: &str) -> anyhow::Result<()> {
+    use crate::cli::output::note;
+
+    let pool = postgres::connect(url, &PoolSize::default())?;
     pool.find_primary().await;
     let missing_grant = sqlx::query_scalar("select fencegate.missing_grant()");
     if let Some::<String>(grant) = missing_grant.fetch_one(&mut *begin_to_read(&pool).await?).await? {
-        crate::cli::output::note(&format!(
+        note(&format!(
             "a job that stalls in a transaction keeps jobs of other roles waiting, because this role may not end its session. \
              To allow that: {grant}"
+        ));
+    }
+    for (table, owner) in outdated_protections(&pool).await? {
+        note(&format!(
+            "{table} keeps the triggers of an earlier version, which stale writes can get past. \
+             As {owner}, run: call fencegate.renew_protections()"
         ));
     }
     Ok(())

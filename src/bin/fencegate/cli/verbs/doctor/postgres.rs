@@ -6,7 +6,7 @@ use fencegate::{
     DatabaseError,
     internal::database::{
         postgres::{PoolSize, PrimaryPool, begin_to_read, connect},
-        schema::check_migrated,
+        schema::{check_migrated, replaced_functions},
     },
 };
 use sqlx::{Connection, PgConnection, Row, postgres::PgConnectOptions};
@@ -18,7 +18,7 @@ use super::{
     },
     server_version::{KnownBug, check_version},
 };
-use crate::cli::error_messages::describe;
+use crate::cli::{error_messages::describe, verbs::migrate::outdated_protections};
 
 const POSTGRES_BUGS: &[KnownBug] = &[KnownBug {
     severity: Unsafe,
@@ -40,8 +40,8 @@ const SETTINGS_QUERY: &str = "
            clock_timestamp() as now
       from pg_has_role('pg_read_all_stats', 'usage') as sees_standbys";
 
-/// Tables to protect again, with the arguments of `fencegate protect`: their protection is broken, the column that names the fence is gone, or
-/// `fencegate.protect` would create other triggers today.
+/// Tables to protect again, with the arguments of `fencegate protect`: their protection is broken, the column
+/// that names the fence is gone, or they have a new partition.
 const PROTECTIONS_QUERY: &str = "
     select format('%I.%I', p.schema_name, p.table_name) as protected_table, b.problem,
            case when c.oid is not null and not fencegate.is_fence_column(c.oid, p.fence_column) then p.fence_column end::text as lost_column,
@@ -50,17 +50,12 @@ const PROTECTIONS_QUERY: &str = "
                      case when cardinality(p.operations) < 3 then '--operations ' || array_to_string(p.operations, ',') end) as arguments
       from fencegate.protected_table p
       left join fencegate.broken_protections() b on b.protected_table = format('%I.%I', p.schema_name, p.table_name)
+           and b.problem not like '%renew_protections%'
       left join (pg_namespace n join pg_class c on c.relnamespace = n.oid) on (n.nspname, c.relname) = (p.schema_name, p.table_name)
      where b.problem is not null
         or c.oid is not null and p.fence is null and not fencegate.is_fence_column(c.oid, p.fence_column)
-        or (select bool_or(t.tgenabled = 'R' and above.tgenabled = 'A' and part.level > 1) from pg_partition_tree(c.oid) part
-              join pg_trigger t on t.tgrelid = part.relid and t.tgname = 'fencegate_row' join pg_trigger above on above.oid = t.tgparentid)
-        or not exists (select from pg_inherits i where i.inhrelid = c.oid)
-           and (select bool_or(r.relkind = 'r' and (t.tgenabled = 'A' or not exists (
-                           select from pg_trigger s where s.tgrelid = r.oid and s.tgname = 'fencegate_statement')))
-                       and (p.fence is not null or bool_and(r.relkind <> 'f'))
-                  from (select c.oid union select part.relid from pg_partition_tree(c.oid) part) part (id)
-                  join pg_class r on r.oid = part.id join pg_trigger t on t.tgrelid = r.oid and t.tgname = 'fencegate_row')";
+        or exists (select from pg_partition_tree(c.oid) part
+                    where not exists (select from fencegate.own_triggers(part.relid)))";
 
 /// Roles that can replace the triggers of protected tables.
 const TRIGGER_PRIVILEGES_QUERY: &str = "
@@ -110,7 +105,7 @@ pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
     check_connection_options(report, &options).await;
     match check_migrated(&pool).await {
         Ok(()) => {
-            report.ok("its tables and functions have the version of this program");
+            check_functions_and_triggers(report, &pool).await?;
             check_privileges(report, &pool).await?;
         }
         Err(DatabaseError::NotPermitted(error)) => check_program_role(report, &pool, &error).await?,
@@ -153,35 +148,55 @@ async fn check_connection_options(report: &mut Report, options: &PgConnectOption
         );
 }
 
+/// Checks that the schema has what its revision promises.
+async fn check_functions_and_triggers(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let replaced = replaced_functions(pool).await?.join(", ");
+    if replaced.is_empty() {
+        report.ok("its tables and functions have the version of this program, or a newer one");
+    } else {
+        report
+            .add(
+                Unsafe,
+                format!("these functions are not those of the schema's version: {replaced}"),
+            )
+            .why("an earlier program has put its own back, or they were edited: they may accept stale writes")
+            .remedy("fencegate migrate, as the owner of the schema fencegate");
+    }
+    for (table, owner) in outdated_protections(pool).await? {
+        report
+            .add(Unsafe, format!("{table} has the triggers of an earlier version"))
+            .why("stale holders can write to it, for example with merge")
+            .remedy(format!("as {owner}: call fencegate.renew_protections()"));
+    }
+    Ok(())
+}
+
 /// Checks a role that is not the one for gateways: `grant usage on schema fencegate` is all that a program needs.
 async fn check_program_role(report: &mut Report, pool: &PrimaryPool, error: &str) -> anyhow::Result<()> {
     let query = "select quote_ident(current_user), has_schema_privilege('fencegate', 'usage')";
     let query = sqlx::query_as(query);
     let (role, may_use): (String, bool) = query.fetch_one(&mut *begin_to_read(pool).await?).await?;
-    match may_use {
-        true => {
-            let finding =
-                format!("the role {role} may acquire leases and write to protected tables, and not more");
-            report.add(Note, finding).why(
-                "gateways, records and rejections need the role that ran `fencegate migrate`, or a member of it",
-            );
-            check_disconnection(report, pool).await?;
-            let broken =
-                sqlx::query_as("select protected_table, problem from fencegate.broken_protections()");
-            let broken: Vec<(String, String)> = broken.fetch_all(&mut *begin_to_read(pool).await?).await?;
-            for (table, problem) in broken {
-                report_broken_protection(
-                    report,
-                    &table,
-                    &problem,
-                    &format!("fencegate protect {table} --fence ..."),
-                );
-            }
-        }
-        false => report
+    if !may_use {
+        report
             .add(Unsafe, format!("the role {role} may not use fencegate: {error}"))
             .why("it can neither acquire leases nor write to protected tables")
-            .remedy(format!("grant usage on schema fencegate to {role}")),
+            .remedy(format!("grant usage on schema fencegate to {role}"));
+        return Ok(());
+    }
+    check_functions_and_triggers(report, pool).await?;
+    let finding = format!("the role {role} may acquire leases and write to protected tables, and not more");
+    report.add(Note, finding).why(
+        "gateways, records and rejections need the role that ran `fencegate migrate`, or a member of it",
+    );
+    check_disconnection(report, pool).await?;
+    let broken = sqlx::query_as(
+        "select protected_table, problem from fencegate.broken_protections()
+          where problem not like '%renew_protections%'",
+    );
+    let broken: Vec<(String, String)> = broken.fetch_all(&mut *begin_to_read(pool).await?).await?;
+    for (table, problem) in broken {
+        let protect = format!("fencegate protect {table} --fence ...");
+        report_broken_protection(report, &table, &problem, &protect);
     }
     Ok(())
 }
@@ -313,16 +328,15 @@ async fn check_privileges(report: &mut Report, pool: &PrimaryPool) -> anyhow::Re
                     Down,
                     format!("the column \"{column}\" of {table}, which named the fence of each row, is gone or has another type"),
                 )
-                .why("every write to the table counts as one without a token")
+                .why("writes to the table can be refused, even with the token")
                 .remedy(format!("fencegate protect {table} --column ...")),
             (None, None) => report
                 .add(
                     Note,
-                    format!("{table} has a new partition, or was protected by an earlier version: protect it again"),
+                    format!("{table} has a new partition: protect it again"),
                 )
                 .why(
-                    "until then, bulk writes can take many times as long, a new partition loses its protection when it is \
-                        detached, and pg_upgrade can fail",
+                    "until then, the partition can be truncated by itself, and loses its protection when it is detached",
                 )
                 .remedy(protect),
         }

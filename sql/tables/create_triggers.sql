@@ -1,0 +1,25 @@
+-- Gives a table and its partitions the triggers of fencegate.wanted_triggers, and drops its other ones.
+create or replace function fencegate.create_triggers(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    trigger record;
+begin
+    for trigger in
+        select t.tgrelid::regclass as relation, t.tgname as name
+          from (select target union select p.relid from pg_partition_tree(target) p) part (relation)
+         cross join fencegate.own_triggers(part.relation) t
+        except
+        select w.relation, w.name from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) w
+    loop
+        execute format('drop trigger %I on %s', trigger.name, trigger.relation);
+    end loop;
+    for trigger in select * from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) loop
+        execute trigger.definition;
+        -- Also for logical replication, and whatever session_replication_role says.
+        execute format('alter table %s enable always trigger %I', trigger.relation, trigger.name);
+    end loop;
+end;
+$$;

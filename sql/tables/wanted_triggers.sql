@@ -1,0 +1,97 @@
+-- Returns the triggers that protect a table and its present partitions, given the arguments of
+-- fencegate.protect. `definition` is the statement that creates one.
+--
+--   fencegate_row_*         see every written row, whichever table the statement names. A partition inherits
+--                           those of the tables above it, which have their level as a suffix. It has its own,
+--                           too, because Postgres drops the inherited ones when it detaches the partition.
+--   fencegate_move          sees the new fence of a row that moves to another partition, if inserts are free.
+--   fencegate_insert, ...   are a second line for a fence column: see fencegate.check_rows.
+--   fencegate_statement     sees truncate. With one fence, it refuses a statement before any work is done.
+create or replace function fencegate.wanted_triggers(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns table (relation regclass, name name, definition text)
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+declare
+    arguments text := case when fence is null then format('%L, %L, %L', 'fence_column', fence_column, mode)
+                           else format('%L, %L, %L', 'fence', fence, mode) end;
+    template constant text := 'create or replace trigger %I %s on %s %s execute function fencegate.%s(%s)';
+    -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
+    -- may count as one.
+    hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
+    is_generated boolean := exists (
+        select from pg_partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
+         where a.attname = fence_column and a.attgenerated <> '');
+    -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
+    has_transition_tables boolean := fence is null and not is_generated and not exists (
+        select from pg_partition_tree(target) p join pg_class c on c.oid = p.relid where c.relkind = 'f');
+    part record;
+    event text;
+    events text[];
+    key text;
+    condition text;
+begin
+    for part in
+        select c.oid, c.relkind, coalesce(p.level, 0) as level
+          from pg_class c left join pg_partition_tree(target) p on p.relid = c.oid
+         where c.oid = any (target || array(select t.relid from pg_partition_tree(target) t))
+    loop
+        relation := part.oid;
+
+        -- Once the table is a partition, an update that moves a row out of it is a delete.
+        events := operations || case when 'update' = any (operations) then array['delete'] end;
+        for event in select distinct e from unnest(events) e loop
+            name := 'fencegate_row_' || event;
+            name := name || case when part.relkind = 'p' then '_' || part.level else '' end;
+            key := 'fencegate.statement_seed()';
+            if fence is null and event <> 'delete' then
+                key := format(hash, 'new', fence_column, key);
+            end if;
+            if fence is null and event <> 'insert' then
+                key := format(hash, 'old', fence_column, key);
+            end if;
+            condition := concat(
+                case when event <> all (operations)
+                     then format('pg_partition_root(%L) is not null and ', relation) end,
+                case when part.level > 0
+                     then format('not fencegate.inherits_trigger(%L, %L) and ', relation, name) end,
+                format('fencegate.is_first_row(%s)', key));
+            definition := format(template, name, 'after ' || event, relation,
+                                 format('for each row when (%s)', condition), 'check_row', arguments);
+            return next;
+        end loop;
+
+        -- Before a row is written, it has no generated value yet.
+        if part.relkind = 'p' and part.level = 0 and fence is null and not is_generated
+           and 'update' = any (operations) and 'insert' <> all (operations) then
+            name := 'fencegate_move';
+            condition := format('old.%1$I::text collate "C" is distinct from new.%1$I::text', fence_column);
+            definition := format(template, name, 'before update', relation,
+                                 format('for each row when (%s)', condition), 'check_row', arguments);
+            return next;
+        end if;
+
+        for event in select distinct e from unnest(operations) e where has_transition_tables loop
+            name := 'fencegate_' || event;
+            definition := format(
+                template, name, 'after ' || event, relation,
+                concat('referencing', case when event <> 'insert' then ' old table as old_rows' end,
+                       case when event <> 'delete' then ' new table as new_rows' end),
+                'check_rows', arguments);
+            return next;
+        end loop;
+
+        events := case when fence is not null then operations end;
+        -- Before PostgreSQL 16, foreign tables have no triggers for truncate.
+        if part.relkind <> 'f' or current_setting('server_version_num')::int >= 160000 then
+            events := events || array['truncate'];
+        end if;
+        if events is not null then
+            name := 'fencegate_statement';
+            definition := format(template, name, 'before ' || array_to_string(events, ' or '), relation, '',
+                                 'check_statement', arguments);
+            return next;
+        end if;
+    end loop;
+end;
+$$;
