@@ -1,15 +1,15 @@
 //! Command lines and settings of a release are accepted.
 
-use std::process::Stdio;
+use std::{collections::BTreeSet, process::Stdio};
 
-use super::{baseline, read};
+use super::{FIRST, SECOND};
 use crate::terminal::Terminal;
 
 /// `--help` ends each command before it does anything. What stands before it has to be valid.
 #[test]
 fn command_lines_are_accepted() {
     let terminal = Terminal::new();
-    let lines = read("command_lines.txt");
+    let lines = FIRST.read("command_lines.txt");
     let mut refused = Vec::new();
     for some in lines.lines().collect::<Vec<_>>().chunks(16) {
         let started = some.iter().map(|line| {
@@ -40,10 +40,10 @@ fn command_lines_are_accepted() {
 #[test]
 fn settings_are_accepted_in_the_file_and_in_the_environment() {
     let mut terminal = Terminal::new();
-    let file = baseline("fencegate.toml");
+    let file = FIRST.path("fencegate.toml");
     let file = file.to_str().unwrap();
     terminal.run(&format!("fencegate config check --config {file}"));
-    let settings = read("fencegate.toml");
+    let settings = FIRST.read("fencegate.toml");
     let settings = settings.lines().map(|line| line.split_once(" = ").unwrap());
     let variables: Vec<_> = settings
         .map(|(name, value)| (format!("FENCEGATE_{}", name.to_uppercase()), value))
@@ -60,4 +60,25 @@ fn settings_are_accepted_in_the_file_and_in_the_environment() {
             "{variable}: {printed}"
         );
     }
+}
+
+#[test]
+fn flags_are_in_the_help_of_their_commands() {
+    let terminal = Terminal::new();
+    let flag = regex::Regex::new(r"(?m)^ {2,6}(?:-\w, )?(--[a-z-]+)").unwrap();
+    let flags =
+        |help: &str| -> BTreeSet<String> { flag.captures_iter(help).map(|found| found[1].into()).collect() };
+    let mut compared = 0;
+    for section in SECOND.read("help.txt").split("### ").skip(1) {
+        let (command, then) = section.split_once('\n').unwrap();
+        let now = terminal.run(&format!("fencegate {command} --help; fencegate help {command}"));
+        let (then, now) = (flags(then), flags(&now));
+        assert!(
+            then.is_subset(&now),
+            "{command} lacks {:?}",
+            then.difference(&now)
+        );
+        compared += then.len();
+    }
+    assert!(compared > 100, "{compared}");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use sqlx::{AssertSqlSafe, Column, Connection, Executor, Row, SqlSafeStr, Statement, TypeInfo};
 
-use super::{read, restore};
+use super::{BASELINES, Baseline, FIRST};
 use crate::support::Session;
 
 /// The calls of each function: by position, by name, and without the arguments that have a default.
@@ -37,8 +37,14 @@ async fn columns(session: &mut Session, call: &str) -> Result<Vec<String>, Strin
 
 #[tokio::test]
 async fn functions_are_called_as_before() {
-    let (server, mut session) = restore().await;
-    let listed = read("functions.txt");
+    for baseline in BASELINES {
+        compare_with(baseline).await;
+    }
+}
+
+async fn compare_with(baseline: Baseline) {
+    let (server, mut session) = baseline.restore().await;
+    let listed = baseline.read("functions.txt");
     let listed: BTreeMap<&str, &str> = listed
         .lines()
         .filter(|line| !line.starts_with(['#', '-']))
@@ -60,10 +66,11 @@ async fn functions_are_called_as_before() {
         }
     }
     assert!(before.len() > 60, "{before:?}");
-    for statement in read("statements.sql")
-        .split(";\n")
-        .filter(|text| !text.is_empty())
-    {
+    let statements = match baseline {
+        FIRST => baseline.read("statements.sql"),
+        _ => String::new(),
+    };
+    for statement in statements.split(";\n").filter(|text| !text.is_empty()) {
         let columns = columns(&mut session, statement).await.unwrap();
         before.push((
             "the released program".into(),

@@ -11,36 +11,48 @@
 //! | `statements.sql` | the statements that the program sends |
 //! | `command_lines.txt` | command lines of the program, without its name. `VALUE` stands for any value |
 //! | `fencegate.toml` | a settings file |
+//! | `help.txt` | the help of every command. Since the second baseline, in place of the last three |
 //! | `openapi.json` | routes and fields of the gateway |
 
 mod command_lines;
 mod functions;
 mod openapi;
 mod stored_data;
+mod upgrades;
 
 use std::path::PathBuf;
 
 use crate::support::{Postgres, Session, postgres};
 
-/// The files of the first baseline.
-fn baseline(file: &str) -> PathBuf {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/20261224");
-    PathBuf::from(folder).join(file)
-}
+/// The name of a release's folder.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Baseline(&'static str);
 
-fn read(file: &str) -> String {
-    std::fs::read_to_string(baseline(file)).unwrap()
-}
+const FIRST: Baseline = Baseline("20261224");
+const SECOND: Baseline = Baseline("20261225");
+const BASELINES: [Baseline; 2] = [FIRST, SECOND];
 
-/// Starts a server with the dump, whose functions are those of then.
-async fn restore() -> (Postgres, Session) {
-    let server = Postgres::start().await;
-    let mut session = Session::open(&server.url()).await;
-    session.must("create role app login").await;
-    let dump = std::fs::File::open(baseline("postgres.sql")).unwrap();
-    let mut psql = postgres::command("psql");
-    psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1", &server.url()])
-        .stdin(dump);
-    postgres::run(&mut psql);
-    (server, session)
+impl Baseline {
+    fn path(self, file: &str) -> PathBuf {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility");
+        PathBuf::from(folder).join(self.0).join(file)
+    }
+
+    fn read(self, file: &str) -> String {
+        std::fs::read_to_string(self.path(file)).unwrap()
+    }
+
+    /// Starts a server with the dump, whose functions are those of then.
+    async fn restore(self) -> (Postgres, Session) {
+        // Otherwise the doctor finds a server unsafe.
+        let server = Postgres::builder().durable().start().await;
+        let mut session = Session::open(&server.url()).await;
+        session.must("create role app login").await;
+        let dump = std::fs::File::open(self.path("postgres.sql")).unwrap();
+        let mut psql = postgres::command("psql");
+        psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1", &server.url()])
+            .stdin(dump);
+        postgres::run(&mut psql);
+        (server, session)
+    }
 }

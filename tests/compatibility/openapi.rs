@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::read;
+use super::{BASELINES, Baseline};
 
 /// The keys of an object, the texts in a list, or the text itself.
 fn names(value: &Value) -> BTreeSet<String> {
@@ -48,7 +48,11 @@ impl Comparison {
 
 #[test]
 fn routes_and_fields_are_still_there() {
-    let then: Value = serde_json::from_str(&read("openapi.json")).unwrap();
+    BASELINES.into_iter().for_each(compare_with);
+}
+
+fn compare_with(baseline: Baseline) {
+    let then: Value = serde_json::from_str(&baseline.read("openapi.json")).unwrap();
     let now: Value = serde_json::from_str(include_str!("../../docs/openapi.json")).unwrap();
     let mut broken = Comparison::default();
     for path in names(&then["paths"]) {

@@ -1,14 +1,14 @@
 //! Data that a release stored is opened, and its protections hold.
 
-use super::{baseline, read, restore};
+use super::{BASELINES, Baseline, FIRST, SECOND};
 use crate::{
     support::{Postgres, Session},
     terminal::{Terminal, json},
 };
 
 /// The token of a lease of then.
-fn token(name: &str) -> String {
-    let tokens = read("tokens.txt");
+fn token(baseline: Baseline, name: &str) -> String {
+    let tokens = baseline.read("tokens.txt");
     let token = tokens
         .lines()
         .find_map(|line| line.strip_prefix(&format!("{name} ")));
@@ -17,9 +17,11 @@ fn token(name: &str) -> String {
 
 /// Reads the two records that both databases have, and refuses the token of then: its server is another one.
 #[track_caller]
-fn check_records(terminal: &Terminal, token: &str, versions: [u64; 2]) {
+fn check_records(baseline: Baseline, terminal: &Terminal, lease: &str, versions: [u64; 2]) {
+    let token = token(baseline, lease);
+    let second = if baseline == FIRST { "hello" } else { "{\"n\": 1}" };
     assert_eq!(terminal.run("fencegate read billing plain"), "{\"n\": 1}");
-    assert_eq!(terminal.run("fencegate read billing 'dir/ü name'"), "hello");
+    assert_eq!(terminal.run("fencegate read billing 'dir/ü name'"), second);
     for (key, version) in ["plain", "dir/ü name"].into_iter().zip(versions) {
         let record = json(&terminal.run(&format!("fencegate read billing '{key}' --json")));
         assert_eq!(
@@ -39,19 +41,20 @@ fn check_records(terminal: &Terminal, token: &str, versions: [u64; 2]) {
 
 #[test]
 fn sqlite_file_is_opened() {
-    let mut terminal = Terminal::new();
-    std::fs::copy(baseline("sqlite.db"), terminal.file("gateway.db")).unwrap();
-    terminal.set("FENCEGATE_STORE", "sqlite:gateway.db");
-    terminal.run("fencegate migrate");
-    check_records(
-        &terminal,
-        &token("sqlite billing"),
-        [1798092502770830, 1798092502777513],
-    );
+    for (baseline, versions) in [
+        (FIRST, [1798092502770830, 1798092502777513]),
+        (SECOND, [1798163671982439, 1798163671995523]),
+    ] {
+        let mut terminal = Terminal::new();
+        std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
+        terminal.set("FENCEGATE_STORE", "sqlite:gateway.db");
+        terminal.run("fencegate migrate");
+        check_records(baseline, &terminal, "sqlite billing", versions);
+    }
 }
 
-async fn migrate() -> (Postgres, Session, Terminal) {
-    let (server, session) = restore().await;
+async fn migrate(baseline: Baseline) -> (Postgres, Session, Terminal) {
+    let (server, session) = baseline.restore().await;
     let mut terminal = Terminal::new();
     terminal.set("DATABASE_URL", &server.url());
     terminal.run("fencegate migrate");
@@ -59,12 +62,21 @@ async fn migrate() -> (Postgres, Session, Terminal) {
 }
 
 #[tokio::test]
-async fn postgres_database_is_opened() {
-    let (_server, mut session, terminal) = migrate().await;
+async fn first_postgres_database_is_opened() {
+    check_database(FIRST, "spare", 2, [1798092500346478, 1798092500347688]).await;
+}
+
+#[tokio::test]
+async fn second_postgres_database_is_opened() {
+    check_database(SECOND, "nightly", 1, [1798163670980010, 1798163671009050]).await;
+}
+
+async fn check_database(baseline: Baseline, other_fence: &str, rejection_count: usize, versions: [u64; 2]) {
+    let (_server, mut session, terminal) = migrate(baseline).await;
     let fences = json(&terminal.run("fencegate lease list --all --json"));
     for (name, number) in [
         ("billing", "1"),
-        ("spare", "1"),
+        (other_fence, "1"),
         ("external", "42"),
         ("sql-lease", "1"),
     ] {
@@ -75,8 +87,12 @@ async fn postgres_database_is_opened() {
         assert!(found, "{name}: {fences:?}");
     }
     let rejections = json(&terminal.run("fencegate rejections --json"));
-    assert_eq!(rejections.as_array().unwrap().len(), 2, "{rejections}");
-    check_records(&terminal, &token("billing"), [1798092500346478, 1798092500347688]);
+    assert_eq!(
+        rejections.as_array().unwrap().len(),
+        rejection_count,
+        "{rejections}"
+    );
+    check_records(baseline, &terminal, "billing", versions);
     // Numbers go on where they were.
     assert!(
         session
@@ -84,19 +100,33 @@ async fn postgres_database_is_opened() {
             .await
             .starts_with("43-")
     );
-    assert!(session.acquire("spare").await.expose().starts_with("2-"));
+    session
+        .must(&format!("select fencegate.force_release('{other_fence}')"))
+        .await;
+    assert!(session.acquire(other_fence).await.expose().starts_with("2-"));
 }
 
 #[tokio::test]
 async fn protections_hold_after_the_upgrade() {
-    let (_server, mut session, terminal) = migrate().await;
+    check_protections(FIRST, "worker-1").await;
+    check_protections(SECOND, "job:1").await;
+}
+
+async fn check_protections(baseline: Baseline, job_fence: &str) {
+    let (_server, mut session, mut terminal) = migrate(baseline).await;
+    terminal.set("JOB", job_fence);
+    assert_eq!(session.run("select fencegate.broken_protections()").await, Ok(0));
     for (write, error) in [
         ("update invoice set paid = true where id = 1", Some("ZF003")),
         ("delete from job where id = 1", Some("ZF003")),
         ("truncate job", Some("ZF006")),
         ("create table app_schema.other ()", Some("ZF003")),
         ("drop table app_schema.t", Some("ZF003")),
-        ("insert into job values (3, 'worker-1', false)", None),
+        // The first release's table leaves inserts free.
+        (
+            "insert into job values (3, 'worker-1', false)",
+            (baseline == SECOND).then_some("ZF003"),
+        ),
         ("insert into reported values (2)", None),
     ] {
         let written = session.run(write).await;
@@ -106,7 +136,7 @@ async fn protections_hold_after_the_upgrade() {
     terminal.run(
         "set -e
         fencegate run billing -- psql -v ON_ERROR_STOP=1 $DATABASE_URL -c 'update invoice set paid = true where id = 1'
-        fencegate run worker-1 -- psql -v ON_ERROR_STOP=1 $DATABASE_URL -c 'delete from job where id = 1'
+        fencegate run $JOB -- psql -v ON_ERROR_STOP=1 $DATABASE_URL -c 'delete from job where id = 1'
         fencegate run migrations -- psql -v ON_ERROR_STOP=1 $DATABASE_URL -c 'create table app_schema.other ()'
         fencegate unprotect invoice && fencegate unprotect job && fencegate unprotect reported",
     );
@@ -116,7 +146,13 @@ async fn protections_hold_after_the_upgrade() {
 /// `migrate` runs while jobs hold leases.
 #[tokio::test]
 async fn lease_from_before_the_upgrade_goes_on() {
-    let (server, mut session) = restore().await;
+    for baseline in BASELINES {
+        upgrade_under_a_lease(baseline).await;
+    }
+}
+
+async fn upgrade_under_a_lease(baseline: Baseline) {
+    let (server, mut session) = baseline.restore().await;
     let token = session.acquire("billing").await;
     let mut terminal = Terminal::new();
     terminal.set("DATABASE_URL", &server.url());

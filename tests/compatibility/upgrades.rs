@@ -1,0 +1,133 @@
+//! A remedy in SQL reaches databases of earlier releases: their functions and triggers are replaced, or named.
+
+use fencegate::internal::database::schema::SCRIPT;
+
+use super::{BASELINES, SECOND};
+use crate::{
+    support::{Postgres, Session, postgres},
+    terminal::Terminal,
+};
+
+const OUTDATED: &str = "select coalesce(string_agg(relation::text, ' ' order by relation::text), '') from fencegate.outdated_protections()";
+
+fn terminal_for(server: &Postgres) -> Terminal {
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &server.url());
+    terminal
+}
+
+/// The schema without its rows and comments. The order of columns and rights is that of the migrations.
+fn definitions(url: &str) -> String {
+    let dump = postgres::run(postgres::command("pg_dump").args(["--schema-only", "--schema=fencegate", url]));
+    let lines = dump
+        .lines()
+        .filter(|line| !line.starts_with('\\') && !line.ends_with(" TO app;"));
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("--"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+#[tokio::test]
+async fn script_makes_the_same_schema_from_every_release_as_from_nothing() {
+    for baseline in BASELINES {
+        let (server, mut session) = baseline.restore().await;
+        let fresh = server.create_database().await;
+        Session::open(&fresh).await.must(SCRIPT).await;
+        session.must(SCRIPT).await;
+        let (upgraded, installed) = (definitions(&server.url()), definitions(&fresh));
+        let difference = upgraded
+            .lines()
+            .zip(installed.lines())
+            .find(|(one, other)| one != other);
+        assert!(upgraded == installed, "{baseline:?}: {difference:?}");
+        assert_eq!(session.text(OUTDATED).await, "");
+    }
+}
+
+/// Their triggers are all that tells of a detached partition's protection.
+#[tokio::test]
+async fn protections_keep_their_arguments() {
+    let (server, mut session) = SECOND.restore().await;
+    session
+        .must(
+            r#"create table live (id int, "wh\000ö" text) partition by list (id);
+               create table gone partition of live for values in (1); create table stays partition of live default;
+               insert into live values (1, 'f'), (2, 'f');
+               select fencegate.protect('live', fence_column => 'wh\000ö', operations => 'update, delete');
+               alter table live detach partition gone;
+               create table archive (like live) partition by list (id); alter table archive attach partition gone default"#,
+        )
+        .await;
+    terminal_for(&server).run("fencegate migrate");
+    assert_eq!(session.run("select fencegate.broken_protections()").await, Ok(0));
+    for table in ["live", "archive"] {
+        assert_eq!(
+            session.run(&format!("delete from {table}")).await,
+            Err("ZF003".into())
+        );
+        session
+            .must(&format!("insert into {table} values (3, 'g')"))
+            .await;
+    }
+    session
+        .must("select set_config('fencegate.token', fencegate.take('f'), false)")
+        .await;
+    session.must("delete from archive where id = 1").await;
+}
+
+#[tokio::test]
+async fn table_in_use_keeps_its_old_triggers_until_it_is_free() {
+    let (server, mut session) = SECOND.restore().await;
+    let mut reader = Session::open(&server.url()).await;
+    reader.must("begin; table job").await;
+    session.must(SCRIPT).await;
+    assert_eq!(session.text(OUTDATED).await, "job");
+    assert_eq!(session.run("delete from job").await, Err("ZF003".into()));
+
+    let pid = session.pid;
+    let (_, ()) = tokio::join!(session.must("call fencegate.renew_protections()"), async {
+        Session::open(&server.url()).await.until_blocked(pid).await;
+        reader.must("commit").await;
+    });
+    assert_eq!(session.text(OUTDATED).await, "");
+}
+
+#[tokio::test]
+async fn table_that_cannot_be_renewed_is_named_and_fails_the_doctor() {
+    let (server, mut session) = SECOND.restore().await;
+    session.must("select fencegate.unprotect_schema('app_schema'); alter table job set schema app_schema; select fencegate.protect_schema('app_schema', 'migrations')").await;
+    let terminal = terminal_for(&server);
+    let remedy = "call fencegate.renew_protections()";
+    let noted = terminal.run("fencegate migrate 2>&1");
+    assert!(
+        noted.contains("app_schema.job") && noted.contains(remedy),
+        "{noted}"
+    );
+    session.must("grant usage on schema fencegate to app").await;
+    for url in [server.url(), server.url().replace("postgres@", "app@")] {
+        let report = terminal.run(&format!("fencegate doctor --store {url}; test $? = 4"));
+        assert!(
+            report.contains("app_schema.job") && report.contains(remedy),
+            "{report}"
+        );
+    }
+    terminal.run(&format!(
+        "fencegate run migrations -- psql $DATABASE_URL -c '{remedy}'"
+    ));
+    assert_eq!(session.text(OUTDATED).await, "");
+}
+
+#[tokio::test]
+async fn doctor_notices_a_function_that_a_release_has_put_back() {
+    let (server, mut session) = SECOND.restore().await;
+    let released = session
+        .text("select pg_get_functiondef('fencegate.check_write'::regproc)")
+        .await;
+    let terminal = terminal_for(&server);
+    let report = terminal.run("fencegate doctor; test $? = 69");
+    assert!(report.contains("fencegate migrate"), "{report}");
+    terminal.run("fencegate migrate && fencegate doctor");
+    session.must(&released).await;
+    let report = terminal.run("fencegate doctor; test $? = 4");
+    assert!(report.contains("version: check_write"), "{report}");
+    terminal.run("fencegate migrate && fencegate doctor");
+}
