@@ -1,45 +1,188 @@
-"""Prepares a database for locks, without the program `fencegate`.
-
-python -m fencegate migrate postgres://localhost/app        # or DATABASE_URL
-"""
+"""Prepares a database for locks, and shows them, without the program `fencegate`."""
 
 from __future__ import annotations
 
+import argparse
+import datetime
 import os
 import re
 import sys
+from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
+from typing import Any
 
-from ._database import connect_to
+from ._connection import connect_to
 from ._errors import sqlstate
 
+_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
+_REMEDIES = {
+    "migrate": "Run this as the owner of the database. Other roles need only usage on the schema fencegate.",
+    "grant": "Run `grant usage on schema fencegate to ROLE`.",
+    "upgrade": "The database lacks fencegate's schema, or has an old one: run `python -m fencegate migrate`.",
+}
 
-def migrate(url: str) -> str:
-    """Returns what it did."""
-    schema = (Path(__file__).parent / "schema.sql").read_text(encoding="utf-8")
-    newest = max(re.findall(r"^INSERT INTO fencegate\.migration .*? VALUES \((\d+)", schema, re.MULTILINE))
-    connection = connect_to(url)()
+
+def migrate(connection: Any) -> None:
+    """Installs or upgrades the schema. The script takes its own lock, and never downgrades."""
+    script = (Path(__file__).parent / "schema.sql").read_text(encoding="utf-8")
+    ((existed,),) = query(connection, "select to_regnamespace('fencegate') is not null")
+    begin = "begin isolation level read committed, read write;"
+    said = messages(connection, f"{begin} set local client_min_messages = notice; {script}\n; commit")
+    # The script renews only the protections whose tables it can lock at once. The procedure waits for them.
+    said = [(level, text) for level, text in said if "renew_protections" not in text]
+    unchanged = [text for level, text in said if level == "NOTICE"]
+    if not unchanged and query(connection, "select to_regproc('fencegate.renew_protections')::text")[0][0]:
+        said += messages(connection, "call fencegate.renew_protections()")
+    for level, text in said:
+        if level == "WARNING":
+            print(f"warning: {text}", file=sys.stderr)
+    print(*unchanged or ["the schema fencegate is up to date" if existed else "created the schema fencegate"])
+
+
+def messages(connection: Any, sql: str) -> list[tuple[str, str]]:
+    """Runs a script, and returns the level and the text of each message of the server."""
+    said: list[tuple[str, str]] = []
+
+    def note(notice: Any) -> None:
+        parts = (notice.message_primary, notice.message_detail, notice.message_hint)
+        said.append((notice.severity_nonlocalized, "\n".join(filter(None, parts))))
+
+    if hasattr(connection, "add_notice_handler"):
+        connection.add_notice_handler(note)
+        connection.execute(sql)
+        connection.remove_notice_handler(note)
+        return said
+    connection.notices = notices = _Notices()
+    connection.cursor().execute(sql)
+    # psycopg2 has only the text, in the server's language. An unknown level is shown as a warning.
+    split = (notice.strip().partition(":") for notice in notices)
+    return [(level if level == "NOTICE" else "WARNING", text.strip()) for level, _, text in split]
+
+
+class _Notices(list[str]):
+    """psycopg2 shortens a plain list to 50 notices."""
+
+    def __delitem__(self, _: Any) -> None:
+        pass
+
+
+def status(connection: Any, fence: str | None, limit: int) -> None:
+    fences = """
+        select name, number,
+               case when held then 'held' when reserved_until > now() then 'reserved' else 'free' end,
+               label, service, granted_at, case when held then expires_at end
+          from fencegate.fences where name = coalesce(%s, name) order by held desc, name limit %s"""
+    rows = query(connection, fences, fence, limit + 1)
+    print_table(
+        ["FENCE", "NUMBER", "STATE", "HOLDER", "SERVICE", "SINCE", "EXPIRES"], rows[:limit], "no fences"
+    )
+    if len(rows) > limit:
+        print(f"only the first {limit}: pass a higher --limit")
+    refusals = """
+        select at, fence, reason, presented, current, client, count
+          from fencegate.rejections where fence = coalesce(%s, fence) order by id desc limit 10"""
+    if query(connection, "select to_regclass('fencegate.rejections')::text")[0][0]:
+        print()
+        titles = ["REFUSED", "FENCE", "REASON", "TOKEN", "CURRENT", "CLIENT", "COUNT"]
+        print_table(titles, query(connection, refusals, fence), "no refused writes")
+
+
+def history(connection: Any, fence: str, limit: int, expect: datetime.timedelta | None) -> None:
+    holders = """
+        select number, label, granted_at, ended_at, outcome, exit_code
+          from fencegate.history where fence = %s order by number desc limit %s"""
+    titles = ["NUMBER", "HOLDER", "FROM", "TO", "OUTCOME", "EXIT CODE"]
+    print_table(titles, query(connection, holders, fence, limit), f"{printable(fence)} has no history")
+    last_success = (
+        "select now() - max(ended_at) from fencegate.history where fence = %s and outcome = 'released'"
+    )
+    if expect is not None:
+        ((age,),) = query(connection, last_success, fence)
+        if age is None or age > expect:
+            sys.exit(f"no run of {printable(fence)} has succeeded within {expect}")
+
+
+def query(connection: Any, sql: str, *parameters: object) -> list[Sequence[Any]]:
+    with connection.cursor() as cursor:
+        cursor.execute(sql, parameters or None)
+        return list(cursor.fetchall())
+
+
+def print_table(titles: Sequence[str], rows: Sequence[Sequence[object]], if_empty: str) -> None:
+    lines = [titles, *([printable(value) for value in row] for row in rows)]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    table = ("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
+    print("\n".join(table) if rows else if_empty)
+
+
+def printable(value: object) -> str:
+    """Labels come from other programs, and may not control the terminal."""
+    if isinstance(value, datetime.datetime):
+        return value.astimezone().isoformat(" ", "seconds")
+    text = (
+        "-" if value is None else value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+    )
+    return "".join(sign if sign.isprintable() else ascii(sign)[1:-1] for sign in text)
+
+
+def duration(text: str) -> datetime.timedelta:
+    """Reads 25h, "1d 1h", or a number of seconds."""
+    part = r"\s*(\d{1,8}(?:\.\d+)?)\s*([smhdw]|$)\s*"
+    if re.fullmatch(f"(?:{part})+", text):
+        seconds = sum(float(number) * _UNITS[unit or "s"] for number, unit in re.findall(part, text))
+        if seconds > 0:
+            return datetime.timedelta(seconds=seconds)
+    raise argparse.ArgumentTypeError("write a time above zero, such as 90s, 15m, 25h or 7d")
+
+
+def count(text: str) -> int:
+    if text.isascii() and text.isdigit() and 0 < int(text) < 2**31:
+        return int(text)
+    raise argparse.ArgumentTypeError("write a whole number above zero")
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser("python -m fencegate", description=__doc__)
+    commands = parser.add_subparsers(dest="command", required=True)
+    migrating = commands.add_parser("migrate", help="install or upgrade the schema fencegate")
+    migrating.add_argument("url", nargs="?", help="the same as --database")
+    showing = commands.add_parser("status", help="show the holders, and the last refused writes")
+    showing.add_argument("fence", nargs="?")
+    showing.add_argument("--limit", type=count, default=100, help="the most fences (100)")
+    listing = commands.add_parser("history", help="show who held a fence, and how that ended")
+    listing.add_argument("fence")
+    listing.add_argument("--limit", type=count, default=20, help="the most holders (20)")
+    listing.add_argument(
+        "--expect", type=duration, metavar="TIME", help="fail unless a run succeeded within it"
+    )
+    for command in (migrating, showing, listing):
+        command.add_argument("--database", metavar="URL", help="by default, the variable DATABASE_URL")
+    return parser.parse_args()
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    url = getattr(arguments, "url", None) or arguments.database or os.environ.get("DATABASE_URL")
+    if not url:
+        sys.exit("name the database: --database postgres://USER@HOST/DATABASE, or the variable DATABASE_URL")
     try:
-        with connection, connection.cursor() as cursor:  # One transaction
-            cursor.execute("select pg_advisory_xact_lock(hashtextextended('fencegate.migrate', 7411))")
-            cursor.execute("select to_regclass('fencegate.migration') is null")
-            if cursor.fetchone()[0]:
-                cursor.execute(schema)
-                return "created the schema fencegate"
-            cursor.execute("select max(version) from fencegate.migration where success")
-            if cursor.fetchone()[0] < int(newest):
-                sys.exit("the schema fencegate is from an older version: upgrade it with the program, `fencegate migrate`")
-            return "the schema fencegate exists"
-    finally:
-        connection.close()
+        with closing(connect_to(url)()) as connection:
+            connection.autocommit = True
+            if arguments.command == "migrate":
+                migrate(connection)
+            elif arguments.command == "status":
+                status(connection, arguments.fence, arguments.limit)
+            else:
+                history(connection, arguments.fence, arguments.limit, arguments.expect)
+    except Exception as error:
+        remedy = ""
+        if sqlstate(error) == "42501":
+            remedy = _REMEDIES["migrate" if arguments.command == "migrate" else "grant"]
+        elif sqlstate(error) in ("3F000", "42P01") and arguments.command != "migrate":
+            remedy = _REMEDIES["upgrade"]
+        sys.exit(f"{str(error).partition(chr(10) + 'CONTEXT:')[0].strip()}\n{remedy}".strip())
 
 
 if __name__ == "__main__":
-    arguments = [*sys.argv[1:], os.environ.get("DATABASE_URL", "")]
-    if arguments[0] != "migrate" or not 2 <= len(arguments) <= 3 or not arguments[1]:
-        sys.exit(__doc__)
-    try:
-        print(migrate(arguments[1]))
-    except Exception as error:
-        remedy = "\nRun this as the owner of the database. Other roles need `grant usage on schema fencegate to ROLE`."
-        sys.exit(str(error).strip() + (remedy if sqlstate(error) == "42501" else ""))
+    main()

@@ -1,260 +1,220 @@
-"""The client, and the `with` blocks that it makes."""
+"""The client: it checks the program's arguments, and makes the blocks."""
 
 from __future__ import annotations
 
 import datetime
 import functools
 import inspect
-import re
-import string
-import threading
-import uuid
-import weakref
-from collections.abc import Callable
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+import math
+import os
+from collections.abc import Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
-from ._acquisition import Acquisition
-from ._database import Connections, Database, DjangoConnection, connect_to
-from ._errors import is_database_error, message
-from ._lease import Lease, _held, clock, current, logger, open_blocks
-from ._threads import forget_after_fork, in_thread, wait_in_thread
-from ._watch import Watch
+from . import _jobs
+from ._blocks import Adopted, Lock, Taken
+from ._connection import BlockingConnection, connect_to
+from ._database import Database, DjangoConnection
+from ._jobs import Once
+from ._postgres import Postgres
+from ._refusals import default_label
+from ._service import LockService, Options
 
 if TYPE_CHECKING:
+    from ssl import SSLContext
+
     from sqlalchemy import Engine
     from sqlalchemy.ext.asyncio import AsyncEngine
 
     Source = str | Callable[[], Any] | Engine | AsyncEngine | DjangoConnection
 
 Seconds = float | datetime.timedelta
-Function = TypeVar("Function", bound=Callable[..., Any])
+Result = TypeVar("Result")
+Arguments = ParamSpec("Arguments")
+Later = Coroutine[Any, Any, Result]
+
+MAX_LIMIT = 1000
+
+
+class OnceDecorator(Protocol):
+    @overload
+    def __call__(  # type: ignore[overload-overlap]
+        self, function: Callable[Arguments, Later[Result]]
+    ) -> Callable[Arguments, Later[Once[Result]]]: ...
+
+    @overload
+    def __call__(self, function: Callable[Arguments, Result]) -> Callable[Arguments, Once[Result]]: ...
 
 
 class Client:
-    """Gives out locks that are kept in `database`, which `fencegate migrate` has prepared.
+    """Gives out locks for `database`, which `python -m fencegate migrate` has prepared.
 
-    database: a URL, SQLAlchemy's engine, Django's `connection`, or a function that returns a new connection.
-        What is written through that engine or Django connection while this thread or task holds a lock is refused if the lock was lost.
+    database: SQLAlchemy's engine or Django's `connection`. While a thread or task holds a lock, its writes
+        through them are refused if the lock was lost. Or a URL, or a function that returns a new connection:
+        then each transaction needs `lease.enter`.
+    gateway: the URL of a gateway that grants the leases, from etcd for example, or a list of such URLs.
+    api_key: for the gateway. By default, the variable FENCEGATE_API_KEY.
+    ssl: the file with the certificate of the gateway's authority, or an SSLContext.
 
-    Create one client per process or module. It connects when the first lock is acquired, so it may be created before a fork.
+    Create one client per process or module. It connects at its first lock, and again after a fork.
     """
 
-    def __init__(self, database: Source) -> None:
-        self._database = _database(database)
-        self._after_fork()
-        forget_after_fork(self)
+    def __init__(
+        self,
+        database: Source | None = None,
+        *,
+        gateway: str | Sequence[str] | None = None,
+        api_key: str | None = None,
+        ssl: str | os.PathLike[str] | SSLContext | None = None,
+    ) -> None:
+        self._service: LockService
+        self._postgres: Postgres | None
+        if gateway is None:
+            if api_key is not None or ssl is not None:
+                raise TypeError("api_key and ssl are for a gateway: pass gateway=URL, too")
+            self._service = self._postgres = Postgres(_database(database))
+        else:
+            from ._gateway import Gateway
 
-    def _after_fork(self) -> None:
-        # For each lock, or set of locks, the queue of this process: only the first in it asks the database.
-        self._queues: weakref.WeakValueDictionary[tuple[str, ...], threading.Lock] = weakref.WeakValueDictionary()
-        self._mutex = threading.Lock()
+            guarded = None if database is None else _database(database)
+            self._service = Gateway(guarded, gateway, api_key, ssl)
+            self._postgres = Postgres(guarded) if guarded else None
 
     def close(self) -> None:
-        """Closes the client's idle connections, for example before a test drops its database. The next lock opens new ones."""
-        self._database.close()
+        """Closes the client's idle connections. The next lock opens new ones."""
+        self._service.close()
 
-    def lock(self, name: str, *others: str, ttl: Seconds = 30, wait: Seconds | None = None, label: object = None) -> Lock:
-        """A lock for `with`, `async with`, or as a decorator. With several names, all of these locks or none, so nobody can deadlock.
+    def lock(
+        self,
+        name: str,
+        *others: str,
+        ttl: Seconds = 30,
+        wait: Seconds | None = None,
+        label: object = None,
+        limit: int | None = None,
+        once: Seconds | None = None,
+        max_hold: Seconds | None = None,
+    ) -> Lock:
+        """A lock for `with`, `async with`, or as a decorator. With several names, all of these locks or none.
 
         ttl: how long the lock outlives a process that stalls or dies. It is renewed while it is held.
         wait: how long to wait for another holder before LockHeld is raised. By default, forever.
-        label: shown to operators, in `fencegate status`.
+        label: shown to operators. By default the program, the host and the process.
+        limit: lets this many clients hold the lock, each in a slot of its own.
+        once: no client gets the lock again within this time from its acquisition.
+        max_hold: after this time, the lock is no longer renewed.
         """
-        if not isinstance(label, str | None):
-            label = str(label)
-        return Lock(self, (name, *others), _seconds(ttl), float("inf") if wait is None else _seconds(wait), label)
+        if limit is not None:
+            if isinstance(limit, bool) or not isinstance(limit, int) or not 1 <= limit <= MAX_LIMIT:
+                raise ValueError(f"limit is a whole number from 1 to {MAX_LIMIT}, not {limit!r}")
+            if others or once is not None:
+                raise ValueError("limit works with one name, and without once")
+        options = Options(
+            ttl=_period("ttl", ttl),
+            wait=math.inf if wait is None else _seconds("wait", wait),
+            label=None if label is None else str(label),
+            limit=limit,
+            once=None if once is None else _period("once", once),
+            max_hold=math.inf if max_hold is None else _period("max_hold", max_hold),
+        )
+        return Lock(self._service, (name, *others), options)
 
-    def take(self, name: str, *, renew: Callable[[], Any]) -> Taken:
-        """Makes the database refuse the earlier holders of a lock that this program holds elsewhere, for example in Redis.
+    def take(self, name: str, *, renew: Callable[[], Any] | None = None, number: int | None = None) -> Taken:
+        """Makes the database refuse the earlier holders of a lock that this program holds elsewhere.
 
-        renew: renews that lock, or raises an error if it is lost: `lock.reacquire` for redis-py. It may be a coroutine function.
+        renew: renews that lock, or raises an error if it is lost: `lock.reacquire` for redis-py. It may be a
+            coroutine function.
+        number: the lock's own rising number, such as a czxid of ZooKeeper. It becomes the token's.
         """
-        return Taken(self, name, renew)
+        if renew is None and number is None:
+            raise TypeError(
+                "take needs renew or number: without both, a late call would replace a newer holder"
+            )
+        if number is not None and (isinstance(number, bool) or not isinstance(number, int) or number < 1):
+            raise ValueError(f"number is a whole number above 0, not {number!r}")
+        return Taken(self._require_database("take"), name, renew, number, default_label())
 
-    def _queue(self, names: tuple[str, ...]) -> threading.Lock:
-        with self._mutex:
-            return self._queues.setdefault(names, threading.Lock())
+    def adopt(self, name: str, token: str) -> Adopted:
+        """Guards a block by the lease of another process. It neither renews nor releases that lease.
+
+        token: its `lease.token`, also that of several locks.
+        """
+        return Adopted(self._require_database("adopt"), name, token)
+
+    @overload
+    def once(self, name: str, period: Seconds, **options: Any) -> OnceDecorator: ...
+
+    @overload
+    def once(
+        self, name: str, period: Seconds, work: Callable[..., Later[Result]], **options: Any
+    ) -> Later[Once[Result]]: ...
+
+    @overload
+    def once(
+        self, name: str, period: Seconds, work: Callable[..., Result], **options: Any
+    ) -> Once[Result]: ...
+
+    def once(self, name: str, period: Seconds, work: Any = None, **options: Any) -> Any:
+        """Runs `work` under the lock, unless a client has begun to within `period`. It never waits.
+
+        Without `work`, it is a decorator. Await the call if `work` is async. `work` gets the lease if it has
+        a parameter. `options` are ttl, label and max_hold.
+        """
+        _require_known("once", options)
+        lock = self.lock(name, wait=0, once=_period("period", period), **options)
+        if work is None:
+            return functools.partial(_jobs.decorate_once, lock)
+        run = _jobs.once_async if inspect.iscoroutinefunction(work) else _jobs.once
+        return run(lock, _jobs.taking_lease(work))
+
+    def lead(self, name: str, work: Callable[..., Result], **options: Any) -> Result:
+        """Waits for the lock, and runs `work(lease)`. After a loss or a failed connection, it begins again.
+
+        It returns when `work` does, with the lock still held. Plain work has to end once `lease.lost` is
+        true. Async work is cancelled then; await the call. `options` are ttl, label and max_hold.
+        """
+        _require_known("lead", options)
+        run: Any = _jobs.lead_async if inspect.iscoroutinefunction(work) else _jobs.lead
+        return run(self.lock(name, **options), _jobs.taking_lease(work))  # type: ignore[no-any-return]
+
+    def _require_database(self, method: str) -> Postgres:
+        if self._postgres is None:
+            raise TypeError(f"{method} needs a database: Client(engine, gateway=URL)")
+        return self._postgres
 
 
 def _database(database: Any) -> Database:
-    if isinstance(database, str):
-        return Connections(connect_to(database))
     if hasattr(database, "dialect"):
-        from .sqlalchemy import GuardedEngine
+        from .sqlalchemy import guard_engine
 
-        return GuardedEngine(database)
+        return guard_engine(database)
     if hasattr(database, "settings_dict"):
-        from .django import GuardedDatabase
+        from .django import guard_alias
 
-        return GuardedDatabase(database)
-    if callable(database):
-        return Connections(database)
-    raise TypeError(f"pass a URL, an engine, Django's connection, or a function that connects, not {type(database).__name__}")
-
-
-def _seconds(duration: Seconds) -> float:
-    return duration.total_seconds() if isinstance(duration, datetime.timedelta) else float(duration)
+        return guard_alias(database.alias)
+    connect = connect_to(database) if isinstance(database, str) else database
+    if callable(connect):
+        return Database(lambda: BlockingConnection(connect()))
+    kind = type(database).__name__
+    raise TypeError(f"pass a URL, an engine, Django's connection, or a function that connects, not {kind}")
 
 
-class _Block:
-    """What all `with` blocks share: their leases are known to `held`, and their errors name the cause."""
-
-    def __init__(self, client: Client, *names: str) -> None:
-        for name in names:
-            if not isinstance(name, str):
-                raise TypeError(f"the name of a lock is a string, not {name!r}")
-        self.name = ", ".join(names)
-        self._names = names
-        self._client = client
-        self._lease: Lease | None = None
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.name!r}>"
-
-    def _require_unused(self) -> None:
-        if self._lease:
-            raise RuntimeError(f"{self!r} is in use: each `with` needs a lock of its own from the client")
-
-    def _begin(self, lease: Lease) -> Lease:
-        self._lease, lease._holder = lease, current()
-        _held.set((*open_blocks(), lease))
-        return lease
-
-    def _end(self) -> Lease:
-        lease, self._lease = cast(Lease, self._lease), None
-        lease._ended_elsewhere = lease._holder != current()
-        _held.set(tuple(other for other in _held.get() if other is not lease))
-        return lease
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        _release(self._end(), error)
-
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        lease = self._end()
-        await wait_in_thread(lambda: _release(lease, error))
+def _require_known(method: str, options: dict[str, Any]) -> None:
+    for option in options.keys() - {"ttl", "label", "max_hold"}:
+        raise TypeError(f"{method} has no option {option!r}, only ttl, label and max_hold")
 
 
-def _release(lease: Lease, error: BaseException | None) -> None:
+def _seconds(argument: str, duration: Seconds) -> float:
     try:
-        if lease.release():
-            return
-    except Exception as failure:
-        if isinstance(failure, RuntimeError) and error is None:
-            # The error probably ends the transaction, too.
-            in_thread(lease._release_later)
-            raise
-        logger.warning("could not release the lock %r, which ends with its ttl: %s", lease.name, message(failure))
-        return
-    # The server ends the transaction of a holder whose lease is over, so a broken connection has the same cause.
-    if error is None or is_database_error(error):
-        raise lease._loss() from error
+        seconds = duration.total_seconds() if isinstance(duration, datetime.timedelta) else float(duration)
+    except (TypeError, ValueError) as error:
+        raise type(error)(f"{argument} is a number of seconds or a timedelta, not {duration!r}") from None
+    if math.isnan(seconds):
+        raise ValueError(f"{argument} is a number of seconds or a timedelta, not {duration!r}")
+    return seconds
 
 
-class Lock(_Block):
-    """A lock that is acquired by `with`, `async with`, or each call of the function that it decorates. Made by `Client.lock`."""
-
-    def __init__(self, client: Client, names: tuple[str, ...], ttl: float, wait: float, label: str | None) -> None:
-        super().__init__(client, *names)
-        self._ttl, self._wait, self._label = ttl, wait, label
-
-    def acquire(self) -> Lease:
-        """Waits for the lock, and returns a lease that the caller has to release. Prefer `with`."""
-        return self._acquisition().run()
-
-    def _acquisition(self) -> Acquisition:
-        client, fences = self._client, tuple(sorted(set(self._names)))
-        return Acquisition(client._database, client._queue(fences), fences, ttl=self._ttl, wait=self._wait, label=self._label)
-
-    def __enter__(self) -> Lease:
-        self._require_unused()
-        self._client._database.prepare()
-        return self._begin(self.acquire())
-
-    async def __aenter__(self) -> Lease:
-        self._require_unused()
-        await self._client._database.prepare_async()
-        acquisition = self._acquisition()
-        try:
-            lease = await wait_in_thread(acquisition.run)
-        except BaseException:
-            acquisition.cancel()
-            raise
-        self._watch = Watch(lease)
-        return self._begin(lease)
-
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        if self._watch.end():
-            # The task was cancelled because the lock was lost.
-            lease = self._end()
-            await wait_in_thread(lambda: _release(lease, error))
-            raise lease._loss() from None
-        await super().__aexit__(kind, error, trace)
-
-    def __call__(self, function: Function) -> Function:
-        """Decorates a function, async or not. The lock's name may have its arguments: `@locks.lock("billing:{customer}")`."""
-        signature = inspect.signature(function)
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(f"{function.__name__} is a generator: use `with` inside it, or the lock is released before it runs")
-        for _, field, _, _ in string.Formatter().parse(self.name):
-            argument = re.split(r"[.\[]", field or "")[0]
-            if field is not None and argument not in signature.parameters:
-                raise TypeError(f"{function.__name__} has no argument {argument!r}, which the lock's name {self.name!r} has")
-
-        def lock(arguments: tuple[Any, ...], options: dict[str, Any]) -> Lock:
-            bound = signature.bind(*arguments, **options)
-            bound.apply_defaults()
-            names = tuple(name.format(**bound.arguments) for name in self._names)
-            return Lock(self._client, names, self._ttl, self._wait, self._label)
-
-        @functools.wraps(function)
-        def call(*arguments: Any, **options: Any) -> Any:
-            with lock(arguments, options):
-                return function(*arguments, **options)
-
-        @functools.wraps(function)
-        async def call_async(*arguments: Any, **options: Any) -> Any:
-            async with lock(arguments, options):
-                return await function(*arguments, **options)
-
-        return cast(Function, call_async if inspect.iscoroutinefunction(function) else call)
-
-
-class Taken(_Block):
-    """The lease of a lock that another service keeps. Made by `Client.take`, for `with` and `async with`."""
-
-    def __init__(self, client: Client, name: str, renew: Callable[[], Any]) -> None:
-        super().__init__(client, name)
-        self._renew = renew
-
-    def _state(self) -> dict[str, Any]:
-        number, server_run, generation = self._client._database.ask_again("select * from fencegate.fence_state({fence})", fence=self.name)
-        return {"fence": self.name, "over": number, "run": server_run, "generation": str(generation), "nonce": str(uuid.uuid4())}
-
-    def _take(self, state: dict[str, Any]) -> Lease | None:
-        take = "select fencegate.take({fence}, over => {over}, server_run => {run}, generation => {generation}, nonce => {nonce})"
-        (token,) = self._client._database.ask_again(take, **state)
-        renew = None if inspect.iscoroutinefunction(self._renew) else self._renew
-        return Lease(self._client._database, self._names, token, ttl=float("inf"), sent=clock(), renew_other=renew) if token else None
-
-    def __enter__(self) -> Lease:
-        self._require_unused()
-        self._client._database.prepare()
-        lease = None
-        while lease is None:
-            state = self._state()
-            self._renew()
-            lease = self._take(state)
-        return self._begin(lease)
-
-    async def __aenter__(self) -> Lease:
-        self._require_unused()
-        await self._client._database.prepare_async()
-        lease = None
-        while lease is None:
-            state = await wait_in_thread(self._state)
-            renewed = self._renew()
-            if inspect.isawaitable(renewed):
-                await renewed
-            lease = await wait_in_thread(functools.partial(self._take, state))
-        return self._begin(lease)
+def _period(argument: str, duration: Seconds) -> float:
+    seconds = _seconds(argument, duration)
+    if not 0 < seconds < math.inf:
+        raise ValueError(f"{argument} has to be above zero and finite, not {duration!r}")
+    return seconds

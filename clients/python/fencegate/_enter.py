@@ -13,21 +13,23 @@ class AsyncConnection(Protocol):
     def execute(self, *arguments: Any, **options: Any) -> Awaitable[Any]: ...
 
 
-def for_each(call: str, fences: str, token: str) -> str:
+def for_each(call: str, fences: str = "%s", tokens: str = "%s") -> str:
     """A statement that calls a function for each fence and its token, and returns whether all say yes."""
-    return f"select bool_and(fencegate.{call}) from unnest(cast({fences} as text[]), string_to_array({token}, ' ')) held(fence, token)"
+    held = f"unnest(cast({fences} as text[]), cast({tokens} as text[])) held(fence, token)"
+    return f"select bool_and(fencegate.{call}) from {held}"
 
 
-def call(connection: Any, function: str, fences: list[str], token: str) -> Any:
+def call(connection: Any, function: str, fences: list[str], tokens: list[str]) -> Any:
     """Returns whether a function says yes to all fences. For async connections the answer has to be awaited."""
     question = f"{function}(fence, token)"
     if hasattr(connection, "exec_driver_sql") or hasattr(connection, "get_bind"):  # SQLAlchemy: Connection, Session
         from sqlalchemy import text
 
-        return connection.execute(text(for_each(question, ":fences", ":token")), {"fences": fences, "token": token}).scalar()
+        clause = text(for_each(question, ":fences", ":tokens"))
+        return connection.execute(clause, {"fences": fences, "tokens": tokens}).scalar()
     if hasattr(connection, "is_in_transaction"):  # asyncpg
-        return connection.fetchval(for_each(question, "$1", "$2"), fences, token)
-    statement, parameters = for_each(question, "%s", "%s"), (fences, token)
+        return connection.fetchval(for_each(question, "$1", "$2"), fences, tokens)
+    statement, parameters = for_each(question), (fences, tokens)
     if hasattr(connection, "settings_dict"):  # Django
         connection.ensure_connection()
         connection = connection.connection

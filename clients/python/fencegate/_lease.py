@@ -1,80 +1,34 @@
-"""A lease: it renews itself, and knows when it is over."""
+"""A lease: the tokens of a lock, and what this process knows about its end."""
 
 from __future__ import annotations
 
-import asyncio
-import contextvars
-import logging
+import functools
+import inspect
+import math
 import os
 import threading
 import time
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Any, overload
+from typing import Any, TypeVar, cast, overload
 
-from ._database import Database
+from ._connection import array
+from ._context import held, holding
+from ._database import REQUEST_TIMEOUT, Database
 from ._enter import AsyncConnection, call, for_each, require_transaction
 from ._errors import LeaseLost, message, sqlstate
-from ._threads import in_thread, wait_in_thread
+from ._service import Grant, LockService, Options
+from ._threads import clock, wait_in_thread
+from ._token import Token
 
-logger = logging.getLogger("fencegate")
+Function = TypeVar("Function", bound=Callable[..., Any])
 
-RENEW = for_each("renew(fence, token)", "{fences}", "{token}")
-RELEASE = for_each("release(fence, token, end_writers => false)", "{fences}", "{token}")
-# The first request may have released the lock. Then the second one finds no lease, and no newer token.
-RELEASE_AGAIN = for_each(
-    "release(fence, token, end_writers => false) or (fencegate.fence_state(fence)).number = cast(split_part(token, '-', 1) as bigint)",
-    "{fences}",
-    "{token}",
-)
+REASONS = {"ZF001": "stale", "ZF002": "not-renewed"}
+# How long a job waits for `fencegate run` to renew its lease after a restart of Postgres.
+OUTER_RENEWAL_TIMEOUT = 3.0
 
-_held: contextvars.ContextVar[tuple[Lease, ...]] = contextvars.ContextVar("fencegate", default=())
-
-
-def held() -> tuple[Lease, ...]:
-    """The leases of this thread or task, from its `with` blocks. Threads that it starts do not inherit them."""
-    leases = open_blocks()
-    return tuple(lease for number, lease in enumerate(leases) if not any(newer._replaces(lease) for newer in leases[number + 1 :]))
-
-
-def open_blocks() -> tuple[Lease, ...]:
-    """All leases of this context, without its own whose blocks ended in another one. The event loop closes generators there."""
-    return tuple(lease for lease in _held.get() if not (lease._ended_elsewhere and lease._holder == current()))
-
-
-def current() -> object:
-    """The running task, or else the thread. Tasks and forked processes have the leases of their parent, but do not hold them."""
-    try:
-        task = asyncio.current_task()
-    except RuntimeError:
-        task = None
-    # The numbers of tasks and threads are used again.
-    return os.getpid(), weakref.ref(task or threading.current_thread())
-
-
-# It runs while the machine sleeps, and nobody can set it. On macOS only CLOCK_MONOTONIC does, on Windows time.monotonic().
-_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-
-
-def clock() -> float:
-    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
-
-
-class Token(str):
-    """A secret: with it, any client can write. `repr`, and so a traceback or a log of parameters, shows only its number.
-
-    That of a lease of several locks is a list with spaces, as Postgres takes it in the setting `fencegate.token`.
-    """
-
-    __slots__ = ()
-
-    @property
-    def number(self) -> int:
-        return int(self.partition("-")[0])
-
-    def __repr__(self) -> str:
-        return f"<Token {self.number}>"
+_ENTER = for_each("enter(fence, token)", "{fences}", "{tokens}")
 
 
 class Lease:
@@ -82,44 +36,90 @@ class Lease:
 
     def __init__(
         self,
-        database: Database,
-        fences: tuple[str, ...],
-        token: str,
-        *,
-        ttl: float,
-        sent: float,
-        renew_other: Callable[[], object] | None = None,
+        service: LockService,
+        tokens: Mapping[str, str],
+        grant: Grant | None,
+        options: Options | None = None,
     ) -> None:
-        self.name = ", ".join(fences)
-        self._fences = fences
-        self.token = Token(token)
-        self._database, self._ttl, self._deadline, self._renew_other = database, ttl, sent + ttl, renew_other
+        """Without a grant, another process renews and releases the lease."""
+        self.name = ", ".join(sorted(tokens))
+        self.tokens = {fence: Token(token) for fence, token in tokens.items()}
+        self.token = Token(" ".join(tokens.values()))
+        self._arrays: tuple[list[str], list[str]] = list(self.tokens), list(self.tokens.values())
+        self._service, self._database, self._grant = service, service.database, grant
         self._process = os.getpid()
+        self._limit = clock() + options.max_hold if options else math.inf
+        # For a lock of another service: renews that lock.
+        self._renew_other: Callable[[], object] | None = None
+        # For the lease of `fencegate run`: the next thread's turn begins after the release.
+        self._is_outer = False
+        self._after_release: Callable[[], object] | None = None
+        # What _context.py knows about its block.
         self._holder: object = None
+        self._outlived: tuple[Lease, ...] = ()
         self._ended_elsewhere = False
-        self._over = threading.Event()
-        self._is_released = False
+        self._is_over = self._was_seen_lost = self._is_released = self._was_given_back = False
         self._releasing = threading.Lock()
-        if ttl < float("inf"):
-            reference, over, first = weakref.ref(self), self._over, max(0.0, sent + ttl / 3 - clock())
-            in_thread(lambda: _keep(reference, over, first), f"fencegate {self.name}")
+        if grant:
+            grant.owner, grant.limit = weakref.ref(self), self._limit
+            service.renewer.get().add(grant)
 
     def __repr__(self) -> str:
-        return f"<Lease {self.name!r} {self.token.number}{' lost' if self.lost else ''}>"
+        return f"<Lease {self.name!r} {self.token.number}{' lost' if self._is_lost() else ''}>"
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The HTTP header that lets another service write under this lease."""
+        return {"Fencing-Token": self.token}
 
     @property
     def lost(self) -> bool:
-        """Whether another client may have the lock. Answers at once. A forked process does not know: there, `enter` tells it."""
-        return self._process == os.getpid() and (self._over.is_set() or clock() >= self._deadline)
+        """Whether another client may have the lock. Answers at once. A forked process does not know."""
+        is_lost = self._is_lost()
+        self._was_seen_lost |= is_lost
+        return is_lost
 
-    def _replaces(self, older: Lease) -> bool:
-        """Whether a task or forked process acquired a lock that it had inherited. Its parent has lost or released that."""
-        return self._holder != older._holder and self._database is older._database and set(self._fences) >= set(older._fences)
+    def _is_lost(self) -> bool:
+        if self._process != os.getpid():
+            return False
+        now, grant = clock(), self._grant
+        return self._is_over or now >= self._limit or bool(grant and (grant.is_over or now >= grant.deadline))
 
     def check(self) -> None:
-        """Raises LeaseLost if another client may have the lock. Call it before effects outside the database, such as an email."""
+        """Raises LeaseLost if another client may have the lock. Call it before effects such as an email."""
         if self.lost:
             raise self._loss()
+        if self._database and (self._is_outer or not self._grant):
+            self._verify(self._database)
+
+    def wait(self, seconds: float | None = None) -> bool:
+        """Sleeps until the lock is lost, or for this time. Returns whether it is lost."""
+        end = math.inf if seconds is None else clock() + seconds
+        while not self.lost:
+            if clock() >= end:
+                return False
+            time.sleep(max(0, min(0.05, end - clock())))
+        return True
+
+    def wrap(self, function: Function) -> Function:
+        """Returns a function that runs under this lock and the caller's other locks, in any thread."""
+        leases = held() if self in held() else (*held(), self)
+
+        @functools.wraps(function)
+        def call(*arguments: Any, **options: Any) -> Any:
+            with holding(leases):
+                return function(*arguments, **options)
+
+        @functools.wraps(function)
+        async def call_async(*arguments: Any, **options: Any) -> Any:
+            with holding(leases):
+                return await function(*arguments, **options)
+
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(
+                "wrap the function that iterates, not the generator: it would run without the lock"
+            )
+        return cast(Function, call_async if inspect.iscoroutinefunction(function) else call)
 
     @overload
     def enter(self, connection: AsyncConnection) -> Awaitable[None]: ...  # type: ignore[overload-overlap]
@@ -128,28 +128,28 @@ class Lease:
     def enter(self, connection: object) -> None: ...
 
     def enter(self, connection: Any) -> Any:
-        """Lets the open transaction of `connection` write under this lease. Until it ends, no other client gets the lock.
+        """Lets the open transaction of `connection` write under this lease, and keeps successors waiting.
 
-        Raises LeaseLost if another client has had the lock since. `connection` comes from psycopg, psycopg2, asyncpg, SQLAlchemy
-        (a session, too) or Django. With an async connection, await the call.
+        Raises LeaseLost if another client has had the lock since. `connection` comes from psycopg, psycopg2,
+        asyncpg, SQLAlchemy (a session, too) or Django. With an async connection, await the call.
         """
         if hasattr(connection, "run_sync"):  # SQLAlchemy: AsyncConnection, AsyncSession
             return connection.run_sync(self.enter)
         if hasattr(connection, "in_nested_transaction") and connection.in_nested_transaction():
-            raise RuntimeError("enter the fence before the savepoint: a rollback to it would give the fence up")
-        return self._enter(connection)
-
-    def _enter(self, connection: Any) -> Any:
-        # The first call tells a lease to renew after a restart of Postgres. It raises no error, which would abort the transaction.
-        is_admitted = call(connection, "try_enter", list(self._fences), self.token)
+            raise RuntimeError(
+                "enter the fence before the savepoint: a rollback to it would give the fence up"
+            )
+        # It raises no error, which would abort the transaction: after a restart, a renewal is the remedy.
+        is_admitted = call(connection, "try_enter", *self._arrays)
         if hasattr(is_admitted, "__await__"):
             return self._enter_async(connection, is_admitted)
         if not is_admitted:
             self._renew_after_restart()
             try:
-                call(connection, "enter", list(self._fences), self.token)
+                call(connection, "enter", *self._arrays)
             except Exception as error:
-                raise self._explained(error) from error
+                self._raise_refusal(error)
+                raise
         require_transaction(connection)
         return None
 
@@ -157,82 +157,117 @@ class Lease:
         if not await is_admitted:
             await wait_in_thread(self._renew_after_restart)
             try:
-                await call(connection, "enter", list(self._fences), self.token)
+                await call(connection, "enter", *self._arrays)
             except Exception as error:
-                raise self._explained(error) from error
+                self._raise_refusal(error)
+                raise
         require_transaction(connection)
 
-    def _renew_after_restart(self) -> None:
-        if not self._is_released:
-            if self._renew_other:
-                # If that lock is lost, `enter` tells why.
-                with suppress(Exception):
-                    self._renew_other()
-            self._renew()
-
-    def _explained(self, error: Exception) -> Exception:
-        return LeaseLost(message(error)) if sqlstate(error) in ("ZF001", "ZF002") else error
-
-    def _loss(self) -> LeaseLost:
-        return LeaseLost(f'the lock "{self.name}" was lost')
-
-    def release(self) -> bool:
+    def release(self, *, failed: bool = False) -> bool:
         """Gives the lock back. Returns false if another client has had it since.
 
-        Raises RuntimeError if a transaction that the lock guards is still open. Commit it, and release the lock again.
+        failed: the history of the fence shows that the work has failed.
+
+        Raises RuntimeError if a transaction that the lock guards is still open. Commit it, and release again.
         """
-        if self._is_released or self._process != os.getpid():  # After a fork it belongs to the parent process.
+        return self._release(failed=failed)
+
+    def _release(self, *, failed: bool = False, unused: bool = False) -> bool:
+        if self._is_released or self._process != os.getpid():  # After a fork it belongs to the parent.
             return True
-        self._over.set()
+        self._is_over = True
         with self._releasing:
             if self._is_released:
                 return True
             try:
-                (is_released,) = self._database.ask_again(RELEASE, RELEASE_AGAIN, fences=list(self._fences), token=self.token)
-            except Exception as error:
-                if sqlstate(error) != "55006":
-                    raise
-                raise RuntimeError(
-                    f'commit before you release the lock "{self.name}": a transaction that it guards is still open. '
-                    "A read after a commit begins a new transaction: end that, too"
-                ) from error
+                was_held = self._grant is None or self._release_grant(self._grant, failed, unused)
+            finally:
+                if self._after_release:
+                    self._after_release()
             self._is_released = True
-        return bool(is_released)
+            self._was_given_back = was_held and self._grant is not None
+        return was_held
 
-    def _release_later(self) -> None:
+    def _release_grant(self, grant: Grant, failed: bool, unused: bool) -> bool:
+        self._service.renewer.get().remove(grant)
+        try:
+            return self._service.release(grant, failed=failed, unused=unused)
+        except Exception as error:
+            if sqlstate(error) != "55006":
+                raise
+            raise RuntimeError(
+                f'commit before you release the lock "{self.name}": a transaction that it guards is still '
+                "open. A read after a commit begins a new transaction: end that, too"
+            ) from error
+
+    def _release_later(self, failed: bool) -> None:
         """Releases the lock after the end of the transaction that was still open."""
         with suppress(Exception):
-            while clock() < self._deadline:
+            while self._grant and clock() < self._grant.deadline:
                 with suppress(RuntimeError):
-                    self.release()
+                    self._release(failed=failed)
                     return
 
-    def _renew(self) -> float:
-        """Returns the pause until the next renewal."""
-        sent, was_lost = clock(), self.lost
+    def _replaces(self, older: Lease) -> bool:
+        """Whether a task or forked process has acquired this lease after the end of one that it inherited."""
+        if older in self._outlived:
+            return True
+        is_same_lock = self._database is older._database and self.tokens.keys() >= older.tokens.keys()
+        return is_same_lock and self._holder != older._holder and self._grant is not None
+
+    def _renew_after_restart(self) -> bool:
+        """Returns whether a refused token may be admitted now."""
+        if self._is_released or clock() >= self._limit:
+            return False
+        if self._is_outer and self._database:
+            end = clock() + OUTER_RENEWAL_TIMEOUT
+            outer = {fence: token for fence, token in self.tokens.items() if not self._owns(fence)}
+            while refusal(self._database, outer) == "not-renewed" and clock() < end:
+                time.sleep(0.1)
+        if self._grant is None:
+            return self._is_outer
+        if self._renew_other:
+            try:
+                self._renew_other()
+            except Exception:
+                return False  # That lock is lost, and `enter` says that the token was not renewed.
+        return self._service.renewer.get().renew(self._grant, REQUEST_TIMEOUT, in_background=False)
+
+    def _owns(self, fence: str) -> bool:
+        return self._grant is not None and fence in self._grant.fences
+
+    def _verify(self, database: Database) -> None:
+        """Raises LeaseLost unless the database admits the tokens now."""
         try:
-            (is_renewed,) = self._database.ask_again(RENEW, fences=list(self._fences), token=self.token)
+            database.ask(_ENTER, {"fences": array(self.tokens), "tokens": array(self.tokens.values())})
         except Exception as error:
-            rest = self._deadline - clock()
-            if rest > 0:
-                logger.warning("could not renew the lock %r, which lasts for %.1f more seconds: %s", self.name, rest, message(error))
-            elif not was_lost:
-                logger.error("the lock %r may be lost: it was not renewed in time: %s", self.name, message(error))
-            return self._ttl / 20
-        if is_renewed:
-            self._deadline = max(self._deadline, sent + self._ttl)
-            return self._ttl / 3
-        if not self._over.is_set():  # Otherwise it was released meanwhile.
-            self._over.set()
-            logger.error("the lock %r was lost", self.name)
-        return 0
+            self._raise_refusal(error)
+            raise
 
-
-def _keep(reference: weakref.ref[Lease], over: threading.Event, pause: float) -> None:
-    """Renews until the lease is over, or nobody refers to it any more."""
-    while not over.wait(pause):
-        lease = reference()
-        if lease is None:
+    def _raise_refusal(self, error: Exception) -> None:
+        """Raises LeaseLost if the error of the database is the refusal of a token."""
+        reason, text = REASONS.get(sqlstate(error) or ""), message(error)
+        if reason is None:
             return
-        pause = lease._renew()
-        del lease
+        fence = next((fence for fence in self.tokens if f'"{fence}"' in text), next(iter(self.tokens)))
+        if self._database:
+            self._database.refusals.get().add(fence, reason, self.tokens[fence].number)
+        if self._was_given_back:
+            text += ". Its block has ended: start work that outlives a lock inside `fencegate.unguarded()`"
+        self._is_over |= reason == "stale"
+        raise LeaseLost(text) from error
+
+    def _loss(self) -> LeaseLost:
+        cause = ": it was held for longer than max_hold" if clock() >= self._limit else ""
+        return LeaseLost(f'the lock "{self.name}" was lost{cause}')
+
+
+def refusal(database: Database, tokens: Mapping[str, str]) -> str | None:
+    """Returns why the database refuses one of these tokens now: `stale` or `not-renewed`."""
+    try:
+        database.ask(_ENTER, {"fences": array(tokens), "tokens": array(tokens.values())})
+    except Exception as error:
+        if sqlstate(error) not in REASONS:
+            raise
+        return REASONS[sqlstate(error) or ""]
+    return None

@@ -1,16 +1,30 @@
-"""Threads of fencegate's own, and what becomes of them in a forked process."""
+"""Threads of fencegate's own, its clock, and what becomes of its state in a forked process."""
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import os
+import sys
 import threading
-import weakref
+import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Protocol, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
+
+from ._errors import logger
 
 Result = TypeVar("Result")
+
+# How long a background thread stays without work.
+IDLE_THREAD_TIMEOUT = 3.0
+
+# It runs while the machine sleeps, and cannot be set. On macOS that is CLOCK_MONOTONIC.
+_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+
+
+def clock() -> float:
+    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
 
 
 def in_thread(function: Callable[[], object], name: str = "fencegate") -> threading.Thread:
@@ -20,7 +34,7 @@ def in_thread(function: Callable[[], object], name: str = "fencegate") -> thread
 
 
 async def wait_in_thread(function: Callable[[], Result]) -> Result:
-    """Like asyncio.to_thread, in a thread of its own: those of the event loop may all be busy, or wait for this very lock.
+    """Like asyncio.to_thread, in a thread of its own: those of the event loop may all wait for this lock.
 
     If the caller is cancelled, the function still runs to its end.
     """
@@ -48,22 +62,70 @@ async def wait_in_thread(function: Callable[[], Result]) -> Result:
     return await future
 
 
-class Forks(Protocol):
-    def _after_fork(self) -> None:
-        """Forgets threads, locks and connections of the parent process."""
+class Worker:
+    """A thread of the operating system, also under gevent, where a blocking driver stops all greenlets.
+
+    It calls `step`, which returns the pause until its next call, or None if there is no work. An idle thread
+    ends, and `start` begins another one.
+    """
+
+    def __init__(self, step: Callable[[], float | None], has_work: Callable[[], object]) -> None:
+        self._step, self._has_work = step, has_work
+        self._running = _unpatched("allocate_lock")()
+        self._alarm = _unpatched("allocate_lock")()
+        self._used = clock()
+
+    def start(self) -> None:
+        """Makes sure that the thread runs. Call it after adding work."""
+        self._used = clock()
+        if self._running.acquire(False):
+            try:
+                _unpatched("start_new_thread")(self._run, ())
+            except RuntimeError:  # The interpreter shuts down, or has too many threads.
+                self._running.release()
+                raise
+
+    def wake(self) -> None:
+        """Ends the present pause."""
+        with suppress(RuntimeError):
+            self._alarm.release()
+
+    def _run(self) -> None:
+        while True:
+            pause = None
+            try:
+                pause = self._step()
+            except Exception:
+                logger.exception("a background thread has failed, and goes on")
+            if pause is None and clock() > self._used + IDLE_THREAD_TIMEOUT:
+                self._running.release()
+                # Work that was added in this moment has found the thread running.
+                if not (self._has_work() and self._running.acquire(False)):
+                    return
+            self._alarm.acquire(True, 0.25 if pause is None else max(pause, 0))
 
 
-_forking: weakref.WeakSet[Forks] = weakref.WeakSet()
+def _unpatched(name: str) -> Any:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey.get_original("_thread", name) if monkey else getattr(_thread, name)
 
 
-def forget_after_fork(item: Forks) -> None:
-    _forking.add(item)
+# The state of parent processes. Python may not collect it after a fork: that would end the parent's sessions.
+_inherited: list[object] = []
 
 
-def _forget() -> None:
-    for item in list(_forking):
-        item._after_fork()
+class PerProcess(Generic[Result]):
+    """A value that each process makes for itself. It compares process ids: uWSGI calls no hook at a fork."""
 
+    def __init__(self, make: Callable[[], Result]) -> None:
+        self._make = make
+        self._values: dict[int, Result] = {}
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forget)
+    def get(self) -> Result:
+        process = os.getpid()
+        if process not in self._values:
+            _inherited.extend(
+                self._values.pop(other, None) for other in list(self._values) if other != process
+            )
+            self._values.setdefault(process, self._make())
+        return self._values[process]

@@ -8,12 +8,13 @@ from ._lease import Lease
 class Watch:
     """Cancels the present task when its lease is lost, as asyncio.timeout does after its time."""
 
-    def __init__(self, lease: Lease) -> None:
+    def __init__(self, lease: Lease, ttl: float) -> None:
+        self._interval = min(0.25, ttl / 10)
         self._lease, self._task, self._has_cancelled = lease, asyncio.current_task(), False
         self._look_later()
 
     def _look_later(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(min(0.25, self._lease._ttl / 10), self._look)
+        self._timer = asyncio.get_running_loop().call_later(self._interval, self._look)
 
     def _look(self) -> None:
         if self._lease.lost and self._task:

@@ -1,54 +1,129 @@
-"""Django: `fencegate.Client(connection)` guards every write while a lock is held, in `atomic` and outside it."""
+"""Django: `fencegate.Client(connection)` guards the connections of that database, in all threads."""
 
 from __future__ import annotations
 
-import re
+import functools
+import inspect
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from asgiref.sync import sync_to_async
-from django.db import connections, transaction  # type: ignore[import-untyped]
-from django.db.backends.signals import connection_created  # type: ignore[import-untyped]
+from django.db import connections, transaction
+from django.db.backends.signals import connection_created
+from django.http import HttpResponse
 
-from ._database import Connections, DjangoConnection
-from ._enter import is_in_transaction
-from ._errors import LeaseLost
-from ._lease import held
+from ._connection import CONNECTION_DEFAULTS, BlockingConnection, Connection
+from ._context import held
+from ._database import Database
+from ._guard import guard_connection, replace_method
+from ._route import Refusal, Route
 
-_guarded_aliases: set[str] = set()
+if TYPE_CHECKING:
+    from ._client import Client
 
-# Single statements, because another one in the same text may write.
-_SELECT = re.compile(r"\s*select\b[^;]*;?\s*$", re.IGNORECASE)
-_TRANSACTION_CONTROL = re.compile(r"\s*(begin|start|set\s+transaction|commit|end|rollback|abort)\b[^;]*;?\s*$", re.IGNORECASE)
-_BEGIN = re.compile(r"\s*(begin|start)\b", re.IGNORECASE)
+View = TypeVar("View", bound=Callable[..., Any])
+
+_databases: dict[str, GuardedAlias] = {}
 
 
-class GuardedDatabase(Connections):
-    """One of Django's databases."""
+class PrimaryRouter:
+    """Sends reads to the primary while a lock is held. Put it first in DATABASE_ROUTERS.
 
-    def __init__(self, connection: DjangoConnection) -> None:
+    A replica may lack the writes of the last holder, and an update that rests on it would undo them.
+    """
+
+    def db_for_read(self, model: Any, **hints: Any) -> str | None:
+        from django.db import router
+
+        return str(router.db_for_write(model, **hints)) if held() else None
+
+
+def require_token(client: Client, name: str) -> Callable[[View], View]:
+    """Decorates a view that writes under the lease of its caller, whose token is in `Fencing-Token`.
+
+    The fence's name may have the view's keyword arguments: "invoice:{number}".
+    """
+    route = Route(client, name)
+
+    def decorate(view: View) -> View:
+        @functools.wraps(view)
+        def call(request: Any, *arguments: Any, **options: Any) -> Any:
+            try:
+                with route.guarding(_tokens(request), options):
+                    return view(request, *arguments, **options)
+            except Refusal as refusal:
+                return _response(refusal)
+
+        @functools.wraps(view)
+        async def call_async(request: Any, *arguments: Any, **options: Any) -> Any:
+            try:
+                async with route.guarding_async(_tokens(request), options):
+                    return await view(request, *arguments, **options)
+            except Refusal as refusal:
+                return _response(refusal)
+
+        return cast(View, call_async if inspect.iscoroutinefunction(view) else call)
+
+    return decorate
+
+
+def _tokens(request: Any) -> list[str]:
+    # WSGI joins repeated headers by commas.
+    values = (request.headers.get(name) for name in Route.HEADERS)
+    return [part for value in values if value is not None for part in value.split(",")]
+
+
+def _response(refusal: Refusal) -> Any:
+    # With ATOMIC_REQUESTS, a response would commit what the view has written so far.
+    for alias in _databases:
+        if connections[alias].in_atomic_block and connections[alias].settings_dict["ATOMIC_REQUESTS"]:
+            transaction.set_rollback(True, using=alias)
+    return HttpResponse(refusal.body, status=refusal.status, headers=refusal.headers)
+
+
+def guard_alias(alias: str) -> Database:
+    """Returns the database of an alias. All its clients share it."""
+    if alias not in _databases:
+        _databases[alias] = GuardedAlias(alias)
+        _hook(connections[alias].__class__)
+        _guard(connections[alias])
+    return _databases[alias]
+
+
+class GuardedAlias(Database):
+    def __init__(self, alias: str) -> None:
         super().__init__(self._open)
-        self._alias = connection.alias
-        # Each thread has a connection of its own, and opens it when it needs it.
-        _guarded_aliases.add(connection.alias)
-        connection_created.connect(_guard)
+        self._alias = alias
 
-    def _open(self) -> Any:
-        database = connections[self._alias]
-        settings = database.get_connection_params()
+    def _open(self) -> Connection:
+        wrapper = connections[self._alias]
+        settings = {**CONNECTION_DEFAULTS, **wrapper.get_connection_params()}
         settings.pop("pool", None)
-        # Django's own cursors write parameters into the statement. Postgres would log the token with each slow or failed one.
+        # Django's own cursors write parameters into the statement, and Postgres would log the token.
         settings.pop("cursor_factory", None)
-        return database.Database.connect(**settings)
+        driver = wrapper.Database.connect(**settings)
+        if role := wrapper.settings_dict["OPTIONS"].get("assume_role"):
+            driver.cursor().execute("select set_config('role', %s, false)", [role])
+            driver.commit()
+        return BlockingConnection(driver)
+
+    def is_guarded(self) -> bool:
+        """Not in the transaction that django.test.TestCase begins around a test: no lock outlives that."""
+        if not getattr(transaction.Atomic, "_ensure_durability", True):  # Until Django 4.0
+            return False
+        blocks: list[Any] = getattr(connections[self._alias], "atomic_blocks", [])
+        return not any(getattr(block, "_from_testcase", False) for block in blocks[:1])
+
+    def is_transaction_unknown(self) -> bool:
+        return bool(connections[self._alias].autocommit)
 
     def prepare(self) -> None:
-        connection = connections[self._alias]
-        try:
-            with transaction.atomic(using=self._alias, durable=True):
-                pass
-        except RuntimeError as error:
-            raise RuntimeError("acquire the lock outside atomic(): it would be released before the transaction is committed") from error
-        _guard(connection=connection)
+        wrapper = connections[self._alias]
+        blocks = getattr(wrapper, "atomic_blocks", [wrapper] if wrapper.in_atomic_block else [])
+        is_in_test = not getattr(transaction.Atomic, "_ensure_durability", True)
+        if blocks and not (is_in_test or getattr(blocks[-1], "_from_testcase", False)):
+            raise RuntimeError("acquire the lock outside atomic(): it would be released before the commit")
+        _guard(wrapper)
 
     async def prepare_async(self) -> None:
         # In the thread in which async code uses the database.
@@ -56,54 +131,31 @@ class GuardedDatabase(Connections):
 
 
 def _guard(connection: Any, **_: Any) -> None:
-    if connection.alias in _guarded_aliases and _enter_before not in connection.execute_wrappers:
-        # At the front: `with connection.execute_wrapper(...)` removes the last one at its end.
-        connection.execute_wrappers.insert(0, _enter_before)
+    if connection.connection is not None and connection.alias in _databases:
+        guard_connection(connection.connection, _databases[connection.alias])
 
 
-def _enter_before(execute: Callable[..., Any], sql: str, parameters: Any, many: bool, context: dict[str, Any]) -> Any:
-    """Enters the fences of the held locks before the first statement of each transaction."""
-    connection, leases = context["connection"], held()
-    if not leases or _is_in_test_case(connection):
-        return execute(sql, parameters, many, context)
-    is_open = is_in_transaction(connection.connection)
-    is_control = _TRANSACTION_CONTROL.match(str(sql))
-    if is_control or not is_open:
-        # A rollback to a savepoint gives up the fences that were entered after it.
-        connection._fencegate_entered = set()
-    if is_control:
-        return execute(sql, parameters, many, context)
-    is_autocommit = not connection.in_atomic_block and connection.get_autocommit()
-    if is_autocommit and not is_open:
-        if _SELECT.match(str(sql)):
-            return execute(sql, parameters, many, context)
-        if not _BEGIN.match(str(sql)):
-            with transaction.atomic(using=connection.alias):
-                return _enter_before(execute, sql, parameters, many, context)
-        # The text has other statements, too.
-        _run(connection, "begin")
-    try:
-        for lease in leases:
-            if lease.token not in connection._fencegate_entered:
-                with connection.wrap_database_errors:
-                    lease.enter(connection)
-                connection._fencegate_entered.add(lease.token)
-    except LeaseLost:
-        if is_autocommit:
-            # As atomic() does, so that the program can acquire the lock again at once.
-            _run(connection, "rollback")
-        raise
-    return execute(sql, parameters, many, context)
+@functools.cache
+def _hook(wrapper: Any) -> None:
+    """Each thread has a connection of its own, which may be older than the client."""
 
+    def guard_first(create_cursor: Callable[..., Any]) -> Callable[..., Any]:
+        def method(connection: Any, *arguments: Any, **options: Any) -> Any:
+            _guard(connection)
+            return create_cursor(connection, *arguments, **options)
 
-def _run(connection: Any, sql: str) -> None:
-    with connection.wrap_database_errors, connection.connection.cursor() as cursor:
-        cursor.execute(sql)
+        return method
 
+    def disconnect_first(original: Callable[..., Any]) -> Callable[..., Any]:
+        def method(*arguments: Any, **options: Any) -> Any:
+            for database in _databases.values():
+                database.close()
+            return original(*arguments, **options)
 
-def _is_in_test_case(connection: Any) -> bool:
-    """Whether django.test.TestCase has begun a transaction around the test: no lock can outlive that."""
-    if not getattr(transaction.Atomic, "_ensure_durability", True):  # Until Django 4.0
-        return True
-    blocks: list[Any] = getattr(connection, "atomic_blocks", [])
-    return any(getattr(block, "_from_testcase", False) for block in blocks[:1])
+        return method
+
+    connection_created.connect(_guard)
+    replace_method(wrapper, "create_cursor", guard_first)
+    # `manage.py test` changes the database, and cannot copy or drop one that has connections.
+    for name in ("create_test_db", "clone_test_db", "destroy_test_db"):
+        replace_method(wrapper.creation_class, name, disconnect_first)

@@ -1,124 +1,81 @@
-"""SQLAlchemy: `fencegate.Client(engine)` guards every transaction of the engine while its thread or task holds a lock."""
+"""SQLAlchemy: `fencegate.Client(engine)` guards the connections of the engine's pool."""
 
 from __future__ import annotations
 
-import asyncio
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import Any, TypeVar
+from types import SimpleNamespace
+from typing import Any
 
-from sqlalchemy import create_engine, event, text
-from sqlalchemy.engine import Connection, Engine
-from sqlalchemy.future import Engine as FutureEngine
-from sqlalchemy.util import await_only, greenlet_spawn
+from sqlalchemy import event, exc
+from sqlalchemy.engine import Connection as EngineConnection
+from sqlalchemy.engine import Engine
 
-from ._database import Database, Execute, Row, inherited
-from ._lease import held
-from ._threads import in_thread
+from ._connection import AsyncpgConnection, AsyncPsycopgConnection, BlockingConnection, Connection, in_loop
+from ._context import held
+from ._database import Database
+from ._errors import is_database_error
+from ._guard import guard_connection, states
 
-Result = TypeVar("Result")
 
-# Key in the `info` of a connection: its transaction, the tokens that this has entered, and whether in a savepoint.
-_ENTERED = "fencegate"
+def guard_engine(engine: Any) -> Database:
+    """Returns the database of an Engine or AsyncEngine. All clients of an engine share it."""
+    engine = getattr(engine, "sync_engine", engine)
+    if not isinstance(engine, Engine):
+        raise TypeError(f"pass the engine, not a {type(engine).__name__}")
+    if "_fencegate" not in vars(engine):
+        vars(engine)["_fencegate"] = GuardedEngine(engine)
+    database: Database = vars(engine)["_fencegate"]
+    return database
 
 
 class GuardedEngine(Database):
-    """An Engine or AsyncEngine, and a second engine that connects in the same way."""
+    def __init__(self, engine: Engine) -> None:
+        super().__init__(self._open)
+        self._engine = engine
+        event.listen(engine, "checkout", self._guard)
+        event.listen(engine, "before_cursor_execute", self._guard_older)
 
-    def __init__(self, engine: Any) -> None:
-        synchronous: Engine = getattr(engine, "sync_engine", engine)
-        if not isinstance(synchronous, FutureEngine):
-            raise TypeError("with SQLAlchemy 1.4, create the engine with future=True: the transactions of others cannot be guarded")
-        event.listen(synchronous, "before_cursor_execute", _enter)
-        options: dict[str, Any] = {"pool": synchronous.pool.recreate(), "hide_parameters": True}
-        self._loop: _Loop | None = None
-        if synchronous is engine:
-            self._engine = create_engine(synchronous.url, **options)
-        else:
-            from sqlalchemy.ext.asyncio import (
-                create_async_engine,
-            )  # Needs greenlet, which SQLAlchemy installs with its extra `asyncio` only.
+    def _guard(self, connection: Any, *_: object) -> None:
+        guard_connection(self._engine.dialect.get_driver_connection(connection), self)
 
-            self._engine, self._loop = create_async_engine(synchronous.url, **options).sync_engine, _Loop()
-        event.listen(self._engine, "connect", _prepare_nothing)
-        super().__init__()  # Last: it registers what a fork has to replace.
+    def _guard_older(self, connection: EngineConnection, cursor: Any, *_: object) -> None:
+        """The program may have checked the connection out before it made the client."""
+        driver = connection.connection.driver_connection
+        if (leases := held()) and driver not in states:
+            guard_connection(driver, self)
+            if self._engine.driver == "psycopg2":  # This cursor is still of its unguarded class.
+                for lease in leases:
+                    if self.is_same(lease._database):
+                        lease.enter(driver)
 
-    def _after_fork(self) -> None:
-        inherited.append((self._engine.pool, self._loop))
-        self._engine.dispose(close=False)
-        self._loop = self._loop and _Loop()
+    def _open(self) -> Connection:
+        if not self._engine.dialect.is_async:
+            return BlockingConnection(self._connect_driver())
+        from sqlalchemy.util import greenlet_spawn  # It needs SQLAlchemy's extra `asyncio`.
 
-    def ask(self, sql: str, **parameters: Any) -> Row:
-        return self._in_loop(lambda: super(GuardedEngine, self).ask(sql, **parameters))
+        driver = in_loop(greenlet_spawn(self._connect_driver))
+        return (
+            AsyncpgConnection(driver) if self._engine.driver == "asyncpg" else AsyncPsycopgConnection(driver)
+        )
 
-    def close(self) -> None:
-        self._in_loop(self._engine.dispose)
+    def _connect_driver(self) -> Any:
+        """Connects as the engine's pool does, with the program's listeners, but without a place in it."""
+        pool: Any = self._engine.pool
+        record = SimpleNamespace(info={}, record_info={})
+        connection = pool._invoke_creator(record)
+        try:
+            for listener in pool.dispatch.connect:
+                # Those are for the engine's first connection. One of them initializes the dialect.
+                if not getattr(listener, "__qualname__", "").startswith("only_once."):
+                    listener(connection, record)
+            connection.commit()
+        except BaseException:
+            connection.close()
+            raise
+        return self._engine.dialect.get_driver_connection(connection)
 
-    def _in_loop(self, function: Callable[[], Result]) -> Result:
-        return self._loop.run(function) if self._loop else function()
-
-    @contextmanager
-    def _connection(self) -> Iterator[Execute]:
-        # Not for the whole engine: behind a pooler, asyncpg needs a transaction for what SQLAlchemy asks in its first connection.
-        with self._engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-
-            def execute(sql: str, parameters: dict[str, Any]) -> Row | None:
-                driver: Any = connection.connection.driver_connection
-                if not parameters and hasattr(driver, "is_in_transaction"):  # asyncpg prepares all other statements.
-                    await_only(driver.execute(sql))
-                    return None
-                statement = text(sql.format(**{name: f":{name}" for name in parameters}))
-                result = connection.execute(statement, parameters)
-                return tuple(result.one()) if result.returns_rows else None
-
-            yield execute
-
-
-def _prepare_nothing(connection: Any, _record: object) -> None:
-    """Poolers in transaction mode know no prepared statements. psycopg 3 prepares those that are repeated."""
-    driver = getattr(connection, "driver_connection", connection)
-    if hasattr(driver, "prepare_threshold"):
-        driver.prepare_threshold = None
-
-
-def _enter(connection: Connection, _cursor: Any, statement: str, *_: Any) -> None:
-    """Enters the fences of the held locks before the first statement of each transaction, or of the lock."""
-    entered_in, tokens = connection.info.get(_ENTERED, ("no transaction", {}))
-    if statement.startswith("ROLLBACK TO SAVEPOINT"):
-        # It gives up the fences that were entered after the savepoint.
-        connection.info[_ENTERED] = entered_in, {token: False for token, is_in_savepoint in tokens.items() if not is_in_savepoint}
-        return
-    leases = held()
-    if not leases:
-        return
-    transaction = connection.get_transaction()
-    if entered_in is not transaction:
-        tokens = {}
-        connection.info[_ENTERED] = transaction, tokens
-    for lease in leases:
-        if lease.token not in tokens:
-            # First, because `enter` executes a statement, too.
-            tokens[lease.token] = connection.in_nested_transaction()
-            try:
-                lease._enter(connection)
-            except BaseException:
-                del tokens[lease.token]
-                raise
-
-
-class _Loop:
-    """An event loop for async drivers, in a thread of its own: the program's loop may be busy when a lease has to be renewed."""
-
-    def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
-        self._starting = threading.Lock()
-
-    def run(self, function: Callable[[], Result]) -> Result:
-        with self._starting:
-            if not self._loop.is_running():
-                started = threading.Event()
-                self._loop.call_soon(started.set)
-                in_thread(self._loop.run_forever)
-                started.wait()
-        return asyncio.run_coroutine_threadsafe(greenlet_spawn(function), self._loop).result()
+    def _explain(self, error: Exception) -> Exception:
+        """Errors of the driver get the classes of SQLAlchemy, as those of the engine do."""
+        explained = super()._explain(error)
+        if explained is error and is_database_error(error):
+            return exc.DBAPIError.instance(None, None, error, type(error))
+        return explained

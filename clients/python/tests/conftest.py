@@ -52,6 +52,11 @@ def sql():
 
 
 @pytest.fixture
+def unpaid(sql) -> None:
+    sql("update invoice set paid = false")
+
+
+@pytest.fixture
 def steal(sql):
     "another client takes the lock, as after an expired lease"
 

@@ -90,8 +90,8 @@ def test_cancelled_waiter_leaves_no_lock(url, fence, sql):
 def test_busy_event_loop(url, fence):
     async def main():
         async with Client(url).lock(fence, ttl=9) as lease:
-            first = lease._deadline
-            eventually(lambda: lease._deadline > first)  # It blocks the loop.
+            first = lease._grant.deadline
+            eventually(lambda: lease._grant.deadline > first)  # It blocks the loop.
 
     asyncio.run(main())
 

@@ -10,6 +10,9 @@ import sqlalchemy
 import test_django
 import test_sqlalchemy
 from conftest import URL
+from django.http import HttpResponse
+from django.test import RequestFactory
+from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import sessionmaker
@@ -49,6 +52,7 @@ MODELS = {
     "Django": test_django.Invoice,
     "psycopg, psycopg2 and asyncpg": None,
     "A lock in Redis": test_django.Invoice,
+    "At most three": test_django.Invoice,
 }
 
 
@@ -67,6 +71,36 @@ def test_celery(sql):
     names = run(PAGE["Celery"], Invoice=test_django.Invoice, app=app, locks=fencegate.Client(test_django.connection))
     names["bill"].delay(8).get()
     assert sql("select paid from invoice where id = 8")
+
+
+def test_recipes_for_once(sql) -> None:
+    app = celery.Celery(broker="memory://", backend="cache+memory://")
+    app.conf.update(task_always_eager=True)
+    for heading in ("Once in a period", "With Celery beat"):
+        sql("select fencegate.force_release('nightly')")
+        names = run(PAGE[heading], Invoice=test_django.Invoice, app=app, locks=fencegate.Client(test_django.connection))
+        tick = names["scheduler"].get_jobs()[0].func if "scheduler" in names else names["nightly"].delay
+        for runs in (True, False):
+            sql("update invoice set paid = false")
+            tick()
+            assert sql("select paid from invoice where id = 7") == runs
+
+
+def test_routes(sql) -> None:
+    locks = fencegate.Client(test_django.connection)
+    view = run(PAGE["A view of Django"], Invoice=test_django.Invoice, HttpResponse=HttpResponse, locks=locks)["pay"]
+    app, names = FastAPI(), {"Invoice": test_sqlalchemy.Invoice, "Session": sessionmaker(ENGINE)}
+    run(PAGE["A token for another service"], app=app, locks=fencegate.Client(ENGINE), **names)
+    for post in (
+        lambda headers: view(RequestFactory().post("/", headers=headers), number=7),
+        lambda headers: TestClient(app).post("/invoices/7/pay", headers=headers),
+    ):
+        sql("update invoice set paid = false")
+        lease = locks.lock("invoice:7").acquire()
+        post(lease.headers)
+        assert sql("select paid from invoice where id = 7")
+        lease.release()
+        assert post(lease.headers).status_code == 412
 
 
 def test_fastapi(sql, steal):

@@ -77,8 +77,8 @@ def test_several_locks(url, fence, sql, steal):
     "all or none, and a transaction is guarded by all of them"
     first, second = fence + "{1}", fence + ', "2"'
     with Client(url).lock(second, first, second, ttl=9) as lease:
-        deadline = lease._deadline
-        eventually(lambda: lease._deadline > deadline)
+        deadline = lease._grant.deadline
+        eventually(lambda: lease._grant.deadline > deadline)
         with psycopg.connect(url) as connection:
             lease.enter(connection)
             assert sorted(connection.execute("show fencegate.token").fetchone()[0].split()) == sorted(lease.token.split())
@@ -169,7 +169,7 @@ def test_released_twice(url, fence):
 def test_writer_of_an_expired_lease_is_disconnected(url, fence, sql):
     with pytest.raises(LeaseLost), Client(url).lock(fence, ttl=0.5) as lease, psycopg.connect(url) as connection:
         lease.enter(connection)
-        lease._over.set()  # As if the process were paused.
+        lease._grant.is_over = True  # As if the process were paused.
         eventually(lambda: sql("select fencegate.acquire(%s)", fence))
         connection.execute("update invoice set paid = true")
 
@@ -209,8 +209,8 @@ def test_broken_connections(url, fence, sql):
     end = "select count(pg_terminate_backend(pid)) from pg_stat_activity where application_name = 'fencegate'"
     with locks.lock(fence, ttl=9) as lease:
         assert sql(end)
-        first = lease._deadline
-        eventually(lambda: lease._deadline > first)
+        first = lease._grant.deadline
+        eventually(lambda: lease._grant.deadline > first)
         assert sql(end)
     with locks.lock(fence, wait=0):
         pass
@@ -247,7 +247,7 @@ def test_unusual_settings_of_the_role(url, fence, sql):
     sql("grant usage on schema fencegate to strange")
     locks = Client(url.replace("postgres@", "strange@"))
     with pytest.raises(LeaseLost), locks.lock(fence) as lease:
-        lease._renew()
+        lease._renew_after_restart()
         assert not lease.lost
         # The next holder waits for half a second until it ends the session of this one.
         with pytest.raises(psycopg.errors.AdminShutdown), psycopg.connect(url) as connection:
@@ -274,8 +274,8 @@ def test_fork(url, fence):
                 traceback.print_exc()
                 os._exit(1)
         assert os.waitpid(child, 0)[1] == 0
-        first = lease._deadline
-        eventually(lambda: lease._deadline > first)
+        first = lease._grant.deadline
+        eventually(lambda: lease._grant.deadline > first)
 
 
 def test_process_that_was_forked_in_the_block(url, fence):

@@ -26,8 +26,8 @@ def test_pgbouncer(fence, steal):
     url = os.environ["PGBOUNCER_URL"]
     locks = Client(url)
     with locks.lock(fence, ttl=9) as lease:
-        first = lease._deadline
-        while lease._deadline == first:
+        first = lease._grant.deadline
+        while lease._grant.deadline == first:
             with psycopg.connect(url, prepare_threshold=None) as connection:
                 lease.enter(connection)
                 connection.execute("update invoice set paid = true")
@@ -96,7 +96,7 @@ def test_lost_answers(url, fence, sql):
             number = sql("select number from fencegate.fences where name = %s", fence)
             assert lease.token.number == number
             proxy.loses_answer_to = b"renew"
-            lease._renew()
+            lease._renew_after_restart()
             lease.check()
             proxy.loses_answer_to = b"release"
         # The first request has released the lock, the second one found none: it was not lost.

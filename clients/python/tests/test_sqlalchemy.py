@@ -9,7 +9,7 @@ from conftest import eventually
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session, declarative_base, sessionmaker
 
-from fencegate import Client, LeaseLost, _threads
+from fencegate import Client, LeaseLost
 
 Base = declarative_base()
 IS_VERSION_2 = not sa.__version__.startswith("1.")
@@ -57,8 +57,8 @@ def test_transactions_are_guarded(engine, fence, steal):
 def test_exhausted_pool(engine, fence):
     with Client(engine).lock(fence, ttl=9) as lease, engine.begin() as connection:
         connection.execute(UPDATE)
-        first = lease._deadline
-        eventually(lambda: lease._deadline > first)
+        first = lease._grant.deadline
+        eventually(lambda: lease._grant.deadline > first)
 
 
 def test_transaction_from_before_the_lock(engine, fence, steal):
@@ -122,21 +122,6 @@ def test_enter(engine, url, fence):
                 lease.enter(session)
 
 
-def test_autocommit_is_refused(engine, fence):
-    with Client(engine).lock(fence), engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-        with pytest.raises(RuntimeError, match="autocommit"):
-            connection.execute(UPDATE)
-
-
-@pytest.mark.skipif(IS_VERSION_2, reason="SQLAlchemy 2 has no such engines")
-def test_engine_without_future():
-    with pytest.raises(TypeError, match="future=True") as caught:
-        Client(sa.create_engine("postgresql://localhost"))
-    # The error keeps the unfinished object alive. After a fork it may not fail.
-    unfinished = caught.traceback[-1].frame.f_locals["self"]
-    assert unfinished not in _threads._forking
-
-
 @pytest.mark.parametrize("driver", ASYNC_DRIVERS)
 def test_async_engine(url, fence, steal, driver):
     engine = create_async_engine(url.replace("postgres:", driver + ":"), pool_size=1, max_overflow=0)
@@ -146,8 +131,8 @@ def test_async_engine(url, fence, steal, driver):
         async with locks.lock("billed", ttl=9) as lease:
             async with engine.begin() as connection:
                 await connection.execute(sa.text("update billed set paid = true"))
-                first = lease._deadline
-                eventually(lambda: lease._deadline > first)  # It blocks the loop.
+                first = lease._grant.deadline
+                eventually(lambda: lease._grant.deadline > first)  # It blocks the loop.
             async with engine.begin() as connection:
                 await lease.enter(connection)
         with pytest.raises(LeaseLost):
@@ -175,8 +160,8 @@ def test_fork(url, fence, driver):
                 traceback.print_exc()
                 os._exit(1)
         assert os.waitpid(child, 0)[1] == 0
-        first = lease._deadline
-        eventually(lambda: lease._deadline > first)
+        first = lease._grant.deadline
+        eventually(lambda: lease._grant.deadline > first)
 
 
 def test_threads_of_the_block_are_not_guarded(engine):

@@ -1,0 +1,94 @@
+"""Which leases the running code holds. Tasks and greenlets inherit them, threads do not."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import os
+import sys
+import threading
+import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from ._lease import Lease
+
+_held: contextvars.ContextVar[tuple[Lease, ...]] = contextvars.ContextVar("fencegate", default=())
+
+
+def held() -> tuple[Lease, ...]:
+    """The leases of this thread or task, from its `with` blocks. Threads that it starts inherit none."""
+    leases = _open_blocks()
+    if len(leases) < 2:
+        return leases
+    return tuple(
+        lease
+        for place, lease in enumerate(leases)
+        if not any(newer._replaces(lease) for newer in leases[place + 1 :])
+    )
+
+
+@contextmanager
+def unguarded() -> Iterator[None]:
+    """Runs a block without the current locks. Start schedulers and workers that outlive a lock in it."""
+    with holding(()):
+        yield
+
+
+@contextmanager
+def holding(leases: tuple[Lease, ...]) -> Iterator[None]:
+    """Runs a block with exactly these leases."""
+    before = _held.set(leases)
+    try:
+        yield
+    finally:
+        _held.reset(before)
+
+
+def begin_block(lease: Lease) -> None:
+    leases = _open_blocks()
+    lease._holder = holder = current()
+    # A scheduler that was woken inside a lock passes that lock on to all of its later jobs.
+    lease._outlived = tuple(other for other in leases if other._holder != holder and other._was_given_back)
+    _held.set((*leases, lease))
+    if "gevent" in sys.modules:
+        _let_greenlets_inherit()
+
+
+def end_block(lease: Lease) -> None:
+    lease._ended_elsewhere = lease._holder != current()
+    _held.set(tuple(other for other in _held.get() if other is not lease))
+
+
+def _open_blocks() -> tuple[Lease, ...]:
+    """Leaves out own leases whose blocks ended in another context: the event loop closes generators there."""
+    leases = _held.get()
+    return leases and tuple(
+        lease for lease in leases if not (lease._ended_elsewhere and lease._holder == current())
+    )
+
+
+def current() -> object:
+    """The running task, or else the thread. Tasks and forks have their parent's leases, but hold none."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:
+        task = None
+    # The numbers of tasks and threads are used again.
+    return os.getpid(), weakref.ref(task or threading.current_thread())
+
+
+@functools.cache
+def _let_greenlets_inherit() -> None:
+    sys.modules["gevent"].Greenlet.add_spawn_callback(_inherit)
+
+
+def _inherit(greenlet: Any) -> None:
+    # After monkey patching, a thread is a greenlet. The workers of a thread pool outlive the lock.
+    is_thread = isinstance(getattr(greenlet._run, "__self__", None), threading.Thread)
+    if (leases := held()) and not is_thread:
+        greenlet.gr_context = (greenlet.gr_context or contextvars.Context()).copy()
+        greenlet.gr_context.run(_held.set, leases)

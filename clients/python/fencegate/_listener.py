@@ -1,0 +1,65 @@
+"""Notifications of releases. They only end a waiter's pause early: it polls in any case."""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+
+from ._database import REQUEST_TIMEOUT, Database
+from ._errors import logger, message
+from ._threads import clock, in_thread
+
+# Shorter than the 5 seconds for which `drop database` waits.
+IDLE_TIMEOUT = 2.0
+PING_INTERVAL = 10.0
+RECONNECT_PAUSE = 5.0
+
+
+class Listener:
+    """One connection that listens while this process waits for locks."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._waiters: dict[str, Callable[[], None]] = {}
+        self._running = threading.Lock()
+        self._used = clock()
+
+    @contextmanager
+    def subscribed(self, nonce: str, wake: Callable[[], None]) -> Iterator[None]:
+        """Subscribe before asking, so that no release is missed in between."""
+        key = hashlib.sha256(nonce.encode()).hexdigest()[:16]  # fencegate.wake_key
+        self._waiters[key] = wake
+        try:
+            yield
+        finally:
+            del self._waiters[key]
+
+    def start(self) -> None:
+        """Called before each pause."""
+        self._used = clock()
+        if self._running.acquire(blocking=False):
+            in_thread(self._run, "fencegate listener")
+
+    def _run(self) -> None:
+        try:
+            with closing(self._database.open()) as connection:
+                if not connection.is_direct:
+                    return  # A pooler passes no notifications on. The thread is never started again.
+                connection.listen("fencegate", self._notify, REQUEST_TIMEOUT)
+                pinged = clock()
+                while clock() < self._used + IDLE_TIMEOUT or self._waiters:
+                    connection.receive(0.5)
+                    if clock() > pinged + PING_INTERVAL:
+                        connection.ask("select", None, REQUEST_TIMEOUT)
+                        pinged = clock()
+        except Exception as error:
+            logger.info("waiting for locks without notifications: %s", message(error))
+            time.sleep(RECONNECT_PAUSE)
+        self._running.release()
+
+    def _notify(self, key: str) -> None:
+        if wake := self._waiters.get(key):
+            wake()

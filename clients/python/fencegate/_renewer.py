@@ -1,0 +1,156 @@
+"""One thread renews all leases of a client, in batches. An orderly exit releases them."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+import weakref
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from ._connection import keep_watchdog
+from ._errors import logger, message
+from ._threads import Worker, clock
+
+if TYPE_CHECKING:
+    from ._service import Grant, LockService
+
+MAX_BATCH = 500
+# Timers stop while the machine sleeps, so the thread reads the clock at least this often.
+MAX_PAUSE = 0.25
+EXIT_TIMEOUT = 5.0
+
+_all: weakref.WeakSet[Renewer] = weakref.WeakSet()
+is_exiting = False
+
+
+class Renewer:
+    """Renews a lease after a third of its ttl, and after a failure every twentieth."""
+
+    def __init__(self, service: LockService) -> None:
+        self._service, self._process = service, os.getpid()
+        self._due: dict[Grant, float] = {}
+        self._worker = Worker(self._step, lambda: self._due)
+        _all.add(self)
+
+    def add(self, grant: Grant) -> None:
+        # The lease of another lock service has no ttl, and is here only to be released at the exit.
+        self._due[grant] = due = grant.deadline - grant.ttl * 2 / 3 if grant.ttl < float("inf") else grant.ttl
+        self._worker.start()
+        if due < clock() + MAX_PAUSE:
+            self._worker.wake()
+
+    def remove(self, grant: Grant) -> None:
+        grant.is_over = True
+        self._due.pop(grant, None)
+
+    def renew(self, grant: Grant, timeout: float, *, in_background: bool) -> bool:
+        """Renews one lease now, and returns whether that worked."""
+        sent = clock()
+        try:
+            is_renewed = self._service.renew(grant, timeout, in_background=in_background)
+        except Exception as error:
+            self._failed([grant], error)
+            return False
+        if is_renewed:
+            self._renewed(grant, sent)
+        elif not grant.is_over:  # Otherwise it was released meanwhile.
+            self.remove(grant)
+            logger.error("the lock %r was lost", grant.name)
+        return is_renewed
+
+    def _step(self) -> float | None:
+        schedule, now = self._due.copy(), clock()
+        if not schedule:
+            return None
+        keep_watchdog()
+        if (first := min(schedule.values())) > now:
+            return min(first - now, MAX_PAUSE)
+        # Those that are due soon join the batch.
+        soon = [grant for grant, due in schedule.items() if due <= now + min(grant.ttl / 25, 1)]
+        grants = sorted(filter(self._is_wanted, soon), key=schedule.__getitem__)
+        # A request that hangs has to leave time for another one, for the shortest lease, too.
+        timeout = min(max(min(grant.ttl for grant in schedule) / 4, 1), 10)
+        rest = []
+        for start in range(0, len(grants), MAX_BATCH):
+            rest += self._renew_batch(grants[start : start + MAX_BATCH], timeout)
+        end = clock() + MAX_PAUSE
+        for grant in rest:
+            if not grant.is_over:
+                self.renew(grant, timeout, in_background=True)
+            if clock() > end:  # A fence whose row is locked may not hold up the next batch.
+                break
+        return 0
+
+    def _is_wanted(self, grant: Grant) -> bool:
+        if not grant.is_over:
+            if grant.owner and grant.owner() is None:
+                remedy = "keep the lease that acquire() returns, or use `with`"
+                logger.warning("the lock %r ends: its lease was garbage collected; %s", grant.name, remedy)
+            elif clock() >= grant.limit:
+                logger.error("the lock %r is no longer renewed: it was held for max_hold", grant.name)
+            else:
+                return True
+        self.remove(grant)
+        return False
+
+    def _renew_batch(self, grants: Sequence[Grant], timeout: float) -> list[Grant]:
+        """Returns those that need a request of their own."""
+        sent = clock()
+        try:
+            renewed = self._service.renew_many(grants, timeout)
+        except Exception as error:
+            self._failed(grants, error)
+            return []
+        for grant in renewed:
+            self._renewed(grant, sent)
+        return [grant for grant in grants if grant not in renewed]
+
+    def _renewed(self, grant: Grant, sent: float) -> None:
+        grant.deadline = max(grant.deadline, sent + grant.ttl)
+        grant.is_overdue = False
+        self._schedule(grant, sent + grant.ttl / 3)
+
+    def _failed(self, grants: Sequence[Grant], error: Exception) -> None:
+        now = clock()
+        for grant in grants:
+            self._schedule(grant, now + grant.ttl / 20)
+            if grant.deadline <= now and not grant.is_overdue:
+                grant.is_overdue = True
+                logger.error(
+                    "the lock %r may be lost: it was not renewed in time: %s", grant.name, message(error)
+                )
+        if alive := [grant for grant in grants if grant.deadline > now]:
+            first = min(alive, key=lambda grant: grant.deadline)
+            logger.warning(
+                "could not renew the lock %r, which lasts for %.1f more seconds%s: %s",
+                first.name,
+                first.deadline - now,
+                f", and {len(alive) - 1} others" if len(alive) > 1 else "",
+                message(error),
+            )
+
+    def _schedule(self, grant: Grant, due: float) -> None:
+        if grant in self._due:  # A forked process does not renew the leases of its parent.
+            self._due[grant] = due
+
+    def release_all(self, end: float) -> None:
+        has_crashed = hasattr(sys, "last_value")
+        for grant in list(self._due) if self._process == os.getpid() else ():
+            if clock() < end and not grant.is_over:
+                self.remove(grant)
+                self._service.release(grant, failed=has_crashed or grant.is_running_job, at_exit=True)
+
+
+@atexit.register
+def _release_at_exit() -> None:
+    global is_exiting
+    is_exiting, end = True, clock() + EXIT_TIMEOUT
+    for renewer in list(_all):
+        try:
+            renewer.release_all(end)
+        except Exception as error:
+            logger.warning(
+                "could not release the locks at the exit, they end with their ttl: %s", message(error)
+            )

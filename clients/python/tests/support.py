@@ -1,0 +1,98 @@
+"""What several files of tests share."""
+
+import contextlib
+import os
+import select
+import socket
+import subprocess
+import sys
+import threading
+import urllib.parse
+import uuid
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import sqlalchemy as sa
+from conftest import URL
+from sqlalchemy.ext.asyncio import create_async_engine
+
+ROOT = Path(__file__).parents[3]
+sys.path.append(str(ROOT / "clients"))
+
+# The fixtures `sql` and `steal`.
+Sql = Callable[..., Any]
+Steal = Callable[[str], None]
+
+
+def make_engine(driver: str = "psycopg", *, autocommit: bool = False, url: str = URL) -> Any:
+    """Its pool has one connection, so each user gets what the last one has left behind."""
+    create = create_async_engine if driver in ("asyncpg", "psycopg_async") else sa.create_engine
+    options = {"isolation_level": "AUTOCOMMIT"} if autocommit else {}
+    address = url.replace("postgres:", f"postgresql+{driver}:")
+    return create(address, pool_size=1, max_overflow=0, future=True, **options)
+
+
+def pay(engine: Any, number: int = 7) -> None:
+    with engine.begin() as connection:
+        connection.exec_driver_sql(f"update invoice set paid = true where id = {number}")
+
+
+def python(program: str, **variables: str) -> "subprocess.Popen[str]":
+    command, pipe = [sys.executable, "-u", "-c", program], subprocess.PIPE
+    return subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=os.environ | variables)
+
+
+def command(*arguments: str, url: str = URL) -> "subprocess.CompletedProcess[str]":
+    words = [sys.executable, "-m", "fencegate", *arguments]
+    return subprocess.run(words, capture_output=True, text=True, env=os.environ | {"DATABASE_URL": url})
+
+
+def new_database() -> str:
+    name = f"test_{uuid.uuid4().hex}"
+    with psycopg.connect(URL, autocommit=True) as connection:
+        connection.execute(f"create database {name}")
+    return f"{URL.rpartition('/')[0]}/{name}"
+
+
+class Network:
+    """A proxy to a server of the tests. Its connections can go silent, as behind a forgetful NAT."""
+
+    def __init__(self, url: str = URL) -> None:
+        address = urllib.parse.urlsplit(url)
+        self._server = address.hostname, address.port
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.url = url.replace(f":{address.port}", f":{self._listener.getsockname()[1]}")
+        self.connections: list[socket.socket] = []
+        self._silent: set[socket.socket] = set()
+        self.is_down = False
+        # The connection is closed in place of the answer to the next request with this text.
+        self.loses_answer_to: bytes | None = None
+        threading.Thread(target=self._serve, daemon=True).start()
+
+    def silence(self) -> None:
+        self._silent.update(self.connections)
+
+    @contextlib.contextmanager
+    def cut_off(self) -> Iterator[None]:
+        self.is_down = True
+        self.silence()
+        yield
+        self.is_down = False
+
+    def _serve(self) -> None:
+        near, _ = self._listener.accept()
+        threading.Thread(target=self._serve, daemon=True).start()
+        self.connections.append(near)
+        loses_answer = False
+        with contextlib.suppress(OSError), near, socket.create_connection(self._server) as far:
+            while not (self.is_down and near not in self._silent):
+                source = select.select([near, far], [], [])[0][0]
+                data = source.recv(65536)
+                if not data or (loses_answer and source is far):
+                    return
+                if self.loses_answer_to and self.loses_answer_to in data:
+                    loses_answer, self.loses_answer_to = True, None
+                if near not in self._silent:
+                    (far if source is near else near).sendall(data)

@@ -1,0 +1,230 @@
+"""The client's own connections, its renewer, and the end of a process."""
+
+import ctypes
+import gc
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import psycopg
+import pytest
+import sqlalchemy as sa
+from conftest import URL, eventually
+from support import Network, Sql, make_engine, python
+
+import fencegate
+from fencegate import Client, LockHeld, _acquisition
+
+DRIVERS = ["psycopg", "psycopg2", "psycopg_async", "asyncpg"]
+HELD = "select count(*) from fencegate.fences where held and starts_with(name, %s)"
+
+
+def test_many_locks_share_a_few_connections_and_one_thread(fence: str, sql: Sql) -> None:
+    network, threads = Network(), len(os.listdir("/proc/self/task"))
+    locks = Client(network.url)
+    with ThreadPoolExecutor(20) as pool:
+        leases = list(pool.map(lambda n: locks.lock(f"{fence}:{n}", ttl=6).acquire(), range(300)))
+    deadlines = [lease._grant.deadline for lease in leases]
+    with psycopg.connect(URL) as slow:  # One row that is locked holds up no other renewal.
+        slow.execute("select from fencegate.current_token where name = %s for update", [f"{fence}:0"])
+        eventually(lambda: all(a._grant.deadline > b for a, b in zip(leases[1:], deadlines[1:], strict=True)))
+    assert not any(lease.lost for lease in leases[1:])
+    assert len(network.connections) <= 6  # The request for the locked row may have been cut.
+    assert len(os.listdir("/proc/self/task")) < threads + 12
+    assert all(lease.release() for lease in leases)
+    assert sql(HELD, fence) == 0
+
+
+def test_silent_connections_are_replaced(fence: str) -> None:
+    def check(driver: str) -> None:
+        network = Network()
+        locks = Client(make_engine(driver, url=network.url))
+        with locks.lock(fence + driver, ttl=4) as lease:
+            for _ in range(2):  # First the renewer opens its connection.
+                deadline = lease._grant.deadline
+                eventually(lambda: lease._grant.deadline > deadline)  # noqa: B023
+                assert not lease.lost
+                network.silence()
+            assert locks.lock(fence + driver + "free", wait=0).acquire().release()
+
+    with ThreadPoolExecutor(len(DRIVERS)) as pool:
+        list(pool.map(check, DRIVERS))
+
+
+def test_lock_works_after_a_time_limit(fence: str, sql: Sql) -> None:
+    """The interrupted request is granted later, and the client gives that lease back."""
+    locks = Client(URL)
+    locks.lock(fence).acquire().release()
+
+    def interrupt(*_: object) -> None:
+        raise KeyError
+
+    before = signal.signal(signal.SIGALRM, interrupt)
+    with psycopg.connect(URL) as slow, pytest.raises(KeyError):
+        slow.execute("select from fencegate.current_token where name = %s for update", [fence])
+        signal.setitimer(signal.ITIMER_REAL, 0.3)
+        locks.lock(fence, ttl=600).acquire()
+    signal.signal(signal.SIGALRM, before)
+    eventually(lambda: sql("select number > 1 and not held from fencegate.fences where name = %s", fence))
+    assert locks.lock(fence, wait=0).acquire().release()
+
+
+def test_fork_that_calls_no_hooks(fence: str) -> None:
+    """uWSGI forks in C."""
+    network = Network()
+    locks = Client(network.url)
+    locks.lock(fence).acquire().release()
+    child = ctypes.PyDLL(None).fork()
+    if child == 0:
+        os._exit(0 if locks._service.database._requests.get()._idle == [] else 1)
+    assert os.waitpid(child, 0)[1] == 0
+    locks.lock(fence).acquire().release()
+    assert len(network.connections) == 1
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_notification_ends_a_pause(
+    fence: str, driver: str, sql: Sql, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pause = _acquisition.Acquisition.pause
+    monkeypatch.setattr(_acquisition.Acquisition, "pause", lambda self, _: pause(self, 40))
+    network = Network()
+    locks = Client(make_engine(driver, url=network.url))
+    listeners = "select count(*) from pg_stat_activity where query ilike 'listen%%' and state = 'idle'"
+    eventually(lambda: sql(listeners) == 0)
+    with ThreadPoolExecutor() as pool:
+        with Client(URL).lock(fence):
+            waiter = pool.submit(locks.lock(fence).acquire)
+            eventually(lambda: sql(listeners) == 1)
+            sql("update fencegate.waiter set expires_at = now() + '1 min' where fence = %s", fence)
+        assert waiter.result(timeout=20).release()
+    network.silence()
+    sql("select pg_terminate_backend(pid) from pg_stat_activity where query ilike 'listen%%'")
+
+
+@pytest.mark.parametrize("is_pooled", [False, True], ids=["direct", "PgBouncer"])
+def test_waiters_with_serializable_as_default(fence: str, sql: Sql, is_pooled: bool) -> None:
+    url = os.environ["PGBOUNCER_URL"] if is_pooled else URL
+    reconnect = "select count(pg_terminate_backend(pid)) from pg_stat_activity where client_port is not null"
+    reconnect += " and pid <> pg_backend_pid()"
+
+    def work(_: int) -> None:
+        locks = Client(url)
+        for _ in range(5):
+            with locks.lock(fence):
+                time.sleep(0.005)
+
+    sql("alter database postgres set default_transaction_isolation = serializable")
+    try:
+        sql(reconnect)
+        with ThreadPoolExecutor(6) as pool:
+            list(pool.map(work, range(6)))
+    finally:
+        sql("alter database postgres reset default_transaction_isolation")
+        sql(reconnect)
+    assert sql("select number from fencegate.fences where name = %s", fence) == 30
+
+
+def test_listeners_and_errors_of_the_engine_apply(fence: str, sql: Sql) -> None:
+    engine = make_engine()
+    sa.event.listen(engine, "connect", lambda driver, _: driver.execute(f"set application_name = '{fence}'"))
+    with Client(engine).lock(fence):
+        assert sql("select count(*) from pg_stat_activity where application_name = %s", fence) == 1
+    assert engine.dialect.server_version_info is None  # Its own first connection initializes it.
+    with pytest.raises(sa.exc.OperationalError, match="does not exist"):
+        Client(make_engine(url=URL + "_missing")).lock(fence).acquire()
+
+
+def test_django_with_assume_role_drops_its_test_database(tmp_path: Path, sql: Sql) -> None:
+    sql("drop role if exists web, web_owner")
+    sql("create role web_owner createdb; create role web login noinherit in role web_owner")
+    address = urllib.parse.urlsplit(URL)
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "web", "USER": "web"}
+    database |= {"HOST": address.hostname, "PORT": address.port, "OPTIONS": {"assume_role": "web_owner"}}
+    (tmp_path / "settings.py").write_text(f"SECRET_KEY = 'x'\nDATABASES = {{'default': {database!r}}}")
+    (tmp_path / "test_lock.py").write_text(f"""
+import subprocess, sys, fencegate
+from django.db import connection
+from django.test import TransactionTestCase
+locks = fencegate.Client(connection)
+class Case(TransactionTestCase):
+    def test_lock(self):
+        subprocess.run([sys.executable, "-m", "fencegate", "migrate", "{URL.rpartition("/")[0]}/test_web"])
+        import psycopg
+        with psycopg.connect("{URL.rpartition("/")[0]}/test_web") as admin:
+            admin.execute("grant usage on schema fencegate to web_owner")
+        with locks.lock("web"):
+            connection.cursor().execute("select 1")
+""")
+    words = [sys.executable, "-m", "django", "test", "--noinput", "--settings=settings"]
+    result = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True)
+    assert (result.returncode, "Ran 1 test" in result.stderr) == (0, True), result.stderr
+
+
+@pytest.mark.parametrize(("ending", "outcomes"), [("sys.exit()", 0), ("1/0", 1)])
+def test_exit_releases(fence: str, sql: Sql, ending: str, outcomes: int) -> None:
+    program = f"""
+import sys, fencegate
+def main():
+    lease = fencegate.Client({URL!r}).lock({fence!r}, ttl=600).acquire()
+    print(lease.token.number)
+    {ending}
+main()
+"""
+    assert python(program).communicate()[0] == "1\n"
+    assert sql(HELD, fence) == 0
+    assert (
+        sql("select count(*) from fencegate.history where fence = %s and outcome = 'failed'", fence)
+        == outcomes
+    )
+
+
+def test_dropped_lease_is_reported(fence: str, caplog: pytest.LogCaptureFixture) -> None:
+    Client(URL).lock(fence, ttl=1).acquire()
+    gc.collect()
+    eventually(lambda: f"{fence!r} ends: its lease was garbage collected" in caplog.text)
+
+
+def test_lock_that_waits_for_itself(
+    fence: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Client(URL).lock(fence), pytest.raises(LockHeld, match="already holds"):
+        Client(make_engine()).lock(fence).acquire()
+    monkeypatch.setattr(_acquisition, "SELF_WAIT_WARNING", 0)
+    lease = Client(URL).lock(fence).acquire()
+
+    def release_after_the_warning() -> None:
+        eventually(lambda: "may never end" in caplog.text, 20)
+        lease.release()
+
+    threading.Thread(target=release_after_the_warning).start()
+    assert Client(URL).lock(fence, wait=25).acquire().release()
+
+
+def test_lock_held_names_the_holder(fence: str, sql: Sql) -> None:
+    lease = Client(URL).lock(fence).acquire()
+    with pytest.raises(LockHeld, match=rf"{os.uname().nodename}.*{os.getpid()}.*for \d+ more seconds"):
+        Client(URL).lock(fence, wait=0).acquire()
+    lease.release()
+    sql("select fencegate.take(%s, service => 'consul')", fence)
+    with pytest.raises(LockHeld, match=r"through consul .*force_release"):
+        Client(URL).lock(fence, wait=0.1).acquire()
+
+
+def test_refused_writes_are_reported(fence: str, sql: Sql) -> None:
+    locks = Client(URL)
+    lease = locks.lock(fence).acquire()
+    lease.release()
+    for _ in range(3):
+        with pytest.raises(fencegate.LeaseLost), psycopg.connect(URL) as connection:
+            lease.enter(connection)
+    count = (
+        "select sum(count) from fencegate.rejections where fence = %s and presented = 1 and reason = 'stale'"
+    )
+    eventually(lambda: sql(count, fence) == 3)

@@ -1,0 +1,169 @@
+"""Leases from gateways on real etcd and ZooKeeper, and the lease of `fencegate run`."""
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+import traceback
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from conftest import URL, eventually
+from support import ROOT, Network, Sql, make_engine, pay
+
+import fencegate
+from fencegate import Client, LeaseLost, LockHeld
+
+Variables = dict[str, str]
+pytestmark = pytest.mark.usefixtures("unpaid")
+PAID = "select array_agg(id) from invoice where paid"
+
+
+@pytest.fixture(scope="module")
+def gateways() -> Iterator[Variables]:
+    from servers import Servers
+
+    with Servers() as servers:
+        etcd, zookeeper = servers.etcd()["LOCKS_URL"], servers.zookeeper()["LOCKS_URL"]
+        variables = servers.credentials() | servers.gateway("secure", URL, etcd, True)
+        for name, locks in (("etcd", etcd), ("zookeeper", zookeeper), ("other zookeeper", zookeeper)):
+            variables |= servers.gateway(name, URL, locks, False)
+        yield variables
+
+
+@pytest.mark.parametrize("service", ["etcd", "zookeeper"])
+def test_lock(gateways: Variables, service: str, fence: str, sql: Sql) -> None:
+    engine, name = make_engine(), f"{fence} ä?#%"
+    locks = Client(engine, gateway=gateways[service])
+    with pytest.raises(LeaseLost), locks.lock(name, ttl=3) as lease:
+        row = "select service || ' ' || number from fencegate.fences where name = %s"
+        assert sql(row, name) == f"{service} {lease.token.number}"
+        deadline = lease._grant.deadline
+        eventually(lambda: lease._grant.deadline > deadline)
+        pay(engine, 1)
+        with ThreadPoolExecutor() as pool, pytest.raises(LockHeld):
+            pool.submit(locks.lock(name, wait=0.1).acquire).result()
+        sql("select fencegate.force_release(%s)", name)
+        pay(engine, 2)
+    assert sql(PAID) == [1]
+
+
+def test_rules_for_http_clients(gateways: Variables) -> None:
+    job = [sys.executable, ROOT / "clients/python/tests/http_job.py"]
+    words = [ROOT / "tools/test-http-client", gateways["etcd"], *job]
+    result = subprocess.run(words, capture_output=True, text=True, env=os.environ | {"TTL": "2"})
+    assert (result.returncode, result.stdout.count("passed  ")) == (0, 6), result.stdout
+
+
+def test_renewal_follows_the_gateway_that_granted_the_lease(gateways: Variables, fence: str) -> None:
+    network = Network(gateways["zookeeper"])
+    locks = Client(gateway=[network.url, gateways["other zookeeper"]])
+    with locks.lock(fence, ttl=4) as lease, network.cut_off():
+        deadline = lease._grant.deadline
+        eventually(lambda: lease._grant.deadline > deadline, 10)
+
+
+def test_several_names_are_given_back(gateways: Variables, fence: str) -> None:
+    locks, first, second = Client(gateway=gateways["etcd"]), fence + "1", fence + "2"
+    blocker = locks.lock(second).acquire()
+    with pytest.raises(LockHeld):
+        locks.lock(second, first, wait=0).acquire()
+    with ThreadPoolExecutor() as pool:
+        # The first name is renewed while the client waits for the second one.
+        waiter = pool.submit(locks.lock(second, first, ttl=2, wait=30).acquire)
+        assert not blocker.wait(3)
+        with pytest.raises(LockHeld):
+            locks.lock(first, wait=0).acquire()
+        blocker.release()
+        lease = waiter.result()
+    assert lease.token == f"{lease.tokens[second]} {lease.tokens[first]}"
+    assert lease.release()
+
+
+def test_lost_answer_to_a_release(gateways: Variables, fence: str) -> None:
+    network = Network(gateways["etcd"])
+    lease = Client(gateway=network.url).lock(fence).acquire()
+    network.loses_answer_to = b"DELETE"
+    assert lease.release()
+    assert network.loses_answer_to is None
+
+
+def test_cancelled_waiter_keeps_no_lease(gateways: Variables, fence: str) -> None:
+    locks = Client(gateway=gateways["etcd"])
+
+    async def wait() -> None:
+        async with Client(gateway=gateways["etcd"]).lock(fence, ttl=600):
+            pass
+
+    async def main() -> None:
+        async with locks.lock(fence):
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(wait(), 0.5)
+        async with locks.lock(fence, wait=20):
+            pass
+
+    asyncio.run(main())
+
+
+def test_key_tls_and_a_gateway_that_is_down(gateways: Variables, fence: str) -> None:
+    url, key, authority = gateways["secure"], gateways["GATEWAY_API_KEY"], gateways["GATEWAY_CA"]
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        down = f"https://127.0.0.1:{closed.getsockname()[1]}"
+        locks = Client(gateway=[down, url], api_key=key + "\n", ssl=authority)
+        for _ in range(2):
+            assert locks.lock(fence, wait=0).acquire().release()
+        failures = {
+            "does not answer": Client(gateway=down, api_key=key),
+            "is not trusted": Client(gateway=url, api_key=key),
+            "401 unauthenticated": Client(gateway=url, api_key=key + "x", ssl=authority),
+        }
+        for cause, client in failures.items():
+            with pytest.raises(fencegate.Error, match=cause) as caught:
+                client.lock(fence, wait=0).acquire()
+            frames = caught.value.__traceback__.tb_next
+            assert key not in "".join(
+                traceback.TracebackException(None, caught.value, frames, capture_locals=True).format()
+            )
+    for address in ("localhost:7411", "https://me:secret@localhost", "http://localhost:secret"):
+        with pytest.raises(ValueError, match="write https://HOST:PORT") as refused:
+            Client(gateway=address)
+        assert "secret" not in str(refused.value)
+
+
+def test_job_shares_the_lease_of_run(fence: str, sql: Sql) -> None:
+    """Its threads still take turns, and the job does not release the lease."""
+    from servers import fencegate as program
+
+    job = f"""
+import concurrent.futures, time, fencegate, psycopg
+locks, inside = fencegate.Client({URL!r}), []
+def work(_):
+    with locks.lock({fence!r}, "{fence}-own", wait=20) as lease, psycopg.connect({URL!r}) as connection:
+        inside.append(1)
+        time.sleep(0.05)
+        lease.enter(connection)
+        print(lease.tokens[{fence!r}].number, len(inside))
+        inside.pop()
+list(concurrent.futures.ThreadPoolExecutor().map(work, range(2)))
+def alone(_):
+    with locks.lock({fence!r}, wait=20):
+        inside.append(1)
+        time.sleep(0.05)
+        print(len(inside))
+        inside.pop()
+list(concurrent.futures.ThreadPoolExecutor().map(alone, range(2)))
+"""
+    result = subprocess.run(
+        [program(), "run", fence, "--", sys.executable, "-c", job], capture_output=True, text=True
+    )
+    assert (result.returncode, result.stdout.split()) == (0, ["1"] * 6), result.stderr
+    assert sql("select count(*) from fencegate.fences where held and starts_with(name, %s)", fence) == 0
+
+
+def test_lease_of_run_in_another_database_is_not_adopted(fence: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FENCEGATE_LEASES", f"{fence}/7-{'0' * 32}/odd")
+    with Client(URL).lock(fence) as lease:
+        assert lease.token.number == 1

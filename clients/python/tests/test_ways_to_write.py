@@ -1,0 +1,475 @@
+"""The table of ways to write. Each runs without a lock, with a held one, and with a lost one.
+
+The table `written` is not protected, so only the client's guard can refuse a write. The rows decide.
+"""
+
+import asyncio
+import contextlib
+import contextvars
+import io
+import os
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import psycopg
+import psycopg2.extras
+import pytest
+import sqlalchemy as sa
+from conftest import URL, eventually
+from psycopg import sql as compose
+from sqlalchemy.orm import Session
+from support import make_engine
+from test_django import connection as django_connection
+from test_django import transaction as django_transaction
+
+from fencegate import Client, LeaseLost
+
+INSERT = "insert into written values (1)"
+COPY = "copy written from stdin"
+OBJECTS = """
+    drop table if exists written, indexed cascade;
+    create table written (n int);
+    create table indexed (n int);
+    create materialized view refreshed as select 1 n with no data;
+    create or replace function write_row() returns int language sql
+        as 'insert into written values (1) returning n';
+    create or replace procedure write_and_commit() language plpgsql
+        as $$ begin commit; insert into written values (1); commit; end $$"""
+RESET = """
+    delete from written; drop table if exists made; drop index if exists made_index;
+    refresh materialized view refreshed with no data"""
+CHANGES = """
+    select (select count(*) from written) + (to_regclass('made') is not null)::int
+           + (to_regclass('made_index') is not null)::int
+           + (select relispopulated::int from pg_class where relname = 'refreshed')"""
+
+STATEMENTS = {
+    "insert": INSERT,
+    "comment first": f"/* select */ -- select\n{INSERT}",
+    "nested comment": f"/* a /* select */ b */ {INSERT}",
+    "function": "select write_row()",
+    "function in values": "values (write_row())",
+    "writing with": f"with w as ({INSERT} returning n) select * from w",
+    "select into": "select 1 n into made",
+    "create table": "create table made (n int)",
+    "explain analyze": "explain analyze create table made as select 1",
+    "refresh": "refresh materialized view refreshed",
+    "do": f"do $$ begin {INSERT}; end $$",
+}
+SCRIPTS = {
+    "after a query": f"select 1; {INSERT}",
+    "after set": f"set local work_mem = '5MB'; {INSERT}",
+    "after commit": f"select 1; commit; {INSERT}",
+    "after a hidden commit": f"select ';--', $a$ ' $a$, e'\\''; /* ; */ commit; {INSERT}",
+    "own transaction": f"begin; {INSERT}; commit",
+}
+ONLY_IN_AUTOCOMMIT = {
+    "procedure that commits": "call write_and_commit()",
+    "do that commits": f"do $$ begin commit; {INSERT}; end $$",
+    "index concurrently": "create index concurrently made_index on indexed (n)",
+}
+
+Way = Callable[[Any], object]
+AsyncWay = Callable[[Any], Awaitable[object]]
+
+
+def copy(connection: Any) -> None:
+    with connection.cursor().copy(COPY) as rows:
+        rows.write_row([1])
+
+
+def server_cursor(connection: Any) -> None:
+    with connection.cursor("named", withhold=True) as cursor:
+        cursor.execute("select write_row()")
+        cursor.fetchall()
+
+
+def pipeline(connection: Any) -> None:
+    with connection.pipeline() as sending:
+        connection.execute("select 1")
+        sending.sync()
+        connection.execute(INSERT)
+
+
+def transaction_block(connection: Any) -> None:
+    with connection.transaction():
+        connection.execute(INSERT)
+
+
+def with_connection(connection: Any) -> None:
+    with connection, connection.cursor() as cursor:
+        cursor.execute(INSERT)
+        cursor.execute(INSERT)
+        connection.rollback()
+        cursor.execute(INSERT)
+
+
+PSYCOPG: dict[str, Way] = {
+    "connection.execute": lambda c: c.execute(query=INSERT),
+    "prepared": lambda c: c.execute(INSERT, prepare=True),
+    "bytes": lambda c: c.execute(INSERT.encode()),
+    "composed": lambda c: c.execute(compose.SQL("insert into {} values (1)").format(compose.SQL("written"))),
+    "client cursor": lambda c: psycopg.ClientCursor(c).execute(INSERT),
+    "executemany": lambda c: c.cursor().executemany("insert into written values (%s)", iter([[1]])),
+    "stream": lambda c: list(c.cursor().stream("select write_row()")),
+    "copy": copy,
+    "server cursor": server_cursor,
+    "pipeline": pipeline,
+    "transaction block": transaction_block,
+}
+PSYCOPG2: dict[str, Way] = {
+    "dict cursor": lambda c: c.cursor(cursor_factory=psycopg2.extras.RealDictCursor).execute(INSERT),
+    "executemany": lambda c: c.cursor().executemany("insert into written values (%s)", iter([[1]])),
+    "execute_values": lambda c: psycopg2.extras.execute_values(
+        c.cursor(), "insert into written values %s", [[1]]
+    ),
+    "execute_batch": lambda c: psycopg2.extras.execute_batch(c.cursor(), INSERT, [None]),
+    "callproc": lambda c: c.cursor().callproc("write_row"),
+    "copy_from": lambda c: c.cursor().copy_from(io.StringIO("1\n"), "written"),
+    "copy_expert": lambda c: c.cursor().copy_expert(COPY, io.StringIO("1\n")),
+    "server cursor": server_cursor,
+    "with connection": with_connection,
+}
+
+
+async def async_copy(connection: Any) -> None:
+    async with connection.cursor().copy(COPY) as rows:
+        await rows.write_row([1])
+
+
+async def async_stream(connection: Any) -> None:
+    assert [row async for row in connection.cursor().stream("select write_row()")]
+
+
+async def async_server_cursor(connection: Any) -> None:
+    async with connection.cursor("named", withhold=True) as cursor:
+        await cursor.execute("select write_row()")
+        await cursor.fetchall()
+
+
+async def asyncpg_prepared(connection: Any) -> None:
+    await (await connection.prepare(INSERT)).fetch()
+
+
+async def asyncpg_cursor(connection: Any) -> None:
+    async with connection.transaction():
+        assert [row async for row in connection.cursor("select write_row()")]
+
+
+ASYNC_PSYCOPG: dict[str, AsyncWay] = {
+    "executemany": lambda c: c.cursor().executemany("insert into written values (%s)", [[1]]),
+    "copy": async_copy,
+    "stream": async_stream,
+    "server cursor": async_server_cursor,
+}
+ASYNCPG: dict[str, AsyncWay] = {
+    "fetchval": lambda c: c.fetchval("select write_row()"),
+    "fetchrow": lambda c: c.fetchrow("select write_row()"),
+    "executemany": lambda c: c.executemany("insert into written values ($1)", [[1]]),
+    "copy_records_to_table": lambda c: c.copy_records_to_table("written", records=[[1]]),
+    "copy_to_table": lambda c: c.copy_to_table("written", source=io.BytesIO(b"1\n")),
+    "copy_from_query": lambda c: c.copy_from_query("select write_row()", output=io.BytesIO()),
+    "prepared": asyncpg_prepared,
+    "cursor": asyncpg_cursor,
+}
+
+
+@pytest.fixture(scope="module")
+def objects() -> Iterator[None]:
+    with psycopg.connect(URL, autocommit=True) as connection:
+        connection.execute(OBJECTS)
+    yield
+    with psycopg.connect(URL, autocommit=True) as connection:
+        connection.execute("drop materialized view refreshed")
+
+
+class Judge:
+    """Runs each way three times, and collects what went wrong."""
+
+    def __init__(self, admin: psycopg.Connection[Any], fence: str) -> None:
+        self.admin, self.fence = admin, fence
+        self.faults: list[str] = []
+
+    def lose(self) -> None:
+        self.admin.execute("select fencegate.force_release(%s)", [self.fence])
+
+    @contextlib.contextmanager
+    def expecting(self, way: str, mode: str) -> Iterator[None]:
+        self.admin.execute(RESET)
+        error = None
+        try:
+            yield
+        except Exception as raised:
+            error = raised
+        (changes,) = self.admin.execute(CHANGES).fetchone()
+        is_right = (changes, type(error)) == ((0, LeaseLost) if mode == "lost" else (1, type(None)))
+        if not is_right:
+            self.faults.append(f"{way}, {mode}: {changes} changes, {error!r}")
+
+    def run(self, locks: Client, way: str, write: Callable[[], object]) -> None:
+        for mode in ("free", "held", "lost"):
+            block = contextlib.nullcontext() if mode == "free" else locks.lock(self.fence, wait=10)
+            with self.expecting(way, mode), block:
+                if mode == "lost":
+                    self.lose()
+                write()
+
+    async def run_async(self, locks: Client, way: str, write: Callable[[], Awaitable[object]]) -> None:
+        for mode in ("free", "held", "lost"):
+            with self.expecting(way, mode):
+                async with contextlib.nullcontext() if mode == "free" else locks.lock(self.fence, wait=10):
+                    if mode == "lost":
+                        self.lose()
+                    await write()
+
+
+@pytest.fixture
+def judge(objects: None, fence: str) -> Iterator[Judge]:
+    with psycopg.connect(URL, autocommit=True, options="-c synchronous_commit=off") as admin:
+        judge = Judge(admin, fence)
+        yield judge
+        # A session that has entered a fence must have left it.
+        assert admin.execute("select count(*) from pg_locks where locktype = 'advisory'").fetchone() == (0,)
+
+
+def statements(*, autocommit: bool, scripts: bool = True) -> dict[str, str]:
+    return STATEMENTS | (SCRIPTS if scripts else {}) | (ONLY_IN_AUTOCOMMIT if autocommit else {})
+
+
+@pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_sqlalchemy(judge: Judge, driver: str, autocommit: bool) -> None:
+    engine = make_engine(driver, autocommit=autocommit)
+    locks = Client(engine)
+
+    def by_engine(text: str) -> None:
+        with engine.begin() as connection:
+            connection.exec_driver_sql(text)
+
+    def by_driver(way: Way) -> None:
+        with contextlib.closing(engine.raw_connection()) as connection:
+            way(connection.driver_connection)
+            connection.commit()
+
+    def by_session() -> None:
+        with Session(engine) as session, session.begin():
+            session.execute(sa.text(INSERT))
+
+    for name, text in statements(autocommit=autocommit).items():
+        judge.run(locks, name, lambda: by_engine(text))  # noqa: B023
+    for name, way in (PSYCOPG if driver == "psycopg" else PSYCOPG2).items():
+        judge.run(locks, name, lambda: by_driver(way))  # noqa: B023
+    judge.run(locks, "session", by_session)
+    engine.dispose()
+    assert judge.faults == []
+
+
+@pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
+@pytest.mark.parametrize("driver", ["psycopg_async", "asyncpg"])
+def test_sqlalchemy_async(judge: Judge, driver: str, autocommit: bool) -> None:
+    engine = make_engine(driver, autocommit=autocommit)
+    locks = Client(engine)
+
+    async def by_engine(text: str) -> None:
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql(text)
+
+    async def by_driver(way: AsyncWay) -> None:
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql("set application_name = 'test'")  # It begins the transaction.
+            await way((await connection.get_raw_connection()).driver_connection)
+
+    async def main() -> None:
+        # SQLAlchemy prepares each statement for asyncpg, and that takes no scripts.
+        for name, text in statements(autocommit=autocommit, scripts=driver != "asyncpg").items():
+            await judge.run_async(locks, name, lambda: by_engine(text))  # noqa: B023
+        scripts = {name: lambda c, text=text: c.execute(text) for name, text in SCRIPTS.items()}
+        for name, way in (ASYNCPG | scripts if driver == "asyncpg" else ASYNC_PSYCOPG).items():
+            await judge.run_async(locks, name, lambda: by_driver(way))  # noqa: B023
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert judge.faults == []
+
+
+@pytest.mark.parametrize("autocommit", [False, True], ids=["atomic", "autocommit"])
+def test_django(judge: Judge, autocommit: bool) -> None:
+    locks = Client(django_connection)
+
+    def write(way: Way) -> None:
+        with contextlib.nullcontext() if autocommit else django_transaction.atomic():
+            way(django_connection)
+
+    ways: dict[str, Way] = {
+        name: lambda c, text=text: c.cursor().execute(text)
+        for name, text in statements(autocommit=autocommit).items()
+    }
+    ways |= {name: lambda c, way=way: way(c.connection) for name, way in PSYCOPG.items()}
+    ways |= {
+        "Django's copy": copy,
+        "callproc": lambda c: c.cursor().callproc("write_row"),
+        "iterator": lambda c: next(fetch(c.chunked_cursor())),
+    }
+
+    def fetch(cursor: Any) -> Iterator[object]:
+        with cursor:
+            cursor.execute("select write_row()")
+            rows = cursor.fetchall()
+        yield rows
+
+    for name, way in ways.items():
+        judge.run(locks, name, lambda: write(way))  # noqa: B023
+    assert judge.faults == []
+
+
+def failed_commit(connection: Any) -> None:
+    cursor = connection.cursor()
+    cursor.execute("create temp table once (n int unique deferrable initially deferred)")
+    cursor.execute("insert into once values (1), (1)")
+    with contextlib.suppress(connection.IntegrityError):
+        connection.commit()
+
+
+def two_phases(connection: Any) -> None:
+    connection.commit()
+    connection.tpc_begin("test")
+
+
+# Each one gives the token's lock up, in a transaction that has entered the fence.
+ENDINGS: dict[str, Way] = {
+    "commit": lambda c: c.commit(),
+    "rollback": lambda c: c.rollback(),
+    "failed commit": failed_commit,
+    "commit in SQL": lambda c: c.cursor().execute("commit"),
+    "commit and chain": lambda c: c.cursor().execute("commit and chain"),
+    "commit, then begin": lambda c: c.cursor().execute("select 1; commit; begin"),
+    "rollback to a savepoint": lambda c: c.cursor().execute("rollback to first"),
+    "two-phase transaction": two_phases,
+}
+
+
+@pytest.mark.parametrize("url", [URL, os.environ["PGBOUNCER_URL"]], ids=["direct", "PgBouncer"])
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_write_after_the_end_of_a_guarded_transaction(judge: Judge, driver: str, url: str) -> None:
+    engine = make_engine(driver, url=url)
+    locks = Client(engine)
+    for name, end in ENDINGS.items():
+        for mode in ("held", "lost"):
+            with judge.expecting(name, mode), locks.lock(judge.fence):
+                connection = engine.raw_connection()
+                try:
+                    if driver == "psycopg":
+                        connection.driver_connection.prepare_threshold = None
+                    connection.cursor().execute("savepoint first")
+                    connection.cursor().execute("select 1")
+                    end(connection.driver_connection)
+                    if mode == "lost" and name != "commit, then begin":
+                        judge.lose()
+                    elif mode == "lost":  # That transaction has entered again, and is disconnected.
+                        connection.cursor().execute("rollback and chain")
+                        judge.lose()
+                    connection.cursor().execute(INSERT)
+                    connection.tpc_commit() if end is two_phases else connection.commit()
+                finally:
+                    connection.invalidate()
+    assert judge.faults == []
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_write_that_waits_for_a_busy_pool(judge: Judge, driver: str) -> None:
+    engine = make_engine(driver)
+    locks = Client(engine)
+
+    def occupy(is_busy: threading.Event) -> None:
+        with engine.begin() as connection:
+            is_busy.set()
+            connection.exec_driver_sql("select pg_sleep(0.1)")
+
+    def write(text: str) -> None:
+        with ThreadPoolExecutor() as threads:
+            other = threads.submit(occupy, is_busy := threading.Event())
+            is_busy.wait()
+            try:
+                with engine.begin() as connection:
+                    connection.exec_driver_sql(text)
+            finally:
+                other.result()  # It holds no lock, and is never refused.
+
+    for name in ("insert", "function"):
+        judge.run(locks, name, lambda: write(STATEMENTS[name]))  # noqa: B023
+    assert judge.faults == []
+
+
+@pytest.mark.parametrize("driver", ["psycopg_async", "asyncpg"])
+def test_task_that_waits_for_a_busy_pool(judge: Judge, driver: str) -> None:
+    engine = make_engine(driver)
+    locks = Client(engine)
+
+    async def execute(text: str) -> None:
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql(text)
+
+    async def write() -> None:
+        other = contextvars.Context().run(asyncio.create_task, execute("select pg_sleep(0.1)"))
+        await asyncio.sleep(0)
+        try:
+            await execute(INSERT)
+        finally:
+            await other
+
+    async def main() -> None:
+        await judge.run_async(locks, "insert", write)
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert judge.faults == []
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"do $$ begin commit; perform pg_sleep(20); {INSERT}; end $$",
+        f"select 1; commit; select pg_sleep(20); {INSERT}",
+    ],
+    ids=["procedure", "script"],
+)
+def test_takeover_ends_a_statement_that_spans_transactions(judge: Judge, driver: str, text: str) -> None:
+    engine = make_engine(driver, autocommit=True)
+    sleeping = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'"
+
+    def take_over() -> None:
+        eventually(lambda: judge.admin.execute(sleeping).fetchone() == (1,))
+        judge.lose()
+
+    start = time.monotonic()
+    with judge.expecting("takeover", "lost"), ThreadPoolExecutor() as threads:
+        threads.submit(take_over)
+        with Client(engine).lock(judge.fence), engine.connect() as connection:
+            connection.exec_driver_sql(text)
+    assert judge.faults == []
+    assert time.monotonic() < start + 20
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_behind_a_pooler(judge: Judge, driver: str, caplog: pytest.LogCaptureFixture) -> None:
+    """A session cannot be guarded there, so its statement is checked at the start, with a warning."""
+    engine = make_engine(driver, autocommit=True, url=os.environ["PGBOUNCER_URL"])
+    locks = Client(engine)
+
+    def write(text: str) -> None:
+        with engine.connect() as connection:
+            if driver == "psycopg":
+                connection.connection.driver_connection.prepare_threshold = None
+            connection.exec_driver_sql(text)
+
+    for name in ("insert", "function", "do"):
+        judge.run(locks, name, lambda: write(STATEMENTS[name]))  # noqa: B023
+    assert "is checked only at its start" not in caplog.text
+    for name, text in ONLY_IN_AUTOCOMMIT.items():
+        judge.run(locks, name, lambda: write(text))  # noqa: B023
+    assert judge.faults == []
+    assert caplog.text.count("is checked only at its start") == len(ONLY_IN_AUTOCOMMIT)
