@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use crate::{
     error::LockHolder,
-    fence::{Fence, rejections::StoredRejection},
+    fence::{Fence, Holding, rejections::StoredRejection},
     lock::LockStatus,
     store::{RecordInfo, Version},
 };
@@ -69,6 +69,33 @@ pub struct HolderInfo {
     pub expires_in_ms: Option<u64>,
     /// Whether the lock was acquired by a program that does not use fencegate.
     pub external: bool,
+}
+
+/// One lease in the history of a fence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[non_exhaustive]
+pub struct HistoryEntry {
+    /// The fence.
+    pub fence: String,
+    /// Number of the lease's token.
+    pub number: String,
+    /// The holder's text for people.
+    pub label: String,
+    /// The lock service that the lease came from.
+    pub lock_service: String,
+    /// When the token was granted, as RFC 3339.
+    pub granted_at: Option<String>,
+    /// When the lease ended, as RFC 3339; null while it is held.
+    pub ended_at: Option<String>,
+    /// `held`, `released`, `failed`, `expired` or `forced`.
+    pub outcome: String,
+    /// The exit code of a job, if its holder reported one.
+    pub exit_code: Option<i32>,
+    /// Whether the lease was a job, which the history keeps however short it was.
+    pub job: bool,
+    /// When another client acquired the fence after this lease had expired, as RFC 3339.
+    pub taken_over_at: Option<String>,
 }
 
 /// A record in a list, without its value.
@@ -329,6 +356,23 @@ impl FenceStatus {
     }
 }
 
+impl From<Holding> for HistoryEntry {
+    fn from(holding: Holding) -> Self {
+        Self {
+            fence: holding.fence.to_string(),
+            number: holding.number.to_string(),
+            label: holding.label,
+            lock_service: holding.service,
+            granted_at: rfc3339(holding.granted_at),
+            ended_at: holding.ended_at.and_then(rfc3339),
+            outcome: holding.ending.as_str().into(),
+            exit_code: holding.exit_code,
+            job: holding.is_job,
+            taken_over_at: holding.taken_over_at.and_then(rfc3339),
+        }
+    }
+}
+
 impl From<RecordInfo> for RecordEntry {
     fn from(record: RecordInfo) -> Self {
         Self {
@@ -363,6 +407,6 @@ pub(crate) fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn rfc3339(time: OffsetDateTime) -> Option<String> {
+pub(crate) fn rfc3339(time: OffsetDateTime) -> Option<String> {
     time.format(&Rfc3339).ok()
 }

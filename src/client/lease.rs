@@ -13,6 +13,7 @@ use super::{
 use crate::{
     background_release,
     clock::Moment,
+    fence::Outcome,
     lease::{AcquireOptions, Lease, LeaseGrant, LeaseProvider, UNLIMITED_WAIT},
     lock::Term,
     name::{FenceName, NameError, RecordKey},
@@ -33,9 +34,19 @@ const UNDO_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
 struct LeaseAnswerBody {
+    fence: String,
     token: String,
     ttl: String,
     expires_in_ms: u64,
+}
+
+/// What an acquisition asks for beside its options.
+#[derive(Clone, Copy, Default)]
+struct LeaseKind {
+    /// How long the fence is reserved.
+    once: Option<Duration>,
+    /// The number of slots, of which one is acquired.
+    limit: Option<u32>,
 }
 
 impl Client {
@@ -71,11 +82,7 @@ impl Client {
         N: TryInto<FenceName>,
         N::Error: Into<NameError>,
     {
-        let fence = fence
-            .try_into()
-            .map_err(|error| ClientError::Request(error.into().to_string()))?;
-        let grant = self.acquire_grant(&fence, &options).await?;
-        Ok(Lease::start(self.clone(), grant))
+        self.start_lease(fence, options, LeaseKind::default()).await
     }
 
     /// Acquires a lease that renews itself, and reserves the fence: see [`Locks::acquire_once`](crate::Locks::acquire_once).
@@ -95,10 +102,42 @@ impl Client {
         N: TryInto<FenceName>,
         N::Error: Into<NameError>,
     {
+        let (once, limit) = (Some(once), None);
+        self.start_lease(fence, options, LeaseKind { once, limit }).await
+    }
+
+    /// Acquires one of `limit` slots, as a lease that renews itself: see
+    /// [`Locks::acquire_slot`](crate::Locks::acquire_slot).
+    ///
+    /// # Errors
+    /// As [`Client::acquire_with`]. [`ClientError::is_held`] if all slots were held until the wait was over.
+    ///
+    /// # Cancel safety
+    /// As [`Client::acquire`].
+    pub async fn acquire_slot<N>(
+        &self,
+        name: N,
+        limit: u32,
+        options: AcquireOptions,
+    ) -> Result<Lease<Client>, ClientError>
+    where
+        N: TryInto<FenceName>,
+        N::Error: Into<NameError>,
+    {
+        let (once, limit) = (None, Some(limit));
+        self.start_lease(name, options, LeaseKind { once, limit }).await
+    }
+
+    async fn start_lease(
+        &self,
+        fence: impl TryInto<FenceName, Error: Into<NameError>>,
+        options: AcquireOptions,
+        kind: LeaseKind,
+    ) -> Result<Lease<Client>, ClientError> {
         let fence = fence
             .try_into()
             .map_err(|error| ClientError::Request(error.into().to_string()))?;
-        let grant = self.acquire_grant_once(&fence, &options, Some(once)).await?;
+        let grant = self.wait_for_grant(&fence, &options.labelled(), kind).await?;
         Ok(Lease::start(self.clone(), grant))
     }
 
@@ -133,6 +172,35 @@ impl Client {
         options: &AcquireOptions,
         once: Option<Duration>,
     ) -> Result<LeaseGrant, ClientError> {
+        self.wait_for_grant(fence, options, LeaseKind { once, limit: None })
+            .await
+    }
+
+    /// Like [`Client::acquire_grant`], for one of `limit` slots. The grant names the slot's fence.
+    ///
+    /// # Errors
+    /// As [`Client::acquire_grant`].
+    ///
+    /// # Cancel safety
+    /// As [`Client::acquire_grant`].
+    #[doc(hidden)]
+    pub async fn acquire_slot_grant(
+        &self,
+        name: &FenceName,
+        limit: u32,
+        options: &AcquireOptions,
+    ) -> Result<LeaseGrant, ClientError> {
+        let (once, limit) = (None, Some(limit));
+        self.wait_for_grant(name, options, LeaseKind { once, limit })
+            .await
+    }
+
+    async fn wait_for_grant(
+        &self,
+        fence: &FenceName,
+        options: &AcquireOptions,
+        kind: LeaseKind,
+    ) -> Result<LeaseGrant, ClientError> {
         let nonce = options.nonce.clone().unwrap_or_else(Nonce::random);
         let undo = options.nonce.is_none().then(|| {
             let (client, fence, options, nonce) =
@@ -141,10 +209,14 @@ impl Client {
                 // A repeated request returns the lease that may have been granted.
                 let release = || async {
                     match client
-                        .request_lease(&fence, &options, once, &nonce, UNDO_WAIT)
+                        .request_lease(&fence, &options, kind, &nonce, UNDO_WAIT)
                         .await
                     {
-                        Ok(grant) => client.release_as(&fence, &grant.token, once.is_some()).await,
+                        Ok(grant) => {
+                            client
+                                .release_as(&grant.fence, &grant.token, kind.once.is_some())
+                                .await
+                        }
                         Err(error) if error.is_held() => Ok(()),
                         Err(error) => Err(error),
                     }
@@ -157,7 +229,7 @@ impl Client {
         let mut granted = loop {
             let attempt = || async {
                 let (sent, wait) = (Moment::now(), give_up.remaining().min(longest_wait));
-                match self.request_lease(fence, options, once, &nonce, wait).await {
+                match self.request_lease(fence, options, kind, &nonce, wait).await {
                     Err(ClientError::NoAnswer { .. })
                         if (MIN_PROXY_TIMEOUT..wait).contains(&sent.elapsed()) =>
                     {
@@ -178,7 +250,7 @@ impl Client {
             && grant.term.deadline.remaining() < grant.term.ttl * 2 / 3
         {
             // The deadline counts from before a long wait, so it is too early.
-            granted = self.renew(fence, &grant.token).await;
+            granted = self.renew(&grant.fence, &grant.token).await;
         }
         let is_outcome_known = match &granted {
             Ok(_) => true,
@@ -194,7 +266,7 @@ impl Client {
         &self,
         fence: &FenceName,
         options: &AcquireOptions,
-        once: Option<Duration>,
+        kind: LeaseKind,
         nonce: &Nonce,
         wait: Duration,
     ) -> Result<LeaseGrant, ClientError> {
@@ -204,15 +276,18 @@ impl Client {
             "label": options.label,
             "nonce": nonce.expose(),
         });
-        if let Some(once) = once {
+        if let Some(once) = kind.once {
             body["once"] = json!(milliseconds(once));
+        }
+        if let Some(limit) = kind.limit {
+            body["limit"] = json!(limit);
         }
         let request = self
             .request(Method::POST, &path::lease(fence))
             .json(&body)
             .timeout(wait + REQUEST_TIMEOUT);
         let sent = Moment::now();
-        read_lease(fence, sent, &self.send_once(request).await?)
+        read_lease(sent, &self.send_once(request).await?)
     }
 
     /// Renews a lease: it lasts for its TTL from now.
@@ -241,7 +316,7 @@ impl Client {
             request = request.json(&json!({"resume": milliseconds(ttl)}));
         }
         let sent = Moment::now();
-        read_lease(fence, sent, &self.send_once(with_token(request, token)).await?)
+        read_lease(sent, &self.send_once(with_token(request, token)).await?)
     }
 
     /// Releases a lease. Does nothing if it is over already.
@@ -264,6 +339,37 @@ impl Client {
         unused: bool,
     ) -> Result<(), ClientError> {
         let query = if unused { "?unused=true" } else { "" };
+        self.send_release(fence, token, query).await
+    }
+
+    /// Releases the lease of a job, and tells the history how the job ended.
+    ///
+    /// # Errors
+    /// As [`Client::release`].
+    ///
+    /// # Cancel safety
+    /// As [`Client::release`].
+    pub async fn finish(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        outcome: Outcome,
+    ) -> Result<(), ClientError> {
+        let query = match outcome {
+            Outcome::Succeeded => "?exit_code=0".into(),
+            Outcome::Failed { exit_code: None } => "?failed=true".into(),
+            Outcome::Failed {
+                exit_code: Some(code),
+            } => format!("?failed=true&exit_code={code}"),
+        };
+        match self.send_release(fence, token, &query).await {
+            // An older gateway has no history, and refuses the parameters.
+            Err(error) if error.is_problem("query-malformed") => self.release(fence, token).await,
+            released => released,
+        }
+    }
+
+    async fn send_release(&self, fence: &FenceName, token: &Token, query: &str) -> Result<(), ClientError> {
         let path = path::lease(fence) + query;
         let request = with_token(self.request(Method::DELETE, &path), token);
         self.send(request).await.map(drop)
@@ -399,6 +505,15 @@ impl LeaseProvider for Client {
         self.release(fence, token).await
     }
 
+    async fn finish_lease(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        outcome: Outcome,
+    ) -> Result<(), ClientError> {
+        self.finish(fence, token, outcome).await
+    }
+
     fn is_lost(error: &ClientError) -> bool {
         error.is_lost()
     }
@@ -412,11 +527,11 @@ fn milliseconds(duration: Duration) -> String {
     format!("{}ms", duration.as_millis())
 }
 
-fn read_lease(fence: &FenceName, sent: Moment, answer: &Answer) -> Result<LeaseGrant, ClientError> {
+fn read_lease(sent: Moment, answer: &Answer) -> Result<LeaseGrant, ClientError> {
     let body: LeaseAnswerBody = answer.json()?;
     let invalid = |field: &str| ClientError::Unexpected(format!("the {field} of the lease cannot be read"));
     Ok(LeaseGrant {
-        fence: fence.clone(),
+        fence: body.fence.parse().map_err(|_| invalid("fence"))?,
         token: body.token.parse().map_err(|_| invalid("token"))?,
         term: Term {
             ttl: humantime::parse_duration(&body.ttl).map_err(|_| invalid("ttl"))?,

@@ -18,7 +18,7 @@
 //! The client repeats a request if the answer was lost, a proxy answered in place of the gateway, or the error is temporary, for up to
 //! [`ClientBuilder::retry_timeout`]. It repeats only requests that have the same effect once or twice:
 //!
-//! - reads: records, fences, rejections, checks;
+//! - reads: records, fences, history, rejections, checks;
 //! - acquisitions, which have a nonce, so that a repeated one returns the lease that was granted;
 //! - renewals and releases, which name a token;
 //! - writes with an idempotency key.
@@ -36,6 +36,7 @@ mod builder;
 mod error;
 mod fences;
 mod health;
+mod history;
 mod lease;
 mod pagination;
 #[doc(hidden)]
@@ -48,8 +49,8 @@ mod request;
 mod transaction;
 
 pub use crate::http_api::{
-    DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HolderInfo, OperationResult,
-    ProblemDetails, RecordEntry, RejectionInfo,
+    DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HistoryEntry, HolderInfo,
+    OperationResult, ProblemDetails, RecordEntry, RejectionInfo,
 };
 pub use crate::store::{Condition, Record, Value, Version};
 pub use builder::ClientBuilder;

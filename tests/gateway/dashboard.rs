@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
-    in_process_gateway::{GatewayBackend, sqlite_client, sqlite_gateway},
+    in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_client, sqlite_gateway},
     support::{
         Process, Session, eventually,
         eventually::CONDITION_TIMEOUT,
         folder,
-        gateway::{ClientsFile, HttpClient},
+        gateway::{ClientsFile, HttpClient, assert_json},
         installed_programs,
         ports::{Port, with_free_ports},
         readiness_probe,
@@ -193,4 +193,91 @@ async fn held_fence_is_shown_after_many_free_and_reserved_ones() {
         .expect(201);
     let browser = Browser::open(&client).await;
     browser.shows("1 held, 1000+ free\npayroll\nworker-7").await;
+
+    let failed = "select fencegate.release('report', fencegate.acquire('report', '1 min'), exit_code => 3)";
+    session.must(failed).await;
+    browser
+        .shows("1 held, 1001+ free\nreport\nfree\njob failed")
+        .await;
+}
+
+#[tokio::test]
+async fn timeline_shows_a_takeover_and_the_late_write_with_labels_as_text() {
+    const LABEL: &str = r#"<img src=x onerror="alert(1)"></title></svg><b>"#;
+    let client = sqlite_client().await;
+    let (fence, path) = ("<i>billing", "/v1/fences/%3Ci%3Ebilling/lease?exit_code=3");
+    let failed = client.lease(fence, json!({"label": "a&amp;b"})).await.token();
+    client.request("DELETE", path).token(&failed).await.expect(204);
+    let paused = client
+        .lease(fence, json!({"label": LABEL, "ttl": "500ms"}))
+        .await
+        .token();
+    let next = json!({"label": "worker-8", "ttl": "5m", "wait": "30s"});
+    client.lease(fence, next).await.expect(201);
+    client.put(fence, "k", &paused, "late").await.expect(412);
+
+    let browser = Browser::open(&client).await;
+    browser.shows("<i>billing\nworker-8\nwrite refused").await;
+    browser.click("//a[b='<i>billing']").await;
+    browser.shows("worker-8\ntoken 3\nheld").await;
+    browser
+        .shows(&format!("{LABEL}\ntoken 2\nexpired, taken over"))
+        .await;
+    browser.shows("1 write refused").await;
+    browser.shows("a&amp;b\ntoken 1\nfailed with exit code 3").await;
+
+    // Positions on the axis, in percent, from left to right. The late write is in the row of its token.
+    let positions = "const rows = document.querySelectorAll('.holding');
+        const x = (row, kind, name) => parseFloat(rows[row].querySelector(kind).getAttribute(name));
+        return [x(2, '.bar.failed', 'x1'), x(1, '.bar.expired', 'x1'), x(1, '.bar.expired', 'x2'),
+                x(1, '.takeover', 'x1'), x(1, '.refusal', 'x'), x(0, '.bar.held', 'x2')]";
+    let positions: Vec<f64> = serde_json::from_value(browser.run(positions).await).unwrap();
+    assert!(
+        positions.is_sorted() && positions[1] < positions[2],
+        "{positions:?}"
+    );
+    assert_eq!((positions[0], positions[5]), (0.0, 100.0));
+    let markup = browser
+        .run("return document.querySelectorAll('img, i').length")
+        .await;
+    assert_eq!(markup, 0);
+    let width = browser.run("return document.documentElement.scrollWidth").await;
+    assert_eq!(width, WIDTH, "nothing is cut off");
+    assert_eq!(
+        browser.send("/se/log", json!({"type": "browser"})).await,
+        json!([])
+    );
+}
+
+#[tokio::test]
+async fn holder_is_shown_whichever_service_granted_the_lease() {
+    let backend = GatewayBackend::etcd().await;
+    let with_etcd = backend.client().await;
+    let without = InProcessGateway::start(&backend.store, None, Default::default())
+        .await
+        .client();
+    with_etcd
+        .lease("a", json!({"label": "from-etcd", "ttl": "5m"}))
+        .await
+        .expect(201);
+    without
+        .lease("b", json!({"label": "from-postgres", "ttl": "5m"}))
+        .await
+        .expect(201);
+    for client in [&with_etcd, &without] {
+        let listed = client.get("/v1/fences?held=true").await.json();
+        assert_eq!(listed["fences"].as_array().unwrap().len(), 2, "{listed}");
+        for (index, (fence, service)) in [("a", "etcd"), ("b", "postgres")].into_iter().enumerate() {
+            let label = format!("from-{service}");
+            let expected = json!({"fence": fence, "held": true, "label": label, "lock_service": service});
+            assert_json(&listed["fences"][index], &expected);
+            let shown = client.get(&format!("/v1/fences/{fence}")).await.json();
+            assert_json(&shown, &expected);
+            assert_eq!(shown["holder"]["label"], label);
+        }
+    }
+    let browser = Browser::open(&with_etcd).await;
+    browser.shows("2 held, 0 free").await;
+    browser.click("//a[b='b']").await;
+    browser.shows("Held by from-postgres").await;
 }

@@ -19,6 +19,7 @@ mod dashboard;
 mod events;
 mod external_locks;
 mod fuzz_seeds;
+mod history;
 mod http_protocol;
 mod idempotency;
 mod jwt;
@@ -45,6 +46,7 @@ mod rights;
 mod secrets;
 mod serve;
 mod shutdown;
+mod slots;
 mod tls;
 mod tokens;
 #[cfg(feature = "otel")]

@@ -16,6 +16,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::fences::uncached;
 use crate::{
     error::Error,
+    fence::Outcome,
     gateway::{
         Gateway, GatewayUrl,
         auth::*,
@@ -43,6 +44,11 @@ pub(super) struct LeaseRequest {
     /// lease ends earlier. For a job that several machines start, and one shall run. 100ms to 365days.
     #[schema(inline, example = "10m")]
     once: Option<JsonDuration>,
+    /// At most this many holders: acquires the first free one of the fences `NAME.slot-1` to `NAME.slot-LIMIT`.
+    /// The answer names that fence. Not together with `once`.
+    #[serde(default, deserialize_with = "limit")]
+    #[schema(minimum = 1, maximum = 1000)]
+    limit: Option<u32>,
     /// A text for people, shown as the holder of the fence.
     #[schema(max_length = 200, example = "worker-7")]
     label: Option<String>,
@@ -73,12 +79,30 @@ pub(super) struct ReleaseQuery {
     /// The job has not begun: do not leave the fence reserved.
     #[serde(default)]
     unused: bool,
+    /// The lease was a job, which failed. For the history; without effect if the lease was `unused`.
+    #[serde(default)]
+    failed: bool,
+    /// The lease was a job, which ended with this exit code: 0 if it succeeded. Likewise.
+    exit_code: Option<i32>,
+}
+
+impl ReleaseQuery {
+    /// Returns how the job ended, if the lease was one.
+    fn outcome(&self) -> Option<Outcome> {
+        let exit_code = self.exit_code;
+        match (self.unused, self.failed) {
+            (true, _) => None,
+            (false, true) => Some(Outcome::Failed { exit_code }),
+            (false, false) => exit_code.map(Outcome::of_exit_code),
+        }
+    }
 }
 
 /// A lease, as its holder sees it.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Lease)]
 struct LeaseResponse<'a> {
+    /// The fence to write under, to renew and to release. With `limit`, that of the slot.
     fence: &'a str,
     /// Sent with every write, renewal and release. A credential.
     #[schema(example = "1042-9f86d081884c7d659a2feaa0c55ad015")]
@@ -98,6 +122,11 @@ fn nonce<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Nonce>, D:
     let text = Option::<String>::deserialize(deserializer)?;
     text.map(|text| text.parse().map_err(serde::de::Error::custom))
         .transpose()
+}
+
+/// Serde's own error would not name the field.
+fn limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
+    Option::deserialize(deserializer).map_err(|_| serde::de::Error::custom("limit is a whole number from 1"))
 }
 
 /// Acquire a lease
@@ -122,6 +151,17 @@ pub(super) async fn acquire(
     NoQuery: NoQuery,
     OptionalJson(request): OptionalJson<LeaseRequest>,
 ) -> Result<Response, ApiError> {
+    let limit = request.limit;
+    if let Some(limit) = limit {
+        if request.once.is_some() {
+            return Err(malformed_body(
+                "limit and once exclude each other: leave one of them out",
+            ));
+        }
+        for slot in fence.slots(limit)? {
+            client.require(&[Right::Lease], &slot)?;
+        }
+    }
     let config = &gateway.config;
     let (defaults, once) = (AcquireOptions::default(), request.once.map(|once| once.0));
     let options = AcquireOptions {
@@ -146,10 +186,16 @@ pub(super) async fn acquire(
     };
     let timeout = options.wait + config.lease_timeout;
     let (started, label) = (Instant::now(), options.label.clone());
+    let acquisition = async {
+        match limit {
+            Some(limit) => gateway.locks.acquire_slot_grant(&fence, limit, options).await,
+            None => gateway.locks.acquire_grant_once(&fence, options, once).await,
+        }
+    };
     let acquired = tokio::select! {
         biased;
         () = gateway.draining.cancelled() => return Err(draining()),
-        acquired = tokio::time::timeout(timeout, gateway.locks.acquire_grant_once(&fence, options, once)) => acquired,
+        acquired = tokio::time::timeout(timeout, acquisition) => acquired,
     };
     match acquired {
         Ok(Ok(grant)) => {
@@ -242,7 +288,8 @@ pub(super) async fn release(
     query: Result<StrictQuery<ReleaseQuery>, ApiError>,
     token: Result<LeaseToken, ApiError>,
 ) -> Result<StatusCode, ApiError> {
-    let StrictQuery(ReleaseQuery { force, unused }) = query?;
+    let StrictQuery(query) = query?;
+    let (force, unused, outcome) = (query.force, query.unused, query.outcome());
     client.require(&[if force { Right::Admin } else { Right::Lease }], &fence)?;
     let shared = gateway.clone();
     if force {
@@ -263,7 +310,10 @@ pub(super) async fn release(
     }
     let LeaseToken(token) = token?;
     let release = async move {
-        let released = shared.locks.release_as(&fence, &token, unused).await;
+        let released = match outcome {
+            Some(outcome) => shared.locks.finish(&fence, &token, outcome).await,
+            None => shared.locks.release_as(&fence, &token, unused).await,
+        };
         if matches!(released, Ok(true)) {
             shared.telemetry.lease_released(&client, &fence, &token);
         }

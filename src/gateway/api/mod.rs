@@ -5,6 +5,7 @@ mod dashboard;
 mod events;
 mod fences;
 mod health;
+mod history;
 mod leases;
 mod records;
 mod rejections;
@@ -38,6 +39,8 @@ fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
         .routes(routes!(fences::list))
         .routes(routes!(fences::show))
         .routes(routes!(fences::check))
+        .routes(routes!(history::list))
+        .routes(routes!(history::troubles))
         .routes(routes!(
             records::read,
             records::put,

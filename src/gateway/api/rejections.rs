@@ -56,7 +56,7 @@ pub(super) async fn list(
         Some(fence) => client.require(&[Right::Read], fence)?,
         None => client.require_on_all(Right::Admin)?,
     }
-    let before = query.after.as_deref().map(parse_id).transpose()?;
+    let before = page_number(query.after.as_deref())?;
     // One more, to know whether there is a next page.
     let rejections = gateway
         .locks
@@ -68,12 +68,4 @@ pub(super) async fn list(
         next,
         rejections: rejections.into_iter().map(RejectionInfo::from).collect(),
     }))
-}
-
-fn parse_id(text: &str) -> Result<i64, ApiError> {
-    let id = text
-        .parse()
-        .ok()
-        .filter(|id| *id > 0 && text.bytes().all(|byte| byte.is_ascii_digit()));
-    id.ok_or_else(|| malformed_query("after is the next of the previous page"))
 }

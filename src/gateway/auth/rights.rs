@@ -14,7 +14,7 @@ pub enum Right {
     Lease,
     /// Write records.
     Write,
-    /// Read records, the state of the fence, its events and its rejections.
+    /// Read records, the state of the fence, its history, its events and its rejections.
     Read,
     /// Release the leases of other clients by force.
     Admin,
@@ -74,7 +74,8 @@ impl FencePattern {
         }
     }
 
-    fn text(&self) -> &str {
+    /// The name, or the prefix.
+    pub fn text(&self) -> &str {
         match self {
             Self::Name(name) => name.as_str(),
             Self::Prefix(prefix) => prefix,

@@ -18,6 +18,8 @@ pub use self::{
         refuse,
     },
     path::{PathFence, PathRecord, route_not_found},
-    query::{ListQuery, NoQuery, StrictQuery, check_names, malformed_query, next_page, page_limit},
+    query::{
+        ListQuery, NoQuery, StrictQuery, check_names, malformed_query, next_page, page_limit, page_number,
+    },
     token::{FENCING_TOKEN, FencingToken, LeaseToken},
 };

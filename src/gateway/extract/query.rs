@@ -98,6 +98,16 @@ pub fn page_limit(text: Option<&str>) -> Result<u32, ApiError> {
     limit.ok_or_else(|| malformed_query(format!("limit is from 1 to {MAX_PAGE_LENGTH}")))
 }
 
+/// Parses the `after` of a list that is ordered by a number.
+pub fn page_number(text: Option<&str>) -> Result<Option<i64>, ApiError> {
+    let parse = |text: &str| {
+        let number = text.parse().ok();
+        let number = number.filter(|number| *number > 0 && text.bytes().all(|byte| byte.is_ascii_digit()));
+        number.ok_or_else(|| malformed_query("after is the next of the previous page"))
+    };
+    text.map(parse).transpose()
+}
+
 /// Cuts a list that was read with one more item than the limit. Returns the name of the last item if there is
 /// another page.
 pub fn next_page<T, N: ToString>(items: &mut Vec<T>, limit: u32, name: impl Fn(&T) -> &N) -> Option<String> {

@@ -1,73 +1,12 @@
-<!doctype html>
-<html lang="en">
-<head>
-<meta charset="utf-8">
-<meta name="viewport" content="width=device-width, initial-scale=1">
-<title>fencegate</title>
-<style>
-  :root {
-    color-scheme: light dark;
-    --page: light-dark(#f5f6f8, #0f1319); --card: light-dark(#fff, #171c24); --line: light-dark(#e5e8ec, #262d38);
-    --text: light-dark(#17202b, #e6eaf0); --faint: light-dark(#647082, #8b97a8); --link: light-dark(#2457d6, #86a9ff);
-    --good: light-dark(#15803d, #4ade80); --bad: light-dark(#c2372e, #ff8077); --soft: light-dark(#f0f2f5, #1f2631);
-  }
-  * { box-sizing: border-box; }
-  body { margin: 0 auto; max-width: 1240px; padding: 0 20px 40px; background: var(--page); color: var(--text); font: 15px/1.5 system-ui, sans-serif; }
-  header { display: flex; gap: 6px 16px; align-items: baseline; flex-wrap: wrap; padding: 18px 2px; }
-  h1 { margin: 0; font-size: 18px; }
-  h2 { margin: 0; font-size: 15px; }
-  a { color: inherit; text-decoration: none; }
-  .faint { color: var(--faint); } .good { color: var(--good); } .bad { color: var(--bad); }
-  .right { margin-left: auto; }
-  .number { font-variant-numeric: tabular-nums; white-space: nowrap; }
-  main { display: grid; gap: 18px; grid-template-columns: minmax(0, 3fr) minmax(0, 2fr); align-items: start; }
-  main.outdated { opacity: .45; }
-  .column { display: grid; gap: 18px; }
-  section { background: var(--card); border: 1px solid var(--line); border-radius: 12px; overflow: hidden; }
-  section > header { padding: 12px 16px; align-items: center; }
-  section > p { margin: 0; padding: 4px 16px 18px; }
-  .row { display: grid; gap: 0 14px; padding: 10px 16px; border-top: 1px solid var(--line); }
-  .row > * { min-width: 0; overflow-wrap: anywhere; }
-  a.row:hover { background: var(--soft); }
-  .fences { display: grid; grid-template-columns: auto minmax(0, 2fr) minmax(0, 3fr) auto auto; }
-  .fence { grid-column: 1 / -1; grid-template-columns: subgrid; align-items: baseline; }
-  .fence > .number { text-align: right; }
-  .entry { grid-template-columns: minmax(0, 1fr) auto; }
-  .entry > .faint { font-size: 13px; }
-  .dot { width: 9px; height: 9px; border-radius: 50%; border: 1.5px solid var(--faint); }
-  .dot.held { background: var(--good); border-color: var(--good); }
-  .state { padding: 20px 16px; display: grid; gap: 2px; border-top: 1px solid var(--line); }
-  .state strong { font-size: 22px; line-height: 1.3; overflow-wrap: anywhere; }
-  dl { display: grid; grid-template-columns: auto minmax(0, 1fr); gap: 6px 18px; margin: 0; padding: 14px 16px; border-top: 1px solid var(--line); }
-  dd { margin: 0; overflow-wrap: anywhere; }
-  .alert { margin: 0 0 18px; padding: 10px 16px; border: 1px solid var(--bad); border-radius: 12px; color: var(--bad); }
-  input, button { font: inherit; color: inherit; background: var(--page); border: 1px solid var(--line); border-radius: 8px; padding: 5px 12px; }
-  input { width: 13em; max-width: 100%; }
-  button { cursor: pointer; }
-  .command { display: flex; gap: 12px; width: 100%; margin-top: 10px; padding: 10px 12px; text-align: left; }
-  code { font: 13px/1.6 ui-monospace, monospace; white-space: pre-wrap; overflow-wrap: anywhere; }
-  form { display: flex; flex-wrap: wrap; gap: 10px; padding: 0 16px 18px; }
-  :focus-visible { outline: 2px solid var(--link); outline-offset: -2px; }
-  @media (max-width: 860px) {
-    body { padding: 0 10px 30px; }
-    main { grid-template-columns: minmax(0, 1fr); }
-    body > header > .faint { order: 1; flex-basis: 100%; }
-    .fence { grid-template-columns: auto minmax(0, 1fr) auto; }
-    .fence > .holder { grid-area: 2 / 2; } .fence > .token { grid-area: 2 / 3; } .fence > .left { grid-area: 1 / 3; }
-  }
-</style>
-</head>
-<body>
-<noscript>This page needs JavaScript. `fencegate status --watch` shows the same in a terminal.</noscript>
-<script>
 'use strict';
 const REFRESH_INTERVAL = 3000, RECONNECT_DELAY = 2000, HEARTBEAT_TIMEOUT = 40000, REQUEST_TIMEOUT = 10000;
-const MAX_FENCES = 1000, MAX_ROWS = 25;
+const MAX_FENCES = 1000, MAX_ROWS = 25, MAX_REFUSALS = 200;
+const MAX_HOLDERS = 100, FIRST_HOLDERS = 8, MAX_TROUBLES = 100, FIRST_TROUBLES = 10;
 
 // The last answers of the gateway, by the part of the page that shows them.
 let answers = {}, answeredAt = 0, hasExpired = false, isOutdated = false, isRefreshing = false, isRefreshDue = false;
 let events = [], lastEventId = '', connection = new AbortController(), heardAt = 0;
-let prefix = '', showsAllFences = false, copiedCommand = '';
+let prefix = '', showsAll = false, copiedCommand = '';
 // Kept in memory only: reloading the page forgets it.
 let credential = '', signIn = null;
 
@@ -86,7 +25,8 @@ async function get(path) {
     signIn = { error: /\s/.test(credential) ? 'it contains a space' : credential && body.detail };
     credential = '';
   }
-  return { body, status: response.status, error: response.ok ? '' : body.detail || body.status };
+  const error = response.ok ? '' : body.detail || body.status;
+  return { body, status: response.status, error, date: Date.parse(response.headers.get('Date')) };
 }
 
 /** Requests all that the page shows. */
@@ -100,11 +40,13 @@ async function refresh() {
     health: '/readyz',
     fence: '/v1/fences/' + name,
     records: '/v1/fences/' + name + '/records?limit=' + MAX_ROWS,
-    rejections: '/v1/rejections?limit=' + MAX_ROWS + '&fence=' + name,
+    history: '/v1/fences/' + name + '/history?limit=' + MAX_HOLDERS,
+    rejections: '/v1/rejections?limit=' + MAX_REFUSALS + '&fence=' + name,
   } : {
     health: '/readyz',
     fences: list,
     held: list + '&held=true',
+    troubles: '/v1/troubles?limit=' + MAX_TROUBLES + '&prefix=' + encodeURIComponent(prefix),
     rejections: '/v1/rejections?limit=' + MAX_ROWS,
   };
   try {
@@ -238,34 +180,57 @@ function entry(text, at, details) {
     make('span', { class: 'faint' }, details.filter(Boolean).join(' · ')));
 }
 
+const TROUBLES = {
+  failed: 'job failed', expired: 'lease expired', forced: 'released by force', refused: 'write refused',
+};
+
+/** A row for a fence. Of a free fence with a trouble, nothing else may be known. */
 function fenceRow(fence) {
-  const holder = fence.held ? fence.label || 'a client without a label' : 'free', waiting = fence.waiting ? ', ' + fence.waiting + ' waiting' : '';
+  const { held, trouble } = fence, waiting = fence.waiting ? ', ' + fence.waiting + ' waiting' : '';
+  const holder = held ? fence.label || 'a client without a label' : 'free';
   return make('a', { class: 'row fence', href: '#' + encodeURIComponent(fence.fence) },
-    make('span', { class: fence.held ? 'dot held' : 'dot' }),
+    make('span', { class: held ? 'dot held' : trouble ? 'dot troubled' : 'dot' }),
     make('b', {}, fence.fence),
-    make('span', { class: fence.held ? 'holder' : 'holder faint' }, holder + waiting),
-    make('span', { class: 'token number faint' }, 'token ' + fence.number),
-    make('span', { class: 'left number' }, fence.held && fence.expires_in_ms !== null && timeLeft(fence.expires_in_ms)));
+    make('span', { class: held ? 'holder' : 'holder faint' }, holder + waiting,
+      trouble && make('div', { class: 'bad small' }, (TROUBLES[trouble] ?? trouble) + ', ' + time(fence.at))),
+    make('span', { class: 'token number faint' }, fence.number && 'token ' + fence.number),
+    make('span', { class: 'left number' },
+      held && fence.expires_in_ms !== null && timeLeft(fence.expires_in_ms)));
 }
 
-function fencesSection(firstNames, heldOnly) {
-  const { body } = firstNames, error = firstNames.error || heldOnly.error;
-  const filter = make('input', { id: 'prefix', type: 'search', placeholder: 'Name begins with', 'aria-label': 'Name begins with' });
-  // Any number of free names may sort before a held one, so the held fences have a list of their own.
-  const lists = error ? [] : [...body.fences, ...heldOnly.body.fences];
-  const found = [...new Map(lists.map((fence) => [fence.fence, fence])).values()];
-  const held = found.filter((fence) => fence.held), free = found.filter((fence) => !fence.held);
-  const shown = [...held, ...free].slice(0, showsAllFences ? found.length : MAX_ROWS);
-  const amount = (fences, list) => fences.length + (list.next ? '+' : '');
-  const count = found.length > 0
-    && make('span', { class: 'faint' }, amount(held, heldOnly.body) + ' held, ' + amount(free, body) + ' free');
-  const title = [heading('Fences'), count, make('span', { class: 'right' }, filter)];
-  if (error) return section(title, problem(error));
-  if (!found.length && prefix) return section(title, note('No fence has a name that begins with “' + prefix + '”.'));
-  if (!found.length) return section(title, make('p', {}, 'No lock was acquired yet. This acquires one for a minute:', acquireCommand('billing')));
-  return section(title, make('div', { class: 'fences' }, shown.map(fenceRow)),
+/** Merges lists of fences. The newest troubles come first, but leave room for the held fences. */
+function mergeFences(troubles, held, firstNames) {
+  const fences = new Map();
+  for (const fence of [...troubles.slice(0, FIRST_TROUBLES), ...held, ...troubles, ...firstNames]) {
+    fences.set(fence.fence, { ...fence, ...fences.get(fence.fence) });
+  }
+  return [...fences.values()];
+}
+
+/** Any number of free names may sort first, so held and troubled fences have lists of their own. */
+function fencesSection({ fences, held, troubles }) {
+  const label = 'Name begins with';
+  const filter = make('input', { id: 'prefix', type: 'search', placeholder: label, 'aria-label': label });
+  const title = (count) =>
+    [heading('Fences'), make('span', { class: 'faint' }, count), make('span', { class: 'right' }, filter)];
+  const error = fences.error || held.error;
+  if (error) return section(title(), problem(error));
+  const found = mergeFences(troubles.body.troubles ?? [], held.body.fences, fences.body.fences);
+  if (!found.length && prefix) {
+    return section(title(), note('No fence has a name that begins with “' + prefix + '”.'));
+  }
+  if (!found.length) {
+    const text = 'No lock was acquired yet. This acquires one for a minute:';
+    return section(title(), make('p', {}, text, acquireCommand('billing')));
+  }
+  const shown = showsAll ? found : found.slice(0, MAX_ROWS), heldCount = found.filter((it) => it.held).length;
+  const amount = (count, list) => count + (list.body.next ? '+' : '');
+  const counts = amount(heldCount, held) + ' held, ' + amount(found.length - heldCount, fences) + ' free';
+  return section(title(counts),
+    troubles.error && problem(troubles.error),
+    make('div', { class: 'fences' }, shown.map(fenceRow)),
     shown.length < found.length && make('p', {}, make('button', { id: 'all' }, 'Show all ' + found.length)),
-    body.next && note('There are more fences. Type the beginning of a name to see them.'));
+    fences.body.next && note('There are more fences. Type the beginning of a name to see them.'));
 }
 
 function fenceSection(fence, { body, status, error }) {
@@ -286,6 +251,20 @@ function fenceSection(fence, { body, status, error }) {
       fact('Waiting', waiting !== null && waiting + (waiting === 1 ? ' client' : ' clients')),
       fact('Lock service', body.lock_service)),
     !holder && make('p', {}, 'This acquires it for a minute:', acquireCommand(fence)));
+}
+
+function timelineSection(fence, { history: { body, error, date }, rejections }) {
+  const frame = (...children) => make('section', { class: 'wide' },
+    make('header', {}, heading('Timeline of ' + fence), make('span', { class: 'faint small right' },
+      'Leases that were released within a second are left out, unless they were jobs.')), children);
+  if (error) return frame(problem(error));
+  if (!body.history.length) return null;
+  const shown = body.history.slice(0, showsAll ? MAX_HOLDERS : FIRST_HOLDERS);
+  // The gateway's clock, because the browser's may be wrong.
+  const now = date ? date + performance.now() - answeredAt : Date.now();
+  return frame(timeline(shown, rejections.body.rejections ?? [], now),
+    shown.length < body.history.length
+      && make('p', {}, make('button', { id: 'all' }, 'Show ' + body.history.length + ' holders')));
 }
 
 function recordsSection(fence, { body, error }) {
@@ -314,7 +293,7 @@ function rejectionsSection(fence, { body, status, error }) {
   const protectedTables = answers.health?.body.store?.name.startsWith('postgres')
     && note('Refusals by protected tables are in the log of Postgres only.');
   if (!body.rejections.length) return section(title, note('None is recorded.'), protectedTables);
-  return section(title, body.rejections.map((it) => entry(
+  return section(title, body.rejections.slice(0, MAX_ROWS).map((it) => entry(
     [!fence && [link(it.fence), ' '], bad(refusalText(it.reason, it.presented, it.current, it.source === 'report'))], it.at,
     [it.late_ms !== null && duration(it.late_ms) + ' too late', it.table && 'table ' + it.table, it.source === 'report' && 'accepted in report mode',
       it.client !== 'anonymous' && it.client, it.count > 1 && it.count + ' times'])), protectedTables);
@@ -354,8 +333,11 @@ function content(fence) {
   if (signIn) return signInSection();
   const column = (...sections) => make('div', { class: 'column' }, ...sections);
   const refusalsAndEvents = () => column(rejectionsSection(fence, answers.rejections), eventsSection(fence));
-  if (fence && answers.fence) return [column(fenceSection(fence, answers.fence), recordsSection(fence, answers.records)), refusalsAndEvents()];
-  if (!fence && answers.fences) return [fencesSection(answers.fences, answers.held), refusalsAndEvents()];
+  if (fence && answers.fence) {
+    const state = column(fenceSection(fence, answers.fence), recordsSection(fence, answers.records));
+    return [timelineSection(fence, answers), state, refusalsAndEvents()];
+  }
+  if (!fence && answers.fences) return [fencesSection(answers), refusalsAndEvents()];
   return [];
 }
 
@@ -375,7 +357,7 @@ function render() {
 
 addEventListener('hashchange', () => {
   answers = { health: answers.health };
-  showsAllFences = false;
+  showsAll = false;
   prefix = '';
   replayEvents();
   render();
@@ -394,7 +376,7 @@ addEventListener('submit', (event) => {
   refresh();
 });
 addEventListener('click', async ({ target }) => {
-  if (target.id === 'all') { showsAllFences = true; render(); }
+  if (target.id === 'all') { showsAll = true; render(); }
   const code = target.closest('.command')?.querySelector('code');
   if (!code) return;
   getSelection().selectAllChildren(code);
@@ -414,6 +396,3 @@ setInterval(() => {
 }, 1000);
 refresh();
 listen();
-</script>
-</body>
-</html>

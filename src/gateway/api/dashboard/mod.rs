@@ -11,30 +11,27 @@ use sha2::{Digest, Sha256};
 
 use crate::gateway::openapi::responses;
 
-const DASHBOARD_HTML: &str = include_str!("dashboard.html");
+const STYLE: &str = include_str!("page.css");
+const SCRIPT: &str = concat!(include_str!("page.js"), include_str!("timeline.js"));
+
+static PAGE: LazyLock<String> =
+    LazyLock::new(|| format!(include_str!("page.html"), style = STYLE, script = SCRIPT));
 
 /// Allows the page's own script and style by their hashes, and nothing else: no text from a record or a fence
 /// can run.
 static CONTENT_SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
-    let (script, style) = (element_hash("script"), element_hash("style"));
+    let (script, style) = (hash(SCRIPT), hash(STYLE));
     format!(
         "default-src 'none'; script-src '{script}'; style-src '{style}'; connect-src 'self'; base-uri 'none'; \
          form-action 'none'; frame-ancestors 'none'"
     )
 });
 
-/// Returns the hash of the only element with this name.
-fn element_hash(name: &str) -> String {
-    let rest = DASHBOARD_HTML
-        .split_once(&format!("<{name}>"))
-        .map_or("", |(_, rest)| rest);
-    let text = rest
-        .split_once(&format!("</{name}>"))
-        .map_or("", |(text, _)| text);
+fn hash(text: &str) -> String {
     format!("sha256-{}", BASE64_STANDARD.encode(Sha256::digest(text)))
 }
 
-/// The dashboard: fences, holders, refused writes, events
+/// The dashboard: fences, holders, timelines, refused writes, events
 #[utoipa::path(
     get, path = "/", operation_id = "dashboard", tag = "monitoring",
     responses((status = 200, description = "A page", body = String, content_type = "text/html"), responses::Dashboard),
@@ -51,5 +48,5 @@ pub(super) async fn show() -> Response {
             "same-origin",
         ),
     ];
-    (headers, DASHBOARD_HTML).into_response()
+    (headers, PAGE.as_str()).into_response()
 }

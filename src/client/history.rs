@@ -1,0 +1,43 @@
+//! The history of a fence: who held it, and how each lease ended.
+
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use reqwest::Method;
+use serde::Deserialize;
+
+use super::{Client, ClientError, HistoryEntry, path};
+use crate::name::FenceName;
+
+#[derive(Deserialize)]
+struct LastSuccess {
+    since_success_ms: Option<u64>,
+}
+
+impl Client {
+    /// Returns the holders of a fence, newest first, the present one included.
+    ///
+    /// # Errors
+    /// As the gateway and its store fail. A gateway without a history answers `route-not-found`.
+    pub fn history(&self, fence: &FenceName) -> BoxStream<'static, Result<HistoryEntry, ClientError>> {
+        self.list(history_path(fence), "history", ("", ""))
+    }
+
+    /// Returns the time since the last lease of the history that was released without a failure, by the clock
+    /// of the database. Returns `None` if there is none.
+    ///
+    /// # Errors
+    /// As [`Client::history`].
+    ///
+    /// # Cancel safety
+    /// Yes.
+    pub async fn last_success(&self, fence: &FenceName) -> Result<Option<Duration>, ClientError> {
+        let request = self.request(Method::GET, &(history_path(fence) + "?limit=1"));
+        let answer: LastSuccess = self.send(request).await?.json()?;
+        Ok(answer.since_success_ms.map(Duration::from_millis))
+    }
+}
+
+fn history_path(fence: &FenceName) -> String {
+    format!("{}/history", path::fence(fence))
+}

@@ -1,0 +1,128 @@
+//! The history of a fence, and the list of troubled fences.
+
+use std::time::Duration;
+
+use fencegate::{Outcome, client::Client};
+use futures::TryStreamExt;
+use serde_json::{Value, json};
+
+use crate::{
+    in_process_gateway::{GatewayBackend, sqlite_gateway},
+    support::{
+        eventually,
+        eventually::CONDITION_TIMEOUT,
+        gateway::{ClientsFile, HttpClient, assert_json},
+    },
+};
+
+on_every_store! {
+    history_tells_how_each_lease_ended
+}
+
+/// Acquires a fence, and releases it with this query.
+async fn run(client: &HttpClient, fence: &str, label: &str, query: &str) {
+    let token = client.lease(fence, json!({"label": label})).await.token();
+    let release = client.request("DELETE", &format!("/v1/fences/{fence}/lease?{query}"));
+    release.token(&token).await.expect(204);
+}
+
+async fn troubles(client: &HttpClient, query: &str) -> Value {
+    let answer = client.get(&format!("/v1/troubles?{query}")).await;
+    answer.expect(200).json()["troubles"].clone()
+}
+
+async fn history_tells_how_each_lease_ended(backend: GatewayBackend) {
+    let gateway = backend.gateway_with(|config| config.allow_force_release = true);
+    let client = gateway.await.client();
+    let page = async |query: &str| {
+        let answer = client.get(&format!("/v1/fences/a/history?{query}")).await;
+        answer.expect(200).json()
+    };
+    let empty = json!({"history": [], "since_success_ms": null, "next": null});
+    assert_eq!(page("").await, empty);
+
+    run(&client, "a", "crashed", "exit_code=3").await;
+    run(&client, "a", "raised", "failed=true").await;
+    run(&client, "a", "not begun", "unused=true&failed=true").await;
+    assert_eq!(page("").await["since_success_ms"], Value::Null);
+    run(&client, "a", "good", "exit_code=0").await;
+    client.lease("a", json!({"label": "stuck"})).await.expect(201);
+    client.force_release("a").await.expect(204);
+    let paused = json!({"label": "paused", "ttl": backend.ttl});
+    client.lease("a", paused).await.expect(201);
+    let next = json!({"label": "next", "wait": "30s"});
+    client.lease("a", next).await.expect(201);
+
+    let first = page("limit=3").await;
+    let newest = json!([
+        {"label": "next", "outcome": "held", "ended_at": null, "lock_service": backend.lock_service()},
+        {"label": "paused", "outcome": "expired", "job": false},
+        {"label": "stuck", "outcome": "forced", "taken_over_at": null},
+    ]);
+    assert_json(&first["history"], &newest);
+    assert!(first["history"][1]["taken_over_at"].is_string(), "{first}");
+    assert!(first["since_success_ms"].is_u64(), "{first}");
+    let oldest = json!([
+        {"label": "good", "outcome": "released", "job": true},
+        {"label": "raised", "outcome": "failed", "exit_code": null},
+        {"label": "crashed", "outcome": "failed", "exit_code": 3},
+    ]);
+    let second = page(&format!("limit=3&after={}", first["next"].as_str().unwrap())).await;
+    assert_json(&second, &json!({"history": oldest, "next": null}));
+    let expired = json!([{"fence": "a", "trouble": "expired"}]);
+    assert_json(&troubles(&client, "").await, &expired);
+}
+
+#[tokio::test]
+async fn history_and_troubles_need_the_right_to_read() {
+    let clients = ClientsFile::new([
+        ("worker", json!({"*": ["lease", "write"]})),
+        ("reader", json!({"a": ["read"], "b*": ["read"], "bb": ["read"]})),
+    ]);
+    let gateway = sqlite_gateway(|config| *config = clients.config(None)).await;
+    let [worker, reader] =
+        ["worker", "reader"].map(|name| gateway.client().with_credential(clients.key(name)));
+    for fence in ["a", "ab", "c"] {
+        run(&worker, fence, "", "exit_code=1").await;
+    }
+    let token = worker.acquire("bb").await;
+    worker.release("bb", &token).await.expect(204);
+    worker.put("bb", "k", &token, "late").await.expect(412);
+    eventually(CONDITION_TIMEOUT, async || {
+        troubles(&reader, "prefix=b").await != json!([])
+    })
+    .await;
+
+    let readable = json!([{"fence": "bb", "trouble": "refused"}, {"fence": "a", "trouble": "failed"}]);
+    assert_json(&troubles(&reader, "").await, &readable);
+    assert_json(&troubles(&reader, "limit=1").await, &json!([{"fence": "bb"}]));
+    assert_eq!(troubles(&worker, "").await, json!([]));
+    reader.get("/v1/fences/a/history").await.expect(200);
+    reader
+        .get("/v1/fences/ab/history")
+        .await
+        .problem(403, "forbidden");
+    let anonymous = gateway.client().get("/v1/fences/a/history").await;
+    anonymous.problem(401, "unauthenticated");
+}
+
+#[tokio::test]
+async fn typed_client_reports_outcomes_and_reads_them() {
+    let gateway = sqlite_gateway(|_| ()).await;
+    let client = Client::new(&format!("http://127.0.0.1:{}", gateway.port)).unwrap();
+    let fence = "nightly".parse().unwrap();
+    let run = async |outcome| {
+        let lease = client.acquire("nightly", Duration::from_secs(300)).await.unwrap();
+        lease.finish(outcome).await.unwrap();
+    };
+    run(Outcome::of_exit_code(7)).await;
+    run(Outcome::Failed { exit_code: None }).await;
+    assert_eq!(client.last_success(&fence).await.unwrap(), None);
+    run(Outcome::Succeeded).await;
+    assert!(client.last_success(&fence).await.unwrap().is_some());
+    let history: Vec<_> = client.history(&fence).try_collect().await.unwrap();
+    let outcomes: Vec<_> = history.iter().map(|entry| entry.outcome.as_str()).collect();
+    assert_eq!(outcomes, ["released", "failed", "failed"]);
+    assert_eq!((history[1].exit_code, history[2].exit_code), (None, Some(7)));
+    assert!(history[0].label.contains(&std::process::id().to_string()));
+}
