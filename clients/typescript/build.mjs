@@ -1,10 +1,21 @@
-/** Adds to `dist` what the compiler does not write. */
-import { copyFileSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
+/** Builds `dist`: an ES module, and the same in CommonJS for loaders that cannot require one, such as Jest's. */
+import { execFileSync, execSync } from 'node:child_process'
+import { chmodSync, copyFileSync, existsSync, rmSync, writeFileSync } from 'node:fs'
 
-copyFileSync('../../sql/schema.sql', 'dist/schema.sql')
+process.chdir(import.meta.dirname)
 
-// The same types for programs in CommonJS: with `module: node16`, TypeScript does not let these import an ES module, although Node.js does.
-for (const file of readdirSync('dist', { recursive: true }).filter((name) => name.endsWith('.d.ts'))) {
-  const types = readFileSync(`dist/${file}`, 'utf8')
-  writeFileSync(`dist/${file.replace(/ts$/, 'cts')}`, types.replaceAll(/(from '\.[\w./]+)\.ts'/g, "$1.cts'"))
+const compiler = 'node_modules/typescript/bin/tsc'
+// `npm pack` in a fresh clone, and `npm install` of a folder or a git URL, come here without the compiler.
+if (!existsSync(compiler)) {
+  // The settings of the outer npm, such as --dry-run and --global, are not meant for this one.
+  const settings = '--include=dev --ignore-scripts --no-audit --no-fund --dry-run=false --global=false'
+  execSync(`npm ci --prefix . ${settings}`, { stdio: ['ignore', 2, 2] })
 }
+
+rmSync('dist', { recursive: true, force: true })
+for (const project of ['tsconfig.json', 'tsconfig.commonjs.json']) {
+  execFileSync(process.execPath, [compiler, '--project', project], { stdio: ['ignore', 2, 2] })
+}
+writeFileSync('dist/commonjs/package.json', '{ "type": "commonjs" }\n')
+copyFileSync('../../sql/schema.sql', 'dist/schema.sql')
+chmodSync('dist/program.js', 0o755)

@@ -1,44 +1,63 @@
 #!/usr/bin/env node
-/** The command `fencegate`: the program, or without it `fencegate migrate` alone. */
-import { readFileSync } from 'node:fs'
+/** The command `fencegate`: the program if it is installed, and otherwise the commands that need only pg. */
 import { createRequire } from 'node:module'
 import { resolve } from 'node:path'
-
+import { parseArgs } from 'node:util'
+import { ignore } from './errors.ts'
 import { findProgram, runProgram } from './platform.ts'
+import { migrate } from './program/migrate.ts'
+import { parseDuration, showHistory, showStatus, type Connection } from './program/reports.ts'
 
-const usage = `Prepares a database for locks, with the package pg.
+const USAGE = `Prepares a database for locks, and shows them. It needs the package pg.
 
-npx fencegate migrate postgres://localhost/app        # or DATABASE_URL`
+npx fencegate migrate [URL]                 creates or upgrades the schema fencegate
+npx fencegate status                        shows the holders, and the newest refused writes
+npx fencegate history FENCE [--limit 20]    shows who held a fence, and how each lease ended
+npx fencegate history FENCE --expect 25h    exits with 1 if no run has succeeded in that time
 
-interface Connection {
-  connect(): Promise<void>
-  on(event: 'notice', listener: (notice: { code: string; message: string; hint?: string }) => void): void
-  query(text: string): Promise<{ rows: Record<string, unknown>[] }>
-  end(): Promise<void>
+The database is DATABASE_URL, or --store postgres://USER@HOST/DATABASE.`
+
+const OPTIONS = {
+  store: { type: 'string' },
+  limit: { type: 'string' },
+  expect: { type: 'string' },
+  help: { type: 'boolean', short: 'h' },
+} as const
+
+interface Command {
+  url: string | undefined
+  run: (connection: Connection) => Promise<void>
 }
 
-/** Returns what it did. */
-async function migrate(url: string): Promise<string> {
+/** Throws an error for a wrong option, and returns undefined for a wrong command. */
+function parseCommand(): Command | 'help' | undefined {
+  const { values, positionals } = parseArgs({ options: OPTIONS, allowPositionals: true })
+  const [command, first, ...others] = positionals
+  if (values.help) return 'help'
+  if (others.length > 0) return undefined
+  const url = values.store ?? process.env['DATABASE_URL']
+  if (command === 'history' && first !== undefined) {
+    const { limit = '20', expect } = values
+    if (!/^[1-9]\d{0,8}$/.test(limit)) throw new Error('--limit is a whole number above 0')
+    const period = expect === undefined ? undefined : { text: expect, seconds: parseDuration(expect) }
+    return { url, run: (connection) => showHistory(connection, first, limit, period) }
+  }
+  if (values.limit !== undefined || values.expect !== undefined) return undefined
+  if (command === 'migrate') return { url: first ?? url, run: migrate }
+  return command === 'status' ? { url: first ?? url, run: showStatus } : undefined
+}
+
+async function connectAndRun({ url = '', run }: Command): Promise<void> {
+  if (!/^(postgres(ql)?:\/\/|\/)/.test(url)) {
+    throw new Error('this is no address of a Postgres database: write postgres://USER@HOST/DATABASE')
+  }
   // The program's pg, not one beside this file: the package may be a link.
-  const pg = createRequire(resolve('package.json'))('pg') as { Client: new (url: string) => Connection }
-  const connection = new pg.Client(url)
-  const notices: string[] = []
-  connection.on('notice', ({ code, message, hint }) => {
-    // Warnings, class 01, say what the user still has to do.
-    if (code.startsWith('01')) console.error([`warning: ${message}`, hint].join('\n').trim())
-    else notices.push(message)
-  })
+  const pg = createRequire(resolve('package.json'))('pg') as { Client: new (settings: object) => Connection }
+  const connection = new pg.Client({ connectionString: url, connectionTimeoutMillis: 30_000 })
+  connection.on('error', ignore)
   await connection.connect()
   try {
-    await connection.query('begin isolation level read committed, read write')
-    await connection.query('set local client_min_messages = notice')
-    const { rows } = await connection.query("select from pg_namespace where nspname = 'fencegate'")
-    await connection.query(readFileSync(new URL('schema.sql', import.meta.url), 'utf8'))
-    await connection.query('commit')
-    return (
-      notices.join('\n') ||
-      (rows.length > 0 ? 'the schema fencegate is up to date' : 'created the schema fencegate')
-    )
+    await run(connection)
   } finally {
     await connection.end()
   }
@@ -48,7 +67,8 @@ async function migrate(url: string): Promise<string> {
 function explain(error: unknown): string {
   // One for each address of the host
   if (error instanceof AggregateError) return explain(error.errors[0])
-  const { message, code } = error as Error & { code?: string }
+  const { message, code = '', hint } = error as Error & { code?: string; hint?: string }
+  const migrate = 'Create or upgrade the schema: npx fencegate migrate'
   const remedies: Record<string, string> = {
     MODULE_NOT_FOUND: 'Install the driver in this folder: npm install pg',
     ECONNREFUSED: 'Does Postgres run at this address?',
@@ -56,24 +76,23 @@ function explain(error: unknown): string {
     '28000': 'Name the role in the address: postgres://USER@HOST/DATABASE',
     '42501':
       'Run this as the owner of the database. Other roles need `grant usage on schema fencegate to ROLE`.',
+    '42P01': migrate,
+    '42703': migrate,
   }
-  return [message.split('\n')[0], remedies[code ?? '']].join('\n').trim()
+  return [message.split('\n')[0], remedies[code] ?? hint].join('\n').trim()
 }
 
-const [command, url = process.env['DATABASE_URL'], ...others] = process.argv.slice(2)
-const program = findProgram()
-if (program !== undefined) {
-  runProgram(program)
-} else if (command !== 'migrate' || !url || others.length > 0) {
-  console.error(usage)
+async function main(): Promise<void> {
+  // A wrong command line
   process.exitCode = 2
-} else {
-  try {
-    if (!/^(postgres(ql)?:\/\/|\/)/.test(url))
-      throw new Error('this is no address of a Postgres database: write postgres://USER@HOST/DATABASE')
-    console.log(await migrate(url))
-  } catch (error) {
-    console.error(explain(error))
-    process.exitCode = 1
-  }
+  const command = parseCommand()
+  if (command !== 'help' && !command?.url) return console.error(USAGE)
+  process.exitCode = 1
+  if (command === 'help') console.log(USAGE)
+  else await connectAndRun(command)
+  process.exitCode = 0
 }
+
+const program = findProgram()
+if (program !== undefined) runProgram(program)
+else await main().catch((error: unknown) => console.error(explain(error)))

@@ -7,7 +7,8 @@
  * - A statement that spans transactions runs while the session holds the token's lock.
  */
 import { sqlstate, warn } from '../errors.ts'
-import type { Fence, Lease } from '../lease.ts'
+import type { Lease } from '../lease.ts'
+import type { Fence } from '../provider.ts'
 import type { Statement } from './statement.ts'
 import { endsTransaction, type Answer, type Call, type Wire } from './wire.ts'
 

@@ -13,7 +13,7 @@ export interface Connection {
   readonly submittedNamedStatements?: Record<string, string | undefined>
   emit(event: string, ...values: unknown[]): boolean
   parse(statement: { text: string }): void
-  bind(portal: { values: readonly string[] }): void
+  bind(portal: { values: readonly (string | null)[] }): void
   execute(portal: object): void
   sync(): void
 }

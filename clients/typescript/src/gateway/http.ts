@@ -1,0 +1,224 @@
+/** Requests to the gateways, by the rules in docs/clients.md. */
+import http from 'node:http'
+import https from 'node:https'
+import { text as readText } from 'node:stream/consumers'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { now } from '../clock.ts'
+import type { ClientOptions } from '../options.ts'
+
+type Lane = 'acquire' | 'renew' | 'release' | 'wait'
+
+/**
+ * How many connections each kind of request has to a gateway. Further requests wait their turn. A request that
+ * waits for a lock keeps its connection, so these have no limit: a waiter for one fence would delay another.
+ */
+const LANES: Record<Lane, number> = { acquire: 16, renew: 16, release: 16, wait: Infinity }
+const CONNECT_TIMEOUT = 5000
+const IDLE_TIMEOUT = 15_000
+const FIRST_BACKOFF = 50
+const LONGEST_BACKOFF = 1000
+const MAX_REDIRECTS = 3
+
+export interface Request {
+  method: string
+  path: string
+  query?: string
+  token?: string
+  body?: object
+  lane: Lane
+  timeout: number
+  signal?: AbortSignal | undefined
+}
+
+export interface Response {
+  /** The JSON of the answer. */
+  body: Record<string, unknown>
+  /** When the request had its turn. */
+  sentAt: number
+}
+
+/** A gateway refused a request, or did not answer. */
+export class GatewayError extends Error {
+  override readonly name = 'GatewayError'
+  readonly code = 'GATEWAY_ERROR'
+  /** The name of the problem, such as `unauthenticated`. Undefined if no gateway answered. */
+  readonly problem: string | undefined
+  /** Whether the same request may succeed later. */
+  readonly retryable: boolean
+  /** @internal In milliseconds. */
+  retryAfter = 0
+
+  constructor(message: string, retryable: boolean, problem?: string, cause?: unknown) {
+    super(message, cause === undefined ? undefined : { cause })
+    this.retryable = retryable
+    this.problem = problem
+  }
+}
+
+export class Gateways {
+  readonly #urls: readonly URL[]
+  readonly #headers: Record<string, string> = { 'Content-Type': 'application/json' }
+  readonly #tls: ClientOptions['tls']
+  readonly #agents = new Map<string, http.Agent>()
+  /** The gateway that is asked until it fails. */
+  #current = 0
+  #hasAnswered = false
+
+  constructor({ gateway = [], apiKey, tls }: ClientOptions) {
+    // An environment variable may list several.
+    const texts = [gateway].flat().flatMap((url) => String(url).split(','))
+    this.#urls = (texts.length > 0 ? texts : ['']).map(parseUrl)
+    this.#tls = tls
+    // A key from a file ends with a line break.
+    const key = apiKey?.trim()
+    if (key && !/^[!-~]+$/.test(key))
+      throw new TypeError('apiKey has a space or a character that is not ASCII')
+    if (key) this.#headers['Authorization'] = `Bearer ${key}`
+  }
+
+  /** Sends a request once. After a failure that may pass, the next request goes to the next gateway. */
+  async send(request: Request): Promise<Response> {
+    const index = this.#current
+    const base = this.#urls[index] as URL
+    try {
+      return await this.#follow(base, base.pathname.replace(/\/+$/, '') + request.path, request)
+    } catch (error) {
+      if (mayPass(error) && this.#current === index) this.#current = (index + 1) % this.#urls.length
+      throw error
+    }
+  }
+
+  /**
+   * Repeats a request until each gateway has had two tries. If one has ever answered, it goes on for
+   * `patience` after the first failure.
+   */
+  async repeat(request: () => Request, patience = 0): Promise<Response> {
+    let end: number | undefined
+    for (
+      let tries = 1, backoff = FIRST_BACKOFF;
+      ;
+      tries++, backoff = Math.min(2 * backoff, LONGEST_BACKOFF)
+    ) {
+      const next = request()
+      try {
+        return await this.send(next)
+      } catch (error) {
+        end ??= now() + (this.#hasAnswered ? patience : 0)
+        if (!mayPass(error) || (tries >= 2 * this.#urls.length && now() >= end)) throw error
+        await sleep(error.retryAfter || backoff, undefined, { signal: next.signal })
+      }
+    }
+  }
+
+  close(): void {
+    for (const agent of this.#agents.values()) agent.destroy()
+    this.#agents.clear()
+  }
+
+  /** With ZooKeeper, only the gateway that granted a lease can renew it. The others redirect to it. */
+  async #follow(url: URL, path: string, request: Request, redirects = 0): Promise<Response> {
+    const { response, text, sentAt } = await this.#exchange(url, path, request)
+    const status = response.statusCode ?? 0
+    if (status === 307) {
+      const { location = '' } = response.headers
+      const next = URL.canParse(location, url.href) ? new URL(location, url) : undefined
+      // The token is a secret.
+      const isSafe = next && [url.protocol, 'https:'].includes(next.protocol) && hasPath(next, request.path)
+      if (isSafe && redirects < MAX_REDIRECTS)
+        return this.#follow(next, next.pathname, request, redirects + 1)
+      throw new GatewayError(
+        `${url.origin} redirects in a circle, to another path, or from https to http`,
+        false,
+      )
+    }
+    const body = parseJson(text)
+    this.#hasAnswered ||= body !== undefined
+    if (status === 204 || (status < 300 && body)) return { body: body ?? {}, sentAt }
+    const problem = /^urn:fencegate:problem:(.+)/.exec(String(body?.['type']))?.[1]
+    // Without a problem type, the answer is that of a proxy.
+    const retryable = problem ? body?.['retryable'] === true : [502, 503, 504].includes(status)
+    const detail = problem ? String(body?.['detail']) : 'this is no answer of a gateway: check the URL'
+    const error = new GatewayError(`${url.origin} answered ${status}: ${detail}`, retryable, problem)
+    error.retryAfter = 1000 * Math.min(Number(response.headers['retry-after']) || 0, 60)
+    throw error
+  }
+
+  async #exchange(url: URL, path: string, request: Request) {
+    const { method, query, token, body, lane, timeout, signal } = request
+    const headers = { ...this.#headers, ...(token && { 'Fencing-Token': token }) }
+    const options = {
+      method,
+      path: query ? `${path}?${query}` : path,
+      headers,
+      agent: this.#agent(url, lane),
+      signal,
+    }
+    const timers: NodeJS.Timeout[] = []
+    let sentAt = now()
+    try {
+      const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
+        const outgoing = (url.protocol === 'https:' ? https : http).request(url.origin, options, resolve)
+        const giveUp = () => outgoing.destroy(new Error('timeout'))
+        outgoing.on('error', reject).once('socket', (socket) => {
+          sentAt = now()
+          timers.push(setTimeout(giveUp, timeout))
+          timers.push(setTimeout(() => socket.connecting && giveUp(), CONNECT_TIMEOUT))
+        })
+        outgoing.end(body && JSON.stringify(body))
+      })
+      return { response, text: await readText(response), sentAt }
+    } catch (error) {
+      signal?.throwIfAborted()
+      const { message, code = '' } = error as NodeJS.ErrnoException
+      const remedy = /CERT|SIGNATURE/.test(code) ? ': pass the authority of its certificate as tls.ca' : ''
+      throw new GatewayError(
+        `no answer from ${url.origin}: ${message || code}${remedy}`,
+        true,
+        undefined,
+        error,
+      )
+    } finally {
+      timers.forEach(clearTimeout)
+    }
+  }
+
+  #agent({ protocol }: URL, lane: Lane): http.Agent {
+    const options = { ...this.#tls, keepAlive: true, maxSockets: LANES[lane], timeout: IDLE_TIMEOUT }
+    const agent =
+      this.#agents.get(protocol + lane) ?? new (protocol === 'https:' ? https : http).Agent(options)
+    this.#agents.set(protocol + lane, agent)
+    return agent
+  }
+}
+
+/** Whether another try may help. Another gateway would find the lock held, too. */
+export function mayPass(error: unknown): error is GatewayError {
+  return error instanceof GatewayError && error.retryable && error.problem !== 'lock-held'
+}
+
+function parseUrl(text: string): URL {
+  const url = URL.canParse(text) ? new URL(text) : undefined
+  // Does not show the text, which may contain a password.
+  if (!url || !['http:', 'https:'].includes(url.protocol) || url.username || url.password) {
+    throw new TypeError(
+      'gateway is a URL such as http://127.0.0.1:7411, without a password: pass a key as apiKey',
+    )
+  }
+  return url
+}
+
+function hasPath({ pathname }: URL, path: string): boolean {
+  try {
+    return decodeURIComponent(pathname).endsWith(decodeURIComponent(path))
+  } catch {
+    return false
+  }
+}
+
+function parseJson(text: string): Record<string, unknown> | undefined {
+  try {
+    return Object(JSON.parse(text)) as Record<string, unknown>
+  } catch {
+    return undefined
+  }
+}

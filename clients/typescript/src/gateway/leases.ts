@@ -1,0 +1,181 @@
+/** Leases that a gateway grants, from its lock service. */
+import { randomBytes } from 'node:crypto'
+import { now } from '../clock.ts'
+import { ignore, LockHeld, warn } from '../errors.ts'
+import type { Waiter } from '../line.ts'
+import {
+  isToken,
+  LONGEST_SILENCE,
+  type Ending,
+  type Fence,
+  type Grant,
+  type LeaseProvider,
+  type LeaseRequest,
+} from '../provider.ts'
+import { GatewayError, type Gateways, type Request, type Response } from './http.ts'
+
+const REQUEST_TIMEOUT = 10_000
+/** Added to the `wait` of an acquisition. */
+const ACQUIRE_TIMEOUT = 30_000
+/** Of one request. Many proxies give up after a minute. */
+const LONGEST_WAIT = 50_000
+const ABANDON_WAIT = 1000
+/** Between the requests for a fence whose holder has a lock that the gateway cannot wait for. */
+const EXTERNAL_PAUSE = 500
+
+const LEASE_IS_OVER = ['lease-lost', 'token-stale']
+
+export class GatewayLeases implements LeaseProvider {
+  readonly #gateways: Gateways
+
+  constructor(gateways: Gateways) {
+    this.#gateways = gateways
+  }
+
+  async acquire(request: LeaseRequest, waiter: Waiter): Promise<Grant> {
+    for (;;) {
+      const fences: Fence[] = []
+      const renew = () => this.#renewAll(fences, request.ttl / 4, true)
+      // The first locks have to last while the client waits for the others.
+      const timer = setInterval(() => void renew().catch(ignore), request.ttl / 4)
+      let grant: Grant | undefined
+      try {
+        let deadline: number | undefined = Infinity
+        for (const name of request.names) {
+          const { body, sentAt } = await this.#waitFor(name, request, waiter)
+          fences.push({ name: String(body['fence']), token: String(body['token']) })
+          deadline = Math.min(deadline, sentAt + Number(body['expires_in_ms']))
+        }
+        // The ttl counts from before the wait.
+        if (deadline - now() < (request.ttl * 2) / 3) deadline = await renew()
+        if (deadline !== undefined) return (grant = this.#grant(fences, deadline))
+      } finally {
+        clearInterval(timer)
+        if (!grant) await waiter.unlessAborted(this.#releaseAll(fences, { unused: true }).catch(ignore))
+      }
+      if (waiter.remaining === 0) throw new LockHeld(request.names)
+    }
+  }
+
+  async isCurrent({ name, token }: Fence): Promise<boolean> {
+    const request = { method: 'POST', path: `${pathOf(name)}/check`, token, timeout: REQUEST_TIMEOUT }
+    try {
+      await this.#gateways.repeat(() => ({ ...request, lane: 'acquire' }))
+    } catch (error) {
+      if (isProblem(error, LEASE_IS_OVER)) return false
+      if (!isProblem(error, ['token-not-renewed'])) throw error
+    }
+    return true
+  }
+
+  close(): Promise<void> {
+    this.#gateways.close()
+    return Promise.resolve()
+  }
+
+  async #waitFor(name: string, request: LeaseRequest, waiter: Waiter): Promise<Response> {
+    // With the same nonce, a request whose answer was lost gets the same lease again.
+    const nonce = randomBytes(16).toString('hex')
+    const ask = (wait: number) => acquisition(name, request, nonce, wait)
+    let hasWarned = false
+    // The first request does not wait, so that a burst of calls for free locks shares a few connections.
+    for (let longest = 0; ; longest = LONGEST_WAIT) {
+      const next = () => ({ ...ask(Math.min(waiter.remaining, longest)), signal: waiter.signal })
+      try {
+        const response = await this.#gateways.repeat(next, Math.min(waiter.remaining, LONGEST_SILENCE))
+        if (isToken(String(response.body['token']))) return response
+        throw new GatewayError('the answer has no token: check the URL of the gateway', false)
+      } catch (error) {
+        if (waiter.signal?.aborted) this.#abandon(ask(ABANDON_WAIT)).catch(ignore)
+        waiter.signal?.throwIfAborted()
+        if (!isProblem(error, ['lock-held', 'lock-external'])) throw error
+        const isExternal = error.problem === 'lock-external'
+        if (waiter.remaining === 0)
+          throw new LockHeld([name], undefined, isExternal ? error.message : undefined)
+        if (isExternal && !hasWarned) warn(`waiting for the lock "${name}", because ${error.message}`)
+        hasWarned ||= isExternal
+        if (longest > 0) await waiter.pause(isExternal ? EXTERNAL_PAUSE : Math.min(error.retryAfter, 50))
+      }
+    }
+  }
+
+  /** The gateway may grant the lease while the caller gives up. Then others would wait for its whole ttl. */
+  async #abandon(request: Request): Promise<void> {
+    const { body } = await this.#gateways.send(request)
+    await this.#release({ name: String(body['fence']), token: String(body['token']) }, { unused: true })
+  }
+
+  #grant(fences: readonly Fence[], deadline: number): Grant {
+    return {
+      fences,
+      deadline,
+      renew: async (timeout) => {
+        const renewed = await this.#renewAll(fences, timeout, false)
+        deadline = renewed ?? deadline
+        return renewed
+      },
+      release: async (ending) => {
+        // A gateway answers every release alike. Only a renewal tells whether the lease has lasted.
+        const wasHeld = await this.#renewAll(fences, REQUEST_TIMEOUT, false).then(Boolean, () => undefined)
+        await this.#releaseAll(fences, ending)
+        return wasHeld ?? now() < deadline
+      },
+    }
+  }
+
+  /** @param repeats Whether to try again after a failure. For a lease in use, the renewer does that. */
+  async #renewAll(fences: readonly Fence[], timeout: number, repeats: boolean): Promise<number | undefined> {
+    const renew = async ({ name, token }: Fence) => {
+      const request: Request = { method: 'PUT', path: `${pathOf(name)}/lease`, token, lane: 'renew', timeout }
+      const { body, sentAt } = await (repeats
+        ? this.#gateways.repeat(() => request, timeout)
+        : this.#gateways.send(request))
+      return sentAt + Number(body['expires_in_ms'])
+    }
+    try {
+      return Math.min(...(await Promise.all(fences.map(renew))))
+    } catch (error) {
+      if (isProblem(error, LEASE_IS_OVER)) return undefined
+      throw error
+    }
+  }
+
+  async #releaseAll(fences: readonly Fence[], ending: Ending): Promise<void> {
+    await Promise.all(fences.map((fence) => this.#release(fence, ending)))
+  }
+
+  async #release(fence: Fence, { failed, unused }: Ending): Promise<void> {
+    const query = unused ? 'unused=true' : failed ? 'failed=true' : ''
+    const request = { method: 'DELETE', path: `${pathOf(fence.name)}/lease`, query, token: fence.token }
+    try {
+      await this.#gateways.repeat(() => ({ ...request, lane: 'release', timeout: REQUEST_TIMEOUT }))
+    } catch (error) {
+      // An older gateway does not know `failed`.
+      if (failed && isProblem(error, ['query-malformed'])) return this.#release(fence, {})
+      if (!isProblem(error, LEASE_IS_OVER)) throw error
+    }
+  }
+}
+
+function acquisition(
+  name: string,
+  { ttl, label, once, limit }: LeaseRequest,
+  nonce: string,
+  wait: number,
+): Request {
+  return {
+    method: 'POST',
+    path: `${pathOf(name)}/lease`,
+    body: { ttl: ttl / 1000, wait: Math.ceil(wait) / 1000, label, nonce, once: once && once / 1000, limit },
+    lane: wait > 0 ? 'wait' : 'acquire',
+    timeout: wait + ACQUIRE_TIMEOUT,
+  }
+}
+
+function pathOf(name: string): string {
+  return `/v1/fences/${encodeURIComponent(name)}`
+}
+
+function isProblem(error: unknown, problems: readonly string[]): error is GatewayError {
+  return error instanceof GatewayError && problems.includes(error.problem ?? '')
+}

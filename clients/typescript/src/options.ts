@@ -1,0 +1,116 @@
+/** The options of the client's calls, and their checks. Times are in milliseconds. */
+import { hostname } from 'node:os'
+import { basename } from 'node:path'
+import { warn } from './errors.ts'
+
+export interface ClientOptions {
+  /** The URL of a gateway, or of several. Leases then come from its lock service, such as etcd or ZooKeeper. */
+  gateway?: string | URL | readonly (string | URL)[] | undefined
+  apiKey?: string | undefined
+  /** For `https`: the authority of the gateway's certificate, and the client's own certificate, as PEM. */
+  tls?:
+    { ca?: string | Buffer; cert?: string | Buffer; key?: string | Buffer; passphrase?: string } | undefined
+}
+
+export interface LeadOptions {
+  /** How long the lock outlives a process that stalls or dies. By default 30 seconds. */
+  ttl?: number
+  /** Shown to operators, in `fencegate status`. By default host, process id and program. */
+  label?: string
+  /** Ends the waiting. With `lead` it also tells the work to stop. */
+  signal?: AbortSignal
+  /** After this time the lock is no longer renewed, and `lease.signal` is aborted. */
+  maxHold?: number
+}
+
+export type OnceOptions = LeadOptions
+
+export interface LockOptions extends LeadOptions {
+  /** How long to wait for another holder before LockHeld is thrown. By default, forever. */
+  wait?: number
+  /** For how long no other call gets the lock, counted from this acquisition, even after its release. */
+  once?: number
+  /** How many holders there may be. Each has a slot, which is a lock of its own. */
+  limit?: number
+}
+
+export interface TakeOptions {
+  /** Renews the other lock, or throws an error if it is lost. Optional with `number`. */
+  renew?: () => unknown
+  /** The rising number of the other lock, such as ZooKeeper's czxid. It becomes the number of the token. */
+  number?: number | bigint | string
+  /** Shown to operators, in `fencegate status`. By default host, process id and program. */
+  label?: string
+}
+
+type Call = 'Client' | 'lock' | 'once' | 'lead' | 'take'
+
+const KNOWN_OPTIONS: Record<Call, string[]> = {
+  Client: ['gateway', 'apiKey', 'tls'],
+  lock: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'once', 'limit'],
+  once: ['ttl', 'label', 'signal', 'maxHold'],
+  lead: ['ttl', 'label', 'signal', 'maxHold'],
+  take: ['renew', 'number', 'label'],
+}
+
+const MAX_SLOTS = 1000
+
+const warnings = new Set<string>()
+
+/** Returns the options that `call` knows. Programs with others run today, so they get a warning, once. */
+export function knownOptions<Options extends object>(call: Call, options: Options): Options {
+  const known = KNOWN_OPTIONS[call]
+  for (const name of Object.keys(options).filter((name) => !known.includes(name))) {
+    const warning = `${call} ignores the option "${name}": its options are ${known.join(', ')}`
+    if (!warnings.has(warning)) warn(warning)
+    warnings.add(warning)
+  }
+  return Object.fromEntries(known.map((name) => [name, options[name as keyof Options]])) as Options
+}
+
+export function checkLockOptions(
+  names: readonly string[],
+  { ttl, wait, once, maxHold, limit }: LockOptions,
+): void {
+  if (names.length === 0 || names.some((name) => typeof name !== 'string')) {
+    throw new TypeError('the name of a lock is a string, or an array of at least one')
+  }
+  checkTime('ttl', ttl)
+  checkTime('wait', wait)
+  checkPeriod('once', once)
+  checkPeriod('maxHold', maxHold)
+  if (limit === undefined) return
+  if (!Number.isInteger(limit) || limit < 1 || limit > MAX_SLOTS) {
+    throw new RangeError(`limit is a whole number from 1 to ${MAX_SLOTS}, not "${String(limit)}"`)
+  }
+  if (names.length > 1 || once !== undefined) throw new TypeError('limit takes one name, and no `once`')
+}
+
+export function checkPeriod(name: string, time: number | undefined): void {
+  checkTime(name, time)
+  if (time !== undefined && time <= 0)
+    throw new RangeError(`${name} has to be above 0 milliseconds, not ${time}`)
+}
+
+function checkTime(name: string, time: number | undefined): void {
+  if (time === undefined || (typeof time === 'number' && !Number.isNaN(time))) return
+  throw new TypeError(`${name} is a number of milliseconds, not "${String(time)}"`)
+}
+
+/** Returns the digits of the option `number`. */
+export function lockNumber({ number, renew }: TakeOptions): string | undefined {
+  if (number === undefined && typeof renew !== 'function') {
+    throw new TypeError('take needs renew or number: without both, a late call would replace a newer holder')
+  }
+  if (number === undefined) return undefined
+  const isExact = typeof number !== 'number' || Number.isSafeInteger(number)
+  if (isExact && /^[1-9]\d*$/.test(String(number))) return String(number)
+  throw new RangeError(
+    `number is a whole number above 0, and a bigint or a string beyond 2^53, not "${number}"`,
+  )
+}
+
+/** Names the program without its arguments, which may have secrets. */
+export function defaultLabel(): string {
+  return `${basename(process.argv[1] ?? 'node')} on ${hostname()}, pid ${process.pid}`
+}

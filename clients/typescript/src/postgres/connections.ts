@@ -1,0 +1,274 @@
+/** The client's own connections. Those of the program may all be busy when a lease has to be renewed. */
+import type { EventEmitter } from 'node:events'
+import { now, within } from '../clock.ts'
+import type { CreatePool, PostgresJs } from '../drivers.ts'
+import { isLostAnswer, sqlstate, surviveErrors } from '../errors.ts'
+import type { Connection } from '../guard/wire.ts'
+
+export const REQUEST_TIMEOUT = 10_000
+const CONNECT_TIMEOUT = 5000
+/** Above a third of the default ttl, so that renewals keep their connection. */
+const IDLE_TIMEOUT = 15_000
+
+/**
+ * How many requests of each kind run at once. The others wait their turn. So a burst of acquisitions delays
+ * neither renewals nor releases.
+ */
+const LANES = { acquire: 2, renew: 1, release: 1 }
+/** One more listens for notifications. */
+const MAX_CONNECTIONS = LANES.acquire + LANES.renew + LANES.release + 1
+
+export type Values = (string | null)[]
+
+export interface Question {
+  text: string
+  values: Values
+  lane: keyof typeof LANES
+  timeout?: number
+}
+
+export interface Reply {
+  /** The values in the only row. */
+  row: readonly unknown[]
+  /** When the request had its turn. A lease lasts for its ttl from then. */
+  sentAt: number
+}
+
+/** What the client uses of a connection of node-postgres. */
+export interface OwnConnection extends EventEmitter {
+  readonly processID: unknown
+  readonly connection?: Connection
+  query(query: object): Promise<{ rows: unknown[][] }>
+  release(isBroken?: boolean): void
+  unref?(): void
+}
+
+interface OwnPool {
+  connect(): Promise<OwnConnection>
+  end(): Promise<void>
+}
+
+export abstract class Connections {
+  readonly #lanes = {
+    acquire: new Semaphore(LANES.acquire),
+    renew: new Semaphore(LANES.renew),
+    release: new Semaphore(LANES.release),
+  }
+  /** Set while the last request got no answer. */
+  #outage: { error: unknown } | undefined
+  #answeredAt = -Infinity
+
+  /** Runs a statement in a transaction of its own. */
+  async ask({ text, values, lane, timeout = REQUEST_TIMEOUT }: Question): Promise<Reply> {
+    const queuedAt = now()
+    await this.#lanes[lane].enter()
+    try {
+      const sentAt = now()
+      // The queue has no deadline while the server answers. Without answers, it fails as a whole.
+      if (this.#outage && sentAt - Math.max(queuedAt, this.#answeredAt) > timeout) throw this.#outage.error
+      const row = await this.run(text, values, timeout)
+      this.#noteAnswer()
+      return { row, sentAt }
+    } catch (error) {
+      if (isLostAnswer(error)) this.#outage = { error }
+      else this.#noteAnswer()
+      throw explained(error)
+    } finally {
+      this.#lanes[lane].leave()
+    }
+  }
+
+  /** Asks again if the answer was lost: an idle connection may have been closed long ago. */
+  async askAgain(question: Question, repeated: Question = question): Promise<Reply> {
+    try {
+      return await this.ask(question)
+    } catch (error) {
+      if (!isLostAnswer(error)) throw error
+      return this.ask(repeated)
+    }
+  }
+
+  /** Writes a statement to an idle connection, if there is one. */
+  abstract sendAtExit(text: string, values: Values): void
+  /** Returns a connection for the caller alone, if the driver has these. */
+  abstract lend(): Promise<OwnConnection | undefined>
+  abstract close(): Promise<void>
+  protected abstract run(text: string, values: Values, timeout: number): Promise<readonly unknown[]>
+
+  #noteAnswer(): void {
+    this.#outage = undefined
+    this.#answeredAt = now()
+  }
+}
+
+export class PgConnections extends Connections {
+  readonly #createPool: CreatePool
+  #pool: Promise<OwnPool> | undefined
+  readonly #idle = new Set<OwnConnection>()
+  /** Connections that were idle when another one failed. The same firewall may have cut them off. */
+  readonly #suspect = new WeakSet<OwnConnection>()
+
+  constructor(createPool: CreatePool) {
+    super()
+    this.#createPool = createPool
+  }
+
+  async lend(): Promise<OwnConnection> {
+    for (;;) {
+      const pool = await (this.#pool ??= this.#openPool())
+      const connection = await pool.connect()
+      surviveErrors(connection)
+      this.#idle.delete(connection)
+      if (!this.#suspect.has(connection)) return connection
+      discard(connection)
+    }
+  }
+
+  sendAtExit(text: string, values: Values): void {
+    const connection = [...this.#idle].reverse().find((idle) => !this.#suspect.has(idle))
+    // Past the driver's queue, which would send only the first of several statements.
+    const wire = connection?.connection
+    wire?.parse({ text })
+    wire?.bind({ values })
+    wire?.execute({})
+    wire?.sync()
+  }
+
+  async close(): Promise<void> {
+    const pool = this.#pool
+    this.#pool = undefined
+    await (await pool)?.end()
+  }
+
+  protected async run(text: string, values: Values, timeout: number): Promise<readonly unknown[]> {
+    const connection = await this.lend()
+    const run = async (text: string, values?: Values) => {
+      const { rows } = await connection.query({ text, values, rowMode: 'array', query_timeout: timeout })
+      return rows[0] ?? []
+    }
+    try {
+      const row = await withUsualSettings(run, text, values)
+      this.#idle.add(connection)
+      connection.release()
+      return row
+    } catch (error) {
+      // It may be broken, or in a transaction.
+      discard(connection)
+      if (isLostAnswer(error)) for (const idle of this.#idle) this.#suspect.add(idle)
+      throw error
+    }
+  }
+
+  async #openPool(): Promise<OwnPool> {
+    try {
+      const pool = (await this.#createPool({
+        application_name: 'fencegate',
+        max: MAX_CONNECTIONS,
+        min: 0,
+        allowExitOnIdle: true,
+        connectionTimeoutMillis: CONNECT_TIMEOUT,
+        idleTimeoutMillis: IDLE_TIMEOUT,
+        keepAlive: true,
+      })) as OwnPool & EventEmitter
+      surviveErrors(pool)
+      return pool.on('remove', (connection: OwnConnection) => this.#idle.delete(connection))
+    } catch (error) {
+      this.#pool = undefined
+      throw error
+    }
+  }
+}
+
+/** Closes a connection without a goodbye, for which a silent peer would keep the process waiting. */
+export function discard(connection: OwnConnection): void {
+  connection.release(true)
+  connection.connection?.stream.destroy()
+}
+
+export class PostgresJsConnections extends Connections {
+  readonly #sql: PostgresJs
+
+  constructor(sql: PostgresJs) {
+    super()
+    this.#sql = sql
+  }
+
+  sendAtExit(): void {
+    // This driver writes only in a later turn of the event loop.
+  }
+
+  lend(): Promise<undefined> {
+    return Promise.resolve(undefined)
+  }
+
+  async close(): Promise<void> {
+    // The program ends its own `sql`.
+  }
+
+  protected async run(text: string, values: Values, timeout: number): Promise<readonly unknown[]> {
+    const [row] = await within(timeout, this.#sql.unsafe(text, values as never[]), () => {
+      throw new Error(`Postgres did not answer within ${timeout} ms`)
+    })
+    return Object.values(row ?? {}) as unknown[]
+  }
+}
+
+class Semaphore {
+  #free: number
+  readonly #waiting: (() => void)[] = []
+
+  constructor(places: number) {
+    this.#free = places
+  }
+
+  async enter(): Promise<void> {
+    if (this.#free > 0) this.#free--
+    else await new Promise<void>((resolve) => this.#waiting.push(resolve))
+  }
+
+  leave(): void {
+    const next = this.#waiting.shift()
+    if (next) next()
+    else this.#free++
+  }
+}
+
+/** For a role that by default has another isolation level, only reads, or has a short timeout. */
+async function withUsualSettings<T>(
+  run: (text: string, values?: Values) => Promise<T>,
+  text: string,
+  values: Values,
+): Promise<T> {
+  try {
+    return await run(text, values)
+  } catch (error) {
+    if (!['25000', '25006', '40001', '57014'].includes(sqlstate(error) ?? '')) throw error
+    await run('begin isolation level read committed, read write')
+    await run("set local statement_timeout = '15s'")
+    const answer = await run(text, values)
+    await run('commit')
+    return answer
+  }
+}
+
+/** Returns whether the schema lacks a function or a view, or does not exist. */
+export function isOldSchema(error: unknown): boolean {
+  return ['3F000', '42883', '42P01'].includes(sqlstate(error) ?? '')
+}
+
+function explained(cause: unknown): unknown {
+  if (sqlstate(cause) === '42501') {
+    return new Error('this role may not use fencegate: run `grant usage on schema fencegate to ROLE`', {
+      cause,
+    })
+  }
+  if (!isOldSchema(cause)) return cause
+  return new Error("the database lacks fencegate's functions, or has old ones: run `npx fencegate migrate`", {
+    cause,
+  })
+}
+
+/** An array of Postgres, as text: drivers differ in how they pass arrays. */
+export function arrayOf(texts: readonly string[]): string {
+  return `{${texts.map((text) => `"${text.replace(/["\\]/g, '\\$&')}"`).join(',')}}`
+}

@@ -1,0 +1,68 @@
+/** Wakes a waiter when Postgres says that its fence was released. Waiters poll as well, so a loss is harmless. */
+import { createHash } from 'node:crypto'
+import { now } from '../clock.ts'
+import { ignore } from '../errors.ts'
+import type { Waiter } from '../line.ts'
+import { discard, REQUEST_TIMEOUT, type Connections, type OwnConnection } from './connections.ts'
+
+/** How long the connection stays open without waiters, and how long the listener rests after a failure. */
+const LINGER = 10_000
+
+export class Listener {
+  readonly #connections: Connections
+  /** By the payload of their notification. */
+  readonly #waiters = new Map<string, Waiter>()
+  #connection: Promise<OwnConnection | undefined> | undefined
+  #nextTry = 0
+  #closing: NodeJS.Timeout | undefined
+
+  constructor(connections: Connections) {
+    this.#connections = connections
+  }
+
+  /** Returns the function that ends the subscription. */
+  subscribe(nonce: string, waiter: Waiter): () => void {
+    const payload = createHash('sha256').update(nonce).digest('hex').slice(0, 16)
+    this.#waiters.set(payload, waiter)
+    clearTimeout(this.#closing)
+    if (!this.#connection && now() >= this.#nextTry) {
+      this.#nextTry = now() + LINGER
+      const connection = (this.#connection = this.#listen().catch(ignore))
+      const forget = () => void (this.#connection === connection && this.close())
+      void connection.then((open) => (open ? open.once('end', forget) : forget()))
+    }
+    return () => {
+      this.#waiters.delete(payload)
+      if (this.#waiters.size === 0) this.#closing = setTimeout(() => void this.close(), LINGER).unref()
+    }
+  }
+
+  async close(): Promise<void> {
+    const closing = this.#connection
+    this.#connection = undefined
+    const connection = await closing
+    if (connection) discard(connection)
+  }
+
+  async #listen(): Promise<OwnConnection | undefined> {
+    const connection = await this.#connections.lend()
+    if (!connection) return undefined
+    const run = (text: string) => connection.query({ text, rowMode: 'array', query_timeout: REQUEST_TIMEOUT })
+    try {
+      const { rows } = await run('select pg_backend_pid()::text')
+      // A pooler would pass the listening session on to other clients.
+      if (rows[0]?.[0] !== String(connection.processID)) {
+        this.#nextTry = Infinity
+        connection.release()
+        return undefined
+      }
+      connection.on('notification', ({ payload }: { payload: string }) => this.#waiters.get(payload)?.wake())
+      await run('listen fencegate')
+    } catch (error) {
+      discard(connection)
+      throw error
+    }
+    connection.unref?.()
+    return connection
+  }
+}

@@ -1,0 +1,79 @@
+/** Renews the fences that are due at the same time with one statement. */
+import { now } from '../clock.ts'
+import type { Fence } from '../provider.ts'
+import { arrayOf, isOldSchema, type Connections } from './connections.ts'
+
+const MAX_BATCH_FENCES = 500
+/** For how long fences are renewed one by one if the schema lacks `renew_many`. */
+const OLD_SCHEMA_PAUSE = 600_000
+
+const RENEW = "select case when fencegate.renew($1, $2) then 'yes' end"
+const RENEW_MANY = "select array_to_string(fencegate.renew_many($1::text::text[], $2::text::text[]), ' ')"
+
+interface Batch {
+  fences: Fence[]
+  timeout: number
+}
+
+/** The places in a batch that were renewed, counted from 1. */
+interface Renewed {
+  places: Set<number>
+  sentAt: number
+}
+
+export class Renewals {
+  readonly #connections: Connections
+  #open: { batch: Batch; renewed: Promise<Renewed | undefined> } | undefined
+  #nextTry = 0
+
+  constructor(connections: Connections) {
+    this.#connections = connections
+  }
+
+  /** Returns the time from which the lease lasts for its ttl, or undefined if it is over. */
+  async renew(fence: Fence, timeout: number): Promise<number | undefined> {
+    const { batch, renewed } = this.#batchWithRoom()
+    const place = batch.fences.push(fence)
+    batch.timeout = Math.min(batch.timeout, timeout)
+    const result = await renewed
+    if (result?.places.has(place)) return result.sentAt
+    // The batch skips rows that are locked, so only this answer says that a lease is over. Its wait for the row
+    // must not delay other renewals.
+    const values = [fence.name, fence.token]
+    const { row, sentAt } = await this.#connections.ask({
+      text: RENEW,
+      values,
+      lane: result ? 'release' : 'renew',
+      timeout,
+    })
+    return row[0] === 'yes' ? sentAt : undefined
+  }
+
+  #batchWithRoom(): { batch: Batch; renewed: Promise<Renewed | undefined> } {
+    if (this.#open && this.#open.batch.fences.length < MAX_BATCH_FENCES) return this.#open
+    const batch: Batch = { fences: [], timeout: Infinity }
+    const renewed = Promise.resolve().then(() => {
+      if (this.#open?.batch === batch) this.#open = undefined
+      return this.#send(batch)
+    })
+    return (this.#open = { batch, renewed })
+  }
+
+  async #send({ fences, timeout }: Batch): Promise<Renewed | undefined> {
+    if (now() < this.#nextTry) return undefined
+    const values = [arrayOf(fences.map(({ name }) => name)), arrayOf(fences.map(({ token }) => token))]
+    try {
+      const { row, sentAt } = await this.#connections.ask({
+        text: RENEW_MANY,
+        values,
+        lane: 'renew',
+        timeout,
+      })
+      return { places: new Set(String(row[0]).split(' ').map(Number)), sentAt }
+    } catch (error) {
+      if (!isOldSchema(error)) throw error
+      this.#nextTry = now() + OLD_SCHEMA_PAUSE
+      return undefined
+    }
+  }
+}

@@ -1,0 +1,167 @@
+/** How the client talks to Postgres: bursts, batches, silent connections, notifications, and exits. */
+import assert from 'node:assert/strict'
+import { hostname } from 'node:os'
+import { after, test } from 'node:test'
+import { Client, LeaseLost, LockHeld } from 'fencegate'
+import pg from 'pg'
+import { startProxy } from './proxy.js'
+import {
+  fence,
+  isHeld,
+  isPaid,
+  one,
+  other,
+  startNode,
+  startProgram,
+  steal,
+  until,
+  url,
+  warningsOf,
+} from './setup.js'
+
+const pool = new pg.Pool({ connectionString: url })
+const locks = new Client(pool)
+after(() => Promise.all([pool.end(), locks.close()]))
+
+/** A client whose own connections and statements are counted. `change` may alter an answer. */
+function observed(change?: (text: string, rows: unknown[][]) => void) {
+  const seen = { connections: 0, texts: [] as string[] }
+  class Observed extends pg.Client {
+    constructor(settings?: pg.ClientConfig) {
+      super(settings)
+      seen.connections++
+      const query = this.query.bind(this)
+      const observe = async (config: pg.QueryArrayConfig) => {
+        const result = await query(config)
+        change?.(config.text, result.rows)
+        seen.texts.push(config.text)
+        return result
+      }
+      Object.assign(this, { query: observe })
+    }
+  }
+  return { seen, locks: new Client(new pg.Pool({ connectionString: url, Client: Observed })) }
+}
+
+test('a burst waits its turn, and its leases share a few connections and renewals', async () => {
+  const { seen, locks } = observed()
+  const [prefix, count] = [fence(), Number(process.env['LOCKS'] ?? 1000)]
+  const names = Array.from({ length: count }, (_, place) => `${prefix}-${place}`)
+  const leases = await Promise.all(names.map((name) => locks.lock(name, { ttl: 9000, wait: 0 })))
+  const unrenewed = `select count(*)::int from fencegate.fences
+    where starts_with(name, $1) and expires_at < granted_at + interval '11 s'`
+  await steal(`${prefix}-7`)
+  await until(() => leases[7]?.signal.aborted)
+  await until(async () => (await one(unrenewed, [prefix])) === 0)
+  assert.equal(leases.filter(({ signal }) => signal.aborted).length, 1)
+  const released = await Promise.all(leases.map((lease) => lease.release()))
+  assert.equal(released.filter(Boolean).length, count - 1)
+  assert.ok(seen.connections <= 5, `${seen.connections} connections`)
+  const renewals = seen.texts.filter((text) => text.includes('renew')).length
+  assert.ok(renewals < count / 4, `${renewals} renewals`)
+  await locks.close()
+})
+
+test('a release by another client ends the pause of a waiter', async () => {
+  const { seen, locks: waiting } = observed((text, [row]) => {
+    if (row && text.includes('acquire_many')) row[1] = 3_600_000
+  })
+  const lease = await locks.lock(fence())
+  const next = waiting.lock(lease.name, { signal: AbortSignal.timeout(30_000) }, () => 'held')
+  await until(() => seen.texts.includes('listen fencegate'))
+  await lease.release()
+  assert.equal(await next, 'held')
+  await waiting.close()
+})
+
+test('calls for one lock end without timers', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout', 'setInterval'] })
+  for (let round = 0; round < 50; round++) {
+    const name = fence()
+    assert.deepEqual(await Promise.all([1, 2, 3].map((n) => locks.lock(name, () => n))), [1, 2, 3])
+  }
+})
+
+test('a lease outlasts connections that went silent', async (t) => {
+  const proxy = await startProxy(t, url)
+  const locks = new Client(new pg.Pool({ connectionString: proxy.url }))
+  await Promise.all(Array.from({ length: 20 }, () => locks.lock(fence(), () => undefined)))
+  await locks.lock(fence(), { ttl: 4000 }, async (lease) => {
+    proxy.silence()
+    const isRenewed = "select expires_at > granted_at + interval '7 s' from fencegate.fences where name = $1"
+    await until(() => one(isRenewed, [lease.name]))
+    lease.signal.throwIfAborted()
+  })
+  await locks.close()
+})
+
+test('an exit releases the locks, and the history says how it ended', async (t) => {
+  const endings = { '': 'released', 'process.exit(0)': 'released', 'throw new Error()': 'failed' }
+  for (const [ending, outcome] of Object.entries(endings)) {
+    const names = [fence(), fence()]
+    const acquire = (name: string) => `await locks.lock('${name}', { ttl: 600_000, once: 100 })\n`
+    await startProgram(t, names.map(acquire).join('') + ending).exit
+    for (const name of names) {
+      await until(async () => !(await isHeld(name)))
+      assert.equal(await one('select outcome from fencegate.history where fence = $1', [name]), outcome)
+    }
+  }
+})
+
+test('the default label names program, host and process', async () => {
+  const label = await locks.lock(fence(), ({ name }) =>
+    one('select label from fencegate.fences where name = $1', [name]),
+  )
+  assert.equal(label, `core.test.js on ${hostname()}, pid ${process.pid}`)
+})
+
+test('an unknown option gets one warning', async (t) => {
+  const warnings = warningsOf(t)
+  for (let call = 0; call < 2; call++) await locks.lock(fence(), { timeout: 5 } as never, () => undefined)
+  assert.deepEqual(
+    warnings.map((text) => text.split(':')[0]),
+    ['lock ignores the option "timeout"'],
+  )
+})
+
+test('a waiter names the service of a holder whose lock has no end', async (t) => {
+  const warnings = warningsOf(t)
+  const name = fence()
+  await one("select fencegate.take($1, service => 'redis')", [name])
+  await assert.rejects(locks.lock(name, { wait: 0 }), { code: 'LOCK_HELD', message: /redis.*force_release/ })
+  const next = locks.lock(name, () => 'held')
+  await until(() => warnings.some((text) => /redis.*force_release/.test(text)))
+  await one('select fencegate.force_release($1)', [name])
+  assert.equal(await next, 'held')
+})
+
+test('a new lock drops an inherited lease that was released, but not one that was lost', async () => {
+  await other.query('update invoice set paid = false')
+  const pay = (id: number) =>
+    locks.lock(fence(), () => pool.query('update invoice set paid = true where id = $1', [id]))
+  const [released, lost] = [await locks.lock(fence()), await locks.lock(fence())]
+  await steal(lost.name)
+  assert.deepEqual([await released.release(), await lost.release()], [true, false])
+  await released.wrap(pay)(1)
+  await assert.rejects(lost.wrap(pay)(2), LeaseLost)
+  assert.deepEqual([await isPaid(1), await isPaid(2)], [true, false])
+  await assert.rejects(released.wrap(() => pool.query('delete from invoice'))(), /unguarded\(\)/)
+})
+
+test('a second copy of the package shares errors and the guard', async () => {
+  const path = new URL('commonjs/index.js', import.meta.resolve('fencegate')).href
+  const copy = (await import(path)) as typeof import('fencegate')
+  assert.notEqual(copy.LockHeld, LockHeld)
+  const second = new copy.Client(pool)
+  await using lease = await second.lock(fence())
+  await assert.rejects(second.lock(lease.name, { wait: 0 }), LockHeld)
+  await steal(lease.name)
+  await assert.rejects(lease.wrap(() => pool.query('update invoice set paid = true'))(), LeaseLost)
+  assert.ok(!(new LockHeld([]) instanceof LeaseLost || new LockHeld([]) instanceof class extends LockHeld {}))
+  await second.close()
+})
+
+test('Jest loads the package with its default settings', async (t) => {
+  const jest = startNode(t, ['node_modules/jest/bin/jest.js', '--rootDir', 'jest', '--config', '{}'])
+  assert.equal(await jest.exit, 0, jest.output)
+})

@@ -1,0 +1,148 @@
+/** Leases from two gateways with an API key and TLS, on etcd and on ZooKeeper. */
+import assert from 'node:assert/strict'
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { readFileSync } from 'node:fs'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { createInterface } from 'node:readline'
+import { after, before, describe, test } from 'node:test'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { inspect } from 'node:util'
+import { Client, LeaseLost, LockHeld, type ClientOptions } from 'fencegate'
+import pg from 'pg'
+import { startProxy } from './proxy.js'
+import { fence, until } from './setup.js'
+
+type Variable = 'DATABASE_URL' | 'GATEWAY_URL' | 'OTHER_GATEWAY_URL' | 'GATEWAY_API_KEY' | 'GATEWAY_CA'
+
+async function startServers(service: string) {
+  const show = 'console.log(JSON.stringify(process.env)); process.stdin.resume()'
+  const command = ['--locks', service, '--secure', process.execPath, '-e', show]
+  const servers = spawn('../../servers.py', command, { stdio: ['pipe', 'pipe', 'inherit'] })
+  for await (const line of createInterface(servers.stdout)) {
+    const stop = () => once(servers.stdin.end() && servers, 'exit')
+    return { ...(JSON.parse(line) as Record<Variable, string>), stop }
+  }
+  return assert.fail('the servers did not start')
+}
+
+for (const service of ['etcd', 'zookeeper']) {
+  describe(service, () => {
+    let servers: Awaited<ReturnType<typeof startServers>>
+    let pool: pg.Pool
+    let locks: Client
+    let others: Client
+    const options = (gateway: ClientOptions['gateway']): ClientOptions => ({
+      gateway,
+      apiKey: `${servers.GATEWAY_API_KEY}\n`,
+      tls: { ca: readFileSync(servers.GATEWAY_CA) },
+    })
+    const fences = async (name: string) => {
+      const text = 'select service, held from fencegate.fences where name = $1'
+      return (await pool.query<{ service: string; held: boolean }>(text, [name])).rows
+    }
+    before(async () => {
+      servers = await startServers(service)
+      pool = new pg.Pool({ connectionString: servers.DATABASE_URL })
+      await pool.query('create table written (n int)')
+      locks = new Client(pool, options(servers.GATEWAY_URL))
+      others = new Client(undefined, options(servers.OTHER_GATEWAY_URL))
+    })
+    after(async () => {
+      await Promise.all([pool.end(), locks.close(), others.close()])
+      await servers.stop()
+    })
+
+    test('a holder that is cut off from its gateway is refused after a takeover', async (t) => {
+      const proxy = await startProxy(t, servers.GATEWAY_URL)
+      const name = `ü ?#% ${fence()}`
+      const late = new Client(pool, options(proxy.url)).lock(name, { ttl: 3000 }, async (lease) => {
+        await pool.query('insert into written values (1)')
+        assert.deepEqual(await fences(name), [{ service, held: true }])
+        await assert.rejects(others.lock(name, { wait: 0 }), LockHeld)
+        proxy.cut(true)
+        // The wait is longer than the ttl.
+        await others.lock(name, { ttl: 2000 }, async ({ signal }) => {
+          assert.deepEqual([signal.aborted, lease.signal.aborted], [false, true])
+          await pool.query('insert into written values (2)')
+        })
+      })
+      await assert.rejects(late, LeaseLost)
+      assert.deepEqual((await pool.query('table written')).rows, [{ n: 1 }])
+    })
+
+    test('the second gateway renews and releases when the first is gone', async (t) => {
+      const proxy = await startProxy(t, servers.GATEWAY_URL)
+      const locks = new Client(pool, options([proxy.url, servers.OTHER_GATEWAY_URL]))
+      const lease = await locks.lock(fence(), { ttl: 3000 })
+      proxy.cut(true)
+      await assert.rejects(others.lock(lease.name, { wait: 4000 }), LockHeld)
+      lease.signal.throwIfAborted()
+      assert.equal(await lease.release(), true)
+      await others.lock(lease.name, { wait: 1000 }, () => undefined)
+    })
+
+    test('several locks are kept while one is awaited, and given back after a failure', async () => {
+      const [a, b] = [`a${fence()}`, `b${fence()}`]
+      const lease = await others.lock(b)
+      await assert.rejects(locks.lock([b, a], { wait: 100 }), LockHeld)
+      await others.lock(a, { wait: 1000 }, () => undefined)
+      const both = locks.lock([b, a], { ttl: 2000 }, ({ tokens }) => Object.keys(tokens))
+      await until(async () => (await fences(a))[0]?.held)
+      await assert.rejects(others.lock(a, { wait: 3000 }), LockHeld)
+      await lease.release()
+      assert.deepEqual(await both, [b, a])
+    })
+
+    test('a waiter that gives up leaves no lease behind', async () => {
+      const name = fence()
+      for (const delay of [0, 2, 5, 10, 20]) {
+        const signal = AbortSignal.timeout(delay)
+        await locks
+          .lock(name, { signal, ttl: 60_000 }, () => sleep(1))
+          .catch((error) => assert.equal(error, signal.reason))
+        await others.lock(name, { wait: 20_000 }, () => undefined)
+      }
+    })
+
+    test('once, and a release after a loss', async () => {
+      const name = fence()
+      assert.deepEqual(await locks.once(name, 60_000, () => 7), { ran: true, value: 7 })
+      assert.deepEqual(await others.once(name, 60_000, () => 8), { ran: false })
+      const first = await locks.lock(fence())
+      await pool.query('select fencegate.force_release($1), fencegate.take($1)', [first.name])
+      assert.equal(await first.release(), false)
+    })
+
+    test('errors name the remedy, and show no key', async () => {
+      const { GATEWAY_URL: gateway, GATEWAY_API_KEY: apiKey } = servers
+      await assert.rejects(new Client(pool, { gateway, apiKey }).lock(fence()), (error) => {
+        return /tls\.ca/.test(String(error)) && !inspect(error, { depth: 9 }).includes(apiKey)
+      })
+      const stranger = new Client(pool, { ...options(gateway), apiKey: 'wrong' })
+      await assert.rejects(stranger.lock(fence()), { name: 'GatewayError', problem: 'unauthenticated' })
+    })
+  })
+}
+
+test('a URL that is no gateway', async (t) => {
+  for (const gateway of ['', [], 'localhost:7411', 'http://me:hunter2@localhost']) {
+    assert.throws(() => new Client(undefined, { gateway }), /^TypeError: gateway is a URL(?!.*hunter2)/)
+  }
+  const paths: unknown[] = []
+  const server = createServer(({ url }, response) => {
+    paths.push(url)
+    if (url?.includes('moved')) response.writeHead(307, { Location: '/elsewhere' })
+    response.end('<html>')
+  })
+  t.after(() => server.close())
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  const locks = new Client(undefined, {
+    gateway: `http://127.0.0.1:${(server.address() as AddressInfo).port}/locks/`,
+  })
+  await assert.rejects(locks.lock('a'), /check the URL/)
+  await assert.rejects(locks.lock('moved'), /another path/)
+  assert.deepEqual(paths, ['/locks/v1/fences/a/lease', '/locks/v1/fences/moved/lease'])
+  await locks.close()
+})

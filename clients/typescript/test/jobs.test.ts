@@ -1,0 +1,178 @@
+/** once, lead, limit and maxHold, and what the history says about them. */
+import assert from 'node:assert/strict'
+import { exec } from 'node:child_process'
+import { once } from 'node:events'
+import { after, test, type TestContext } from 'node:test'
+import { promisify } from 'node:util'
+import { Client, LeaseLost, LockHeld, type Lease } from 'fencegate'
+import pg from 'pg'
+import { startProxy } from './proxy.js'
+import { fence, isHeld, isPaid, one, other, startNode, startProgram, steal, until, url } from './setup.js'
+
+const pool = new pg.Pool({ connectionString: url })
+const [locks, others] = [new Client(pool), new Client(pool)]
+after(() => Promise.all([pool.end(), locks.close(), others.close()]))
+
+const pay = (id: number) => pool.query('update invoice set paid = true where id = $1', [id])
+const outcomes = (name: string) =>
+  one('select array(select outcome from fencegate.history where fence = $1 order by number)', [name])
+
+async function npx(t: TestContext, ...words: string[]): Promise<[number | null, string]> {
+  const program = startNode(t, ['node_modules/fencegate/dist/program.js', ...words])
+  return [await program.exit, program.output]
+}
+
+test('once runs one call in a period, and the history keeps how it ended', async () => {
+  const name = fence()
+  const results = await Promise.all([locks, others, locks].map((client) => client.once(name, 500, () => 7)))
+  assert.deepEqual(
+    results.filter(({ ran }) => ran),
+    [{ ran: true, value: 7 }],
+  )
+  const fail = () => Promise.reject(new LockHeld(['inner']))
+  await assert.rejects(
+    until(async () => (await locks.once(name, 60_000, fail)).ran),
+    /inner/,
+  )
+  assert.deepEqual(await others.once(name, 60_000, () => assert.fail()), { ran: false })
+  await assert.rejects(locks.lock(name, { once: 60_000, wait: 0 }), LockHeld)
+  assert.deepEqual(await outcomes(name), ['released', 'failed'])
+})
+
+test('two instances of NestJS, 200 ms apart, run each tick once', async (t) => {
+  await other.query('drop table if exists tick; create table tick (n bigint)')
+  const [FENCE, ticks] = [fence(), Number(process.env['TICKS'] ?? 3)]
+  const apps = ['0', '200'].map((DELAY) => startNode(t, ['build/nest-app.js'], { FENCE, DELAY }))
+  const skips = () => apps.flatMap(({ output }) => output.match(/false/g) ?? []).length
+  for (let tick = 1; tick <= ticks; tick++) await until(() => skips() >= tick)
+  const { rows } = await other.query(
+    'select count(*) = count(distinct n) a, count(*) = max(n) - min(n) + 1 b from tick',
+  )
+  assert.deepEqual(rows, [{ a: true, b: true }])
+})
+
+test('limit has that many holders, and one that lost its slot does not disturb the others', async () => {
+  await other.query('update invoice set paid = false')
+  const name = fence()
+  const calls = await Promise.allSettled([1, 2, 3, 4].map(() => locks.lock(name, { limit: 3, wait: 0 })))
+  const leases = calls.flatMap((call) => (call.status === 'fulfilled' ? [call.value] : []))
+  assert.deepEqual(
+    leases.map((lease) => lease.name).sort(),
+    [1, 2, 3].map((slot) => `${name}.slot-${slot}`),
+  )
+  const [first, second, third] = leases as [Lease, Lease, Lease]
+  await steal(first.name)
+  await assert.rejects(first.wrap(pay)(1), LeaseLost)
+  await second.wrap(pay)(2)
+  assert.deepEqual([await isPaid(1), await isPaid(2)], [false, true])
+  const next = others.lock(name, { limit: 3 }, (lease) => lease.name)
+  await third.release()
+  assert.equal(await next, third.name)
+})
+
+test('maxHold frees the lock of a job that hangs', async () => {
+  await other.query('update invoice set paid = false')
+  const lease = await locks.lock(fence(), { ttl: 500, maxHold: 1000 })
+  await others.lock(lease.name, { wait: 30_000 }, () => undefined)
+  assert.match(String(lease.signal.reason), /longer than maxHold/)
+  await assert.rejects(lease.wrap(pay)(1), LeaseLost)
+  assert.equal(await isPaid(1), false)
+})
+
+test('a limit or a period that is not above zero is named', async () => {
+  for (const value of [0, -1]) {
+    for (const option of ['limit', 'once', 'maxHold']) {
+      await assert.rejects(locks.lock(fence(), { [option]: value }), new RegExp(`^RangeError: ${option} `))
+    }
+    await assert.rejects(
+      locks.once(fence(), value, () => undefined),
+      /^RangeError: period /,
+    )
+  }
+  await assert.rejects(locks.lock([fence(), fence()], { limit: 2 }), /limit takes one name/)
+  await assert.rejects(
+    locks.lead('a/b', () => undefined),
+    { code: 'ZF004' },
+  )
+})
+
+test('a leader stands again after a loss, once its work has ended', async () => {
+  const name = fence()
+  const events: string[] = []
+  const result = await locks.lead(name, { ttl: 600 }, async ({ signal }) => {
+    if (events.push('begin') > 1) return 'done'
+    await Promise.all([once(signal, 'abort'), one('select fencegate.force_release($1)', [name])])
+    await other.query('select pg_sleep(0.2)')
+    return events.push('end')
+  })
+  assert.deepEqual([result, events], ['done', ['begin', 'end', 'begin']])
+  await assert.rejects(
+    locks.lead(name, () => pool.query('select 1 / 0')),
+    { code: '22012' },
+  )
+  assert.equal(await isHeld(name), false)
+})
+
+test('status and history show holders, outcomes and refused writes', async (t) => {
+  const name = fence()
+  assert.deepEqual((await npx(t, 'history', name, '--expect', '25h'))[0], 1)
+  await locks.once(name, 100, () => undefined)
+  const lease = await locks.lock(name, { label: 'a\x1b[2J', wait: 5000 })
+  assert.match((await npx(t, 'status'))[1], new RegExp(String.raw`${name} +2 +a\\u\{1b\}\[2J +postgres`))
+  await steal(name)
+  for (const id of [1, 2, 3]) await assert.rejects(lease.wrap(pay)(id), LeaseLost)
+  await until(
+    async () =>
+      (await one('select sum(count)::int from fencegate.rejections where fence = $1', [name])) === 3,
+  )
+  assert.match((await npx(t, 'status'))[1], new RegExp(`${name} +stale +2 +3 +jobs.test.js on`))
+  const [status, history] = await npx(t, 'history', name, '--expect', '1h 30m')
+  assert.deepEqual([status, history.match(/held|forced|released/g)], [0, ['held', 'forced', 'released']])
+  assert.equal((await npx(t, 'history', name, '--expect', '1ms'))[0], 1)
+  for (const time of ['0', '5 years'])
+    assert.match((await npx(t, 'history', name, '--expect', time)).join(), /^2,--expect/)
+})
+
+// Last, because the restart closes the connections of this file.
+test('three candidates are paused, killed, cut off and restarted, and token numbers never fall', async (t) => {
+  await other.query('drop table if exists term; create table term (id serial, number bigint, pid int)')
+  const source = `
+    const stop = new AbortController()
+    process.once('SIGTERM', () => stop.abort())
+    await locks.lead('${fence()}', { ttl: 1500, signal: stop.signal }, async ({ token, signal }) => {
+      for (;; await sleep(20, undefined, { signal })) {
+        await pool.query('insert into term (number, pid) values ($1, $2)', [token.split('-')[0], process.pid])
+      }
+    })`
+  const start = async () => {
+    const proxy = await startProxy(t, url)
+    return { proxy, program: startProgram(t, source, { DATABASE_URL: proxy.url }) }
+  }
+  const candidates = await Promise.all([start(), start(), start()])
+  type Term = { id: number; pid: number }
+  const newest = async () =>
+    (await pool.query<Term>('select id, pid from term order by id desc limit 1')).rows[0]
+  const leaderAfter = async (former?: (typeof candidates)[number]) => {
+    await until(async () => ![undefined, former?.program.process.pid].includes((await newest())?.pid))
+    const pid = (await newest())?.pid
+    return candidates.find(({ program }) => program.process.pid === pid) ?? assert.fail()
+  }
+  const paused = await leaderAfter()
+  paused.program.process.kill('SIGSTOP')
+  const cutOff = await leaderAfter(paused)
+  paused.program.process.kill('SIGCONT')
+  cutOff.proxy.cut(true)
+  await leaderAfter(cutOff)
+  cutOff.proxy.cut(false)
+  await promisify(exec)(process.env['RESTART_POSTGRES'] ?? assert.fail())
+  const before = (await newest())?.id
+  await until(async () => (await newest())?.id !== before)
+  const killed = await leaderAfter()
+  killed.program.process.kill('SIGKILL')
+  const stopped = await leaderAfter(killed)
+  stopped.program.process.kill('SIGTERM')
+  assert.equal(await stopped.program.exit, 0, stopped.program.output)
+  await leaderAfter(stopped)
+  const falls = 'select from (select number < lag(number) over (order by id) falls from term) t where falls'
+  assert.equal((await pool.query(falls)).rowCount, 0)
+})
