@@ -74,7 +74,7 @@ def default_label() -> str:
 def _label(process: int) -> str:
     path = getattr(sys, "argv", [""])[0].removesuffix("__main__.py").rstrip("/\\")
     program = "python" if path in ("", "-", "-c", "-m") else os.path.basename(path)
-    return f"{program} on {socket.gethostname()}, pid {process}".encode(errors="replace").decode()
+    return f"{program} on {socket.gethostname()} (process {process})".encode(errors="replace").decode()
 
 
 @atexit.register

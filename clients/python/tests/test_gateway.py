@@ -107,6 +107,17 @@ def test_cancelled_waiter_keeps_no_lease(gateways: Variables, fence: str) -> Non
     asyncio.run(main())
 
 
+def test_once_limit_and_outcomes(gateways: Variables, fence: str, sql: Sql) -> None:
+    locks = Client(URL, gateway=gateways["etcd"])
+    with pytest.raises(ZeroDivisionError):
+        locks.once(fence, 600, lambda: 1 / 0)
+    assert not locks.once(fence, 600, list).ran
+    assert sql("select outcome from fencegate.history where fence = %s", fence) == "failed"
+    with locks.lock(fence, limit=2) as first, locks.lock(fence, limit=2) as second, pytest.raises(LockHeld):
+        assert {first.name, second.name} == {f"{fence}.slot-1", f"{fence}.slot-2"}
+        locks.lock(fence, limit=2, wait=0).acquire()
+
+
 def test_key_tls_and_a_gateway_that_is_down(gateways: Variables, fence: str) -> None:
     url, key, authority = gateways["secure"], gateways["GATEWAY_API_KEY"], gateways["GATEWAY_CA"]
     with socket.socket() as closed:

@@ -1,0 +1,55 @@
+"""The client on the schema of the first release, and its own `migrate`."""
+
+import subprocess
+import time
+
+import psycopg
+import pytest
+from support import ROOT, Sql, command, make_engine, new_database
+
+import fencegate
+from fencegate import Client
+
+
+@pytest.fixture
+def released(sql: Sql) -> str:
+    from servers import program
+
+    sql("do $$ begin create role app; exception when duplicate_object then end $$")
+    url, dump = new_database(), ROOT / "tests/compatibility/20261225/postgres.sql"
+    subprocess.run(
+        [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "-o/dev/null", "-f", dump, url], check=True
+    )
+    return url
+
+
+def test_released_calls_work_and_the_others_name_migrate(released: str) -> None:
+    engine = make_engine(url=released, autocommit=True)
+    locks = Client(engine)
+    with pytest.raises(KeyError), locks.lock("new", ttl=2) as lease, engine.connect() as connection:
+        connection.exec_driver_sql("create table upgraded (n int)")
+        connection.exec_driver_sql("vacuum upgraded")
+        time.sleep(2.2)
+        lease.check()
+        raise KeyError
+    assert locks.lock("new", wait=0).acquire().release()
+    with pytest.raises(fencegate.Error, match="python -m fencegate migrate"):
+        locks.once("nightly", 600, list)
+    assert "python -m fencegate migrate" in command("history", "nightly", url=released).stderr
+    assert "new" in command("status", url=released).stdout
+    assert command("migrate", url=released).stdout == "the schema fencegate is up to date\n"
+    assert locks.once("nightly", 600, list).ran
+
+
+def test_migrate_shows_warnings_and_never_downgrades() -> None:
+    url = new_database()
+    with psycopg.connect(url, autocommit=True) as admin:
+        admin.execute("drop role if exists modest; create role modest login")
+        admin.execute(f"alter database {url.rpartition('/')[2]} owner to modest")
+        result = command("migrate", url.replace("postgres@", "modest@"))
+        assert result.stdout == "created the schema fencegate\n"
+        assert "warning: a job that stalls" in result.stderr
+        admin.execute("drop function fencegate.revision")
+        admin.execute("create function fencegate.revision() returns int language sql as 'select 999999'")
+        assert "newer than this script" in command("migrate", url=url).stdout
+        assert admin.execute("select fencegate.revision()").fetchone() == (999999,)
