@@ -6,11 +6,18 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sqlx::{PgConnection, Row};
-use tokio::time::Instant;
+use sqlx::{PgConnection, PgPool, Row};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 
 /// How often a process asks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a connection may be idle in a shortage. Statements that follow each other share it: a new
+/// connection costs the server more than all statements of a short job.
+const MAX_IDLE: Duration = Duration::from_millis(250);
 
 /// Whether more than half of the connections are in use: those that the server allows, or this role, or this database.
 const QUERY: &str = "
@@ -25,6 +32,7 @@ const QUERY: &str = "
 pub(super) struct ConnectionShortage {
     is_short: AtomicBool,
     checked: Mutex<Option<Instant>>,
+    released: Notify,
 }
 
 impl ConnectionShortage {
@@ -39,6 +47,25 @@ impl ConnectionShortage {
             *self.checked.lock() = Some(Instant::now());
         }
         self.is_short()
+    }
+
+    /// Takes note of a connection that returns to the pool. In a shortage, [`Self::close_idle`] closes it.
+    pub(super) async fn after_release(&self, connection: &mut PgConnection) {
+        if self.check(connection).await {
+            self.released.notify_one();
+        }
+    }
+
+    /// Closes the only connection of a pool whenever it is idle in a shortage. Never returns.
+    pub(super) async fn close_idle(&self, pool: &PgPool) {
+        loop {
+            self.released.notified().await;
+            while timeout(MAX_IDLE, self.released.notified()).await.is_ok() {}
+            // A connection that is in use is released later.
+            if let Some(connection) = pool.try_acquire() {
+                let _ = timeout(MAX_IDLE, connection.close()).await;
+            }
+        }
     }
 
     pub(super) fn is_short(&self) -> bool {

@@ -73,7 +73,7 @@ impl Default for PoolSize {
 /// Makes a pool for the database at a URL, which can name several servers: `postgres://a:5432,b:5433/app`. Does
 /// not connect yet.
 ///
-/// A pool of one connection closes it after each use while the server runs short of connections.
+/// A pool of one connection closes it soon after each use while the server runs short of connections.
 ///
 /// # Errors
 /// [`DatabaseError::Url`] if the URL cannot be used.
@@ -108,7 +108,10 @@ pub fn connect(url: &str, size: &PoolSize) -> Result<PrimaryPool, DatabaseError>
                 let servers = servers.clone();
                 Box::pin(async move {
                     let is_clean = clean_released_connection(connection).await?;
-                    Ok(is_clean && !(is_only && servers.shortage.check(connection).await))
+                    if is_clean && is_only {
+                        servers.shortage.after_release(connection).await;
+                    }
+                    Ok(is_clean)
                 })
             }
         })

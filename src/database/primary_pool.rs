@@ -21,6 +21,7 @@ use sqlx::{
     postgres::{PgConnectOptions, PgListener, PgPoolOptions},
 };
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use url::Url;
 
 use super::{
@@ -44,6 +45,8 @@ pub struct PrimaryPool {
     pool: PgPool,
     /// `None` if the pool was made by the caller.
     servers: Option<Arc<Servers>>,
+    /// For a pool of one: see [`ConnectionShortage::close_idle`].
+    _close_idle: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
 /// The servers of a URL.
@@ -253,8 +256,16 @@ impl PrimaryPool {
     }
 
     pub(super) fn new(pool: PgPool, servers: Arc<Servers>) -> Self {
-        let servers = Some(servers);
-        Self { pool, servers }
+        let close_idle = (pool.options().get_max_connections() == 1).then(|| {
+            let (pool, servers) = (pool.clone(), servers.clone());
+            let task = tokio::spawn(async move { servers.shortage.close_idle(&pool).await });
+            Arc::new(AbortOnDropHandle::new(task))
+        });
+        Self {
+            pool,
+            servers: Some(servers),
+            _close_idle: close_idle,
+        }
     }
 
     fn several_servers(&self) -> Option<&Arc<Servers>> {
@@ -306,7 +317,7 @@ impl PrimaryPool {
             .is_none_or(|servers| servers.is_current(age))
     }
 
-    /// Returns whether this is a pool of one connection that is closed after each use, because the server runs short of them.
+    /// Returns whether this is a pool of one connection that is closed soon after each use, because the server runs short of them.
     pub(crate) fn is_short_of_connections(&self) -> bool {
         self.servers
             .as_ref()
@@ -467,7 +478,11 @@ impl From<&PgPool> for PrimaryPool {
 
 impl From<PgPool> for PrimaryPool {
     fn from(pool: PgPool) -> Self {
-        Self { pool, servers: None }
+        Self {
+            pool,
+            servers: None,
+            _close_idle: None,
+        }
     }
 }
 

@@ -54,6 +54,9 @@ const MAX_REQUEST_DELAY: Duration = Duration::from_secs(60);
 /// The longest additional pause between two attempts while each of them has to open a connection.
 const MAX_CONNECTION_PAUSE: Duration = Duration::from_secs(10);
 
+/// While connections are short, a waiter with a longer pause than this leaves the queue for a while.
+const MAX_CONNECTED_PAUSE: Duration = Duration::from_millis(100);
+
 /// How often an acquisition begins again after its lock was lost, even if the wait is over.
 const MAX_RESTARTS: u32 = 2;
 
@@ -230,12 +233,12 @@ impl Locks {
         let (poll, mut pauses) = (place.poll(), Poll::pauses());
         // Subscribe before asking, so that no release is missed in between.
         let mut notifications = self.fences.notifications(&request.nonce);
-        let mut has_warned = false;
+        let (mut has_warned, mut steps_aside) = (false, false);
         loop {
             let sent = Moment::now();
             // The last request gives the place in the queue up.
             let is_last = give_up.has_passed();
-            request.waits = (!options.wait.is_zero()).then_some(!is_last);
+            request.waits = (!options.wait.is_zero()).then_some(!is_last && !steps_aside);
             let acquired = self.request_lease(request.clone(), options.nonce.is_none(), place.clone());
             let advised = match unless_writers_remain(acquired.await.map(Some), give_up) {
                 Ok(Some(Acquisition::Granted(fence, token))) => {
@@ -270,8 +273,13 @@ impl Locks {
                 Some(_) if !advised.is_zero() => advised,
                 _ => advised.max(pauses.next().unwrap_or_default()),
             };
-            if self.fences.is_short_of_connections() {
+            if std::mem::take(&mut steps_aside) {
                 pause += random_part(MAX_CONNECTION_PAUSE);
+                pauses = Poll::pauses();
+            } else if pause > MAX_CONNECTED_PAUSE && self.fences.is_short_of_connections() {
+                // Give up the place before the connection: an absent waiter would hold up all behind it.
+                steps_aside = true;
+                continue;
             }
             tokio::select! {
                 () = poll.pause(pause.min(give_up.remaining())) => {}
