@@ -1,77 +1,9 @@
 //! `fencegate run` on a terminal, under an interactive shell: the keyboard, Ctrl-C, Ctrl-Z and `fg`.
 
-use std::{
-    io::Write,
-    process::{Child, ChildStdin, Stdio},
-};
-
 use crate::{
+    shell::{CTRL_C, CTRL_Z, Shell},
     support::{eventually, eventually::CONDITION_TIMEOUT, process::is_alive},
-    terminal::Terminal,
 };
-
-const CTRL_C: &str = "\x03";
-const CTRL_Z: &str = "\x1a";
-
-/// Bash on a pseudo-terminal, which `script` opens.
-struct Shell {
-    terminal: Terminal,
-    script: Child,
-    keyboard: ChildStdin,
-}
-
-impl Shell {
-    fn start() -> Self {
-        let terminal = Terminal::new();
-        let mut script = terminal
-            .command("exec script -qfec 'bash --norc --noprofile --noediting -i' screen")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap();
-        let keyboard = script.stdin.take().unwrap();
-        Self {
-            terminal,
-            script,
-            keyboard,
-        }
-    }
-
-    fn press(&mut self, keys: &str) {
-        self.keyboard.write_all(keys.as_bytes()).unwrap();
-    }
-
-    /// Types a command.
-    fn enter(&mut self, command: &str) {
-        self.press(&format!("{command}\n"));
-    }
-
-    fn screen(&self) -> String {
-        let text = std::fs::read(self.terminal.file("screen")).unwrap_or_default();
-        String::from_utf8_lossy(&text).replace('\r', "")
-    }
-
-    /// Waits for a text that no typed command contains.
-    #[track_caller]
-    fn shows(&self, text: &str) -> impl Future<Output = ()> {
-        eventually(CONDITION_TIMEOUT, async move || self.screen().contains(text))
-    }
-
-    fn lines(&self, file: &str) -> usize {
-        let text = std::fs::read_to_string(self.terminal.file(file));
-        text.unwrap_or_default().lines().count()
-    }
-}
-
-impl Drop for Shell {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("{}", self.screen());
-        }
-        let _ = self.script.kill();
-        let _ = self.script.wait();
-    }
-}
 
 #[tokio::test]
 async fn background_job_of_a_script_leaves_it_the_keyboard() {

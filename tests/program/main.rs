@@ -25,6 +25,7 @@ mod records;
 mod run;
 mod scheduled_jobs;
 mod settings;
+mod shell;
 mod status;
 mod terminal;
 mod test_http_client;

@@ -7,6 +7,7 @@ mod http;
 mod links;
 mod readme;
 mod sql;
+mod tutorial;
 
 use regex::Regex;
 
