@@ -111,6 +111,12 @@ impl<P: LeaseProvider> Lease<P> {
         Ok(())
     }
 
+    /// Whether the time of [`Lease::set_max_hold`] is over.
+    #[doc(hidden)]
+    pub fn is_held_too_long(&self) -> bool {
+        self.renewed.is_held_too_long()
+    }
+
     /// Whether the lease is lost.
     pub fn is_lost(&self) -> bool {
         self.renewed.is_lost()

@@ -119,7 +119,7 @@ fn start_with_private_servers(terminal: &Terminal, arguments: &str, is_ordinary_
 }
 
 #[tokio::test]
-async fn token_has_the_number_that_a_private_lock_service_reports() {
+async fn token_has_the_number_that_etcd_or_zookeeper_reports() {
     for (service, number, is_ordinary_user) in
         [("etcd", "create revision", true), ("zookeeper", "czxid", false)]
     {
@@ -145,7 +145,7 @@ async fn token_has_the_number_that_a_private_lock_service_reports() {
 }
 
 #[tokio::test]
-async fn ctrl_c_leaves_no_private_server_and_no_file() {
+async fn ctrl_c_leaves_no_postgres_no_etcd_and_no_file() {
     for moment in ["Starting", "B wants the lock"] {
         let terminal = Terminal::new();
         let mut demo = start_with_private_servers(&terminal, "etcd --ttl 60s", false);

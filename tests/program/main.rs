@@ -10,6 +10,7 @@ mod error_messages;
 #[cfg(feature = "redis")]
 mod examples;
 mod file_limits;
+mod history;
 mod job_control;
 mod job_queue;
 mod languages;
@@ -26,6 +27,7 @@ mod run;
 mod scheduled_jobs;
 mod settings;
 mod shell;
+mod slots;
 mod status;
 mod terminal;
 mod test_http_client;

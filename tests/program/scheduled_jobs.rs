@@ -121,6 +121,10 @@ async fn crontab_and_systemd_examples_run_the_job_once() {
         assert_eq!(output, ["ran\n", ""], "{command}");
         machines[0].run("fencegate lease release nightly-billing --force");
     }
+    let check = crontab
+        .lines()
+        .find_map(|line| line.strip_prefix("0 8 * * * billing "));
+    assert_eq!(machines[1].run(&format!("exec 2>&1; {}", check.unwrap())), "");
 }
 
 /// The database has reserved the fence, and the answer is lost: the job must not be skipped.

@@ -38,8 +38,17 @@ const MAX_SILENCE_OF_A_REQUEST: Duration = Duration::from_secs(60);
 /// After this time of waiting for the fence, the holder is shown.
 const SILENT_WAIT: Duration = Duration::from_secs(2);
 
+/// The same while the server runs short of connections: hundreds of jobs would each open one to ask.
+const SILENT_WAIT_IN_SHORTAGE: Duration = Duration::from_secs(60);
+
 /// How long the process waits for releases before it exits.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub enum Acquired {
+    Own(Lease<Backend>),
+    /// A run around this one holds this fence.
+    Outer(FenceName),
+}
 
 pub struct Acquisition<'a> {
     pub backend: &'a Backend,
@@ -50,6 +59,8 @@ pub struct Acquisition<'a> {
     pub give_up: Option<Instant>,
     /// Reserves the fence for this time, and does not wait for its holder.
     pub once: Option<Duration>,
+    /// Acquires one of this many slots, in place of the fence itself.
+    pub limit: Option<u32>,
     /// Waits for servers however long they do not answer, as a candidate for leader does.
     pub outlasts_outages: bool,
     /// The leases of the runs around this one.
@@ -58,12 +69,19 @@ pub struct Acquisition<'a> {
 }
 
 impl Acquisition<'_> {
-    /// Acquires the fence. Returns `None` if a run around this one holds it.
-    pub async fn acquire(&self) -> anyhow::Result<Option<Lease<Backend>>> {
-        if let Some(token) = self.outer.token(self.fence) {
-            let is_current = self.until_answered(|| self.backend.is_current(self.fence, token));
-            if is_current.await? {
-                return Ok(None);
+    /// Acquires the fence or one of its slots, unless a run around this one holds it.
+    pub async fn acquire(&self) -> anyhow::Result<Acquired> {
+        let fences = match self.limit {
+            Some(limit) => self.fence.slots(limit)?,
+            None => vec![self.fence.clone()],
+        };
+        for fence in fences {
+            if let Some(token) = self.outer.token(&fence)
+                && self
+                    .until_answered(|| self.backend.is_current(&fence, token))
+                    .await?
+            {
+                return Ok(Acquired::Outer(fence));
             }
         }
         let attempt = || {
@@ -75,7 +93,7 @@ impl Acquisition<'_> {
         };
         tokio::select! {
             acquired = self.until_answered(attempt) => {
-                Ok(Some(Lease::start(self.backend.clone(), acquired?)))
+                Ok(Acquired::Own(Lease::start(self.backend.clone(), acquired?)))
             }
             never = self.show_holder() => match never {},
         }
@@ -85,7 +103,7 @@ impl Acquisition<'_> {
     pub async fn abandon(&self) {
         let released = async {
             let grant = self.attempt(None, Duration::ZERO).await?;
-            self.backend.release_unused(self.fence, &grant.token).await
+            self.backend.release_unused(&grant.fence, &grant.token).await
         };
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
     }
@@ -95,7 +113,10 @@ impl Acquisition<'_> {
             wait,
             ..self.options.clone()
         };
-        self.backend.acquire(self.fence, once, options).await
+        match self.limit {
+            Some(limit) => self.backend.acquire_slot(self.fence, limit, options).await,
+            None => self.backend.acquire(self.fence, once, options).await,
+        }
     }
 
     fn remaining(&self) -> Duration {
@@ -141,17 +162,39 @@ impl Acquisition<'_> {
         }
     }
 
-    /// Shows the holder of the fence once, if the wait takes long, and what this process holds meanwhile. Never returns.
+    /// Says once what this process waits for, if the wait takes long, and what it holds meanwhile. Never returns.
     async fn show_holder(&self) -> Infallible {
-        let (fence, outer) = (self.fence, self.outer.fences());
-        let mut was_free = false;
+        let cause = match self.limit {
+            Some(limit) => {
+                tokio::time::sleep(SILENT_WAIT).await;
+                format!("which has no free slot (--limit {limit})")
+            }
+            None => self.find_holder().await,
+        };
+        let held = match self.outer.fences().as_str() {
+            "" => String::new(),
+            outer => format!(
+                ". Meanwhile it holds {outer}: if the other one waits for that, both wait without end. Let \
+                    all jobs acquire their fences in the same order"
+            ),
+        };
+        note(&format!("waiting for {}, {cause}{held}", self.fence));
+        std::future::pending().await
+    }
+
+    /// Describes what keeps this process from the fence, after a silent wait.
+    async fn find_holder(&self) -> String {
+        let (fence, begun, mut was_free) = (self.fence, Instant::now(), false);
         loop {
             tokio::time::sleep(SILENT_WAIT).await;
+            if self.backend.is_short_of_connections() && begun.elapsed() < SILENT_WAIT_IN_SHORTAGE {
+                continue;
+            }
             // An error here may be temporary; the acquisition reports those that are not.
             let Ok(Some(status)) = self.backend.fence(fence).await else {
                 continue;
             };
-            let cause = match (&status.holder, status.info.reserved_for_ms) {
+            return match (&status.holder, status.info.reserved_for_ms) {
                 (Some(holder), _) => {
                     let expires_in = holder.expires_in_ms.map(|ms| {
                         let expires_in = format_milliseconds(ms);
@@ -170,15 +213,6 @@ impl Acquisition<'_> {
                     continue;
                 }
             };
-            let held = match outer.as_str() {
-                "" => String::new(),
-                outer => format!(
-                    ". Meanwhile it holds {outer}: if the other one waits for that, both wait without end. Let all jobs \
-                        acquire their fences in the same order"
-                ),
-            };
-            note(&format!("waiting for {fence}, {cause}{held}"));
-            std::future::pending().await
         }
     }
 }

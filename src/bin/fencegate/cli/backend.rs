@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use fencegate::{
-    AcquireOptions, Error, FenceName, Locks, RecordKey, Token,
-    client::{Client, FenceInfo, FenceStatus, RecordEntry, RejectionInfo, WriteOptions},
+    AcquireOptions, Error, FenceName, Locks, Outcome, RecordKey, Token,
+    client::{Client, FenceInfo, FenceStatus, HistoryEntry, RecordEntry, RejectionInfo, WriteOptions},
     internal::{
         fence::{
             ProtectedTable,
@@ -70,6 +70,24 @@ impl Backend {
                 self.answer(grant).await
             }
         }
+    }
+
+    /// Acquires whichever of `limit` slots is free first. The grant names it.
+    pub async fn acquire_slot(
+        &self,
+        name: &FenceName,
+        limit: u32,
+        options: AcquireOptions,
+    ) -> anyhow::Result<LeaseGrant> {
+        match self {
+            Self::Gateway(client) => Ok(client.acquire_slot_grant(name, limit, &options).await?),
+            Self::Servers { locks, .. } => self.answer(locks.acquire_slot_grant(name, limit, options)).await,
+        }
+    }
+
+    /// Returns whether each request to the database costs a new connection.
+    pub fn is_short_of_connections(&self) -> bool {
+        matches!(self, Self::Servers { locks, .. } if locks.fences().is_short_of_connections())
     }
 
     /// Returns whether a lease ends with the process that acquired it.
@@ -166,7 +184,7 @@ impl Backend {
                 found.is_ok_and(|found| found.is_none_or(is_other))
             }
             // On a server that runs short of connections, the regular renewals have to do.
-            Self::Servers { locks, .. } if locks.fences().is_short_of_connections() => false,
+            _ if self.is_short_of_connections() => false,
             Self::Servers { locks, .. } => {
                 let checked = locks.fences().check(fence, &token.digest()).await;
                 matches!(checked, Err(Error::Refused(_)))
@@ -331,6 +349,25 @@ impl Backend {
         }
     }
 
+    /// Returns the newest leases of a fence, beginning with the present one.
+    pub async fn history(&self, fence: &FenceName, limit: u32) -> anyhow::Result<Vec<HistoryEntry>> {
+        match self {
+            Self::Gateway(client) => Ok(client.history(fence).take(limit as usize).try_collect().await?),
+            Self::Servers { locks, .. } => {
+                let history = self.answer(locks.history(fence, limit)).await?;
+                Ok(history.into_iter().map(HistoryEntry::from).collect())
+            }
+        }
+    }
+
+    /// Returns the time since the last successful run, by the clock of the database.
+    pub async fn last_success(&self, fence: &FenceName) -> anyhow::Result<Option<Duration>> {
+        match self {
+            Self::Gateway(client) => Ok(client.last_success(fence).await?),
+            Self::Servers { locks, .. } => self.answer(locks.fences().last_success(fence)).await,
+        }
+    }
+
     /// Returns what the servers answer. Stores a refusal, as a gateway would.
     async fn answer<T, E: Into<anyhow::Error>>(
         &self,
@@ -383,6 +420,14 @@ impl LeaseProvider for Backend {
         match self {
             Self::Gateway(client) => client.release_lease(fence, token).await?,
             Self::Servers { locks, .. } => locks.release_lease(fence, token).await?,
+        }
+        Ok(())
+    }
+
+    async fn finish_lease(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> anyhow::Result<()> {
+        match self {
+            Self::Gateway(client) => client.finish_lease(fence, token, outcome).await?,
+            Self::Servers { locks, .. } => locks.finish_lease(fence, token, outcome).await?,
         }
         Ok(())
     }

@@ -56,8 +56,13 @@ pub fn exit_code(status: ExitStatus) -> ExitCode {
     if status.signal() == Some(Signal::INT.as_raw()) {
         let _ = signal_hook::low_level::emulate_default_handler(Signal::INT.as_raw());
     }
+    ExitCode::from(shell_status(status))
+}
+
+/// Returns the number that a shell has in `$?`.
+pub fn shell_status(status: ExitStatus) -> u8 {
     let code = status
         .code()
         .or_else(|| status.signal().map(|signal| 128 + signal));
-    ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }

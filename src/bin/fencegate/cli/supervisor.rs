@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context;
 use fencegate::{
-    Lease,
+    Lease, Outcome,
     internal::{clock::Moment, lease::LeaseProvider},
     wait_for_releases,
 };
@@ -17,7 +17,10 @@ use futures::FutureExt;
 use rustix::process::Signal;
 use tokio::{process::Command, sync::mpsc};
 
-use super::{acquisition::RELEASE_TIMEOUT, backend::Backend, job::Job, output::note};
+use super::{
+    acquisition::RELEASE_TIMEOUT, args::values::format_duration, backend::Backend, exit_status::ExitStatus,
+    job::Job, output::note, signals::shell_status,
+};
 
 /// How often a holder asks whether its fence has changed.
 const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,10 +41,10 @@ const NETWORK_START_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum JobEnd {
     /// The lease lasted until then.
     Exited(process::ExitStatus),
-    /// The lease was lost first.
+    /// The lease was lost first, or held for too long.
     LeaseLost {
-        /// Whether a user had asked the command to end, with a signal for this process.
-        is_interrupted: bool,
+        /// Not after a user has asked the command to end, with a signal for this process.
+        may_restart: bool,
     },
 }
 
@@ -50,6 +53,8 @@ pub struct Supervisor {
     pub signals: mpsc::Receiver<Signal>,
     /// Time between SIGTERM and SIGKILL.
     pub grace: Duration,
+    /// How long the lease is held at most.
+    pub max_hold: Option<Duration>,
     /// Whether the command is started again after a loss. Then none of its processes may be left.
     pub restarts: bool,
 }
@@ -57,13 +62,25 @@ pub struct Supervisor {
 impl Supervisor {
     /// Runs the command under the lease of an outer `fencegate run`, which ends this process if the lease is lost.
     pub async fn run_in_outer_lease(&mut self, command: Command) -> anyhow::Result<JobEnd> {
-        let mut job = Job::start(command)?;
-        loop {
-            match job.wait(&mut self.signals).await? {
-                Some(status) => return Ok(JobEnd::Exited(status)),
-                None => job.wake(),
+        let (mut job, max_hold) = (Job::start(command)?, self.max_hold.unwrap_or(Duration::MAX));
+        let exited = async {
+            loop {
+                match job.wait(&mut self.signals).await? {
+                    Some(status) => return Ok(JobEnd::Exited(status)),
+                    None => job.wake(),
+                }
             }
+        };
+        if let Ok(end) = tokio::time::timeout(max_hold, exited).await {
+            return end;
         }
+        note(&format!(
+            "--max-hold {} is over: ending the command",
+            format_duration(max_hold)
+        ));
+        job.end(self.grace).await?;
+        // The lease is not this process's to acquire again.
+        Ok(JobEnd::LeaseLost { may_restart: false })
     }
 
     /// Runs the command, and releases the lease at its end.
@@ -77,6 +94,9 @@ impl Supervisor {
             true => "the log of Postgres",
             false => "`fencegate rejections`",
         };
+        if let Some(max_hold) = self.max_hold {
+            lease.set_max_hold(max_hold)?;
+        }
         let mut job = match Job::start(command) {
             Ok(job) => job,
             Err(error) => {
@@ -87,7 +107,7 @@ impl Supervisor {
         };
         match self.wait_while_held(&mut job, &mut lease).await? {
             Some(status) if keep(&mut lease, RESUME_TIMEOUT).await => {
-                release(lease).await;
+                finish(lease, shell_status(status)).await;
                 return Ok(JobEnd::Exited(status));
             }
             Some(_) => {
@@ -99,6 +119,13 @@ impl Supervisor {
                     job.end(self.grace).await?;
                 }
             }
+            None if lease.is_held_too_long() => {
+                let max_hold = format_duration(self.max_hold.unwrap_or_default());
+                note(&format!(
+                    "{fence} was held for --max-hold {max_hold}: ending the command"
+                ));
+                job.end(self.grace).await?;
+            }
             None => {
                 // The command may end before it prints its error.
                 note(&format!(
@@ -108,8 +135,12 @@ impl Supervisor {
                 job.end(self.grace).await?;
             }
         }
-        let is_interrupted = job.is_interrupted();
-        Ok(JobEnd::LeaseLost { is_interrupted })
+        // The lease may still be current, and the history must not show a success. The loss was reported.
+        let failed = lease.finish(Outcome::of_exit_code(ExitStatus::LeaseLost as i32));
+        let _ = tokio::time::timeout(RESUME_TIMEOUT, failed).await;
+        Ok(JobEnd::LeaseLost {
+            may_restart: !job.is_interrupted(),
+        })
     }
 
     /// Waits for the end of the command. Returns `None` if the lease is lost first.
@@ -143,10 +174,10 @@ impl Supervisor {
     }
 }
 
-/// Releases a lease, and reports a failure to do so.
-async fn release(lease: Lease<Backend>) {
+/// Releases a lease with the exit status of its command, and reports a failure to do so.
+async fn finish(lease: Lease<Backend>, status: u8) {
     let (fence, expiry) = (lease.fence().clone(), Instant::now() + lease.remaining());
-    if let Err(error) = lease.release().await {
+    if let Err(error) = lease.finish(Outcome::of_exit_code(status.into())).await {
         let expires_in = expiry.saturating_duration_since(Instant::now()).as_secs();
         note(&format!(
             "{fence} was not released, and its lease expires in {expires_in}s: {error:#}"

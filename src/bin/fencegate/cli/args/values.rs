@@ -44,6 +44,14 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses a duration that has to be above zero.
+pub fn positive_duration(text: &str) -> Result<Duration, String> {
+    if text::unquote(text).starts_with('-') || duration(text)?.is_zero() {
+        return Err("it has to be above zero, such as 10m".into());
+    }
+    duration(text)
+}
+
 pub fn format_duration(duration: Duration) -> String {
     const SECONDS_PER_DAY: u64 = 24 * 3600;
     // humantime would turn 365 days into 11 months and some hours.

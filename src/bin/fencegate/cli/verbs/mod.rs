@@ -5,6 +5,7 @@ mod completions;
 mod config;
 mod demo;
 mod doctor;
+mod history;
 mod key;
 mod lease;
 mod man;
@@ -39,6 +40,8 @@ pub enum Verb {
     Lease(lease::LeaseVerb),
     /// Show the holders of all fences and the newest refused writes
     Status(status::StatusCommand),
+    /// Show who held a fence and how that ended, or check that a job has run
+    History(history::HistoryCommand),
     /// List refused writes
     Rejections(rejections::RejectionsCommand),
     /// Check whether a token may write now
@@ -102,6 +105,7 @@ impl Verb {
             Self::Prove(verb) => return verb.run().await,
             Self::Lease(verb) => verb.run().await?,
             Self::Status(verb) => verb.run().await?,
+            Self::History(verb) => verb.run().await?,
             Self::Rejections(verb) => verb.run().await?,
             Self::Check(verb) => verb.run().await?,
             Self::Write(verb) => verb.run().await?,

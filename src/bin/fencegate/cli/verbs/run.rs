@@ -14,7 +14,7 @@ use signal_hook::low_level::signal_name;
 use tokio::process::Command;
 
 use crate::cli::{
-    acquisition::Acquisition,
+    acquisition::{Acquired, Acquisition},
     args::{BackendArgs, unread_database_hint, values},
     backend::Backend,
     exit_status::ExitStatus,
@@ -34,8 +34,8 @@ use crate::cli::{
         contains the token, too, so that an unchanged program that uses Postgres can write to protected \
         tables. All processes that can read its environment can write as the holder.\n\nExit status: that \
         of the command, or 128 and the number of the signal that ended it; 75 if the lock could not be \
-        acquired in time; 76 if the lease was lost before the command ended; 1 and 2 for errors before the \
-        command was started.\n\nIf the command cannot connect to Postgres through PgBouncer (unsupported startup parameter: options), start it \
+        acquired in time; 76 if the lease was lost, or --max-hold was over, before the command ended; 1 and 2 \
+        for errors before the command was started.\n\nIf the command cannot connect to Postgres through PgBouncer (unsupported startup parameter: options), start it \
         without PGOPTIONS: fencegate run billing -- env -u PGOPTIONS ./bill.sh. It then needs fencegate.enter() to write to protected tables."
 )]
 pub struct RunCommand {
@@ -56,11 +56,19 @@ pub struct RunCommand {
     #[arg(long, value_name = "DURATION", value_parser = values::duration, alias = "timeout")]
     wait: Option<Duration>,
     /// Run the command once in this time, on all machines together, as cron jobs need it. If another machine runs it or has run it, exit with 0
-    #[arg(long, value_name = "DURATION", value_parser = values::duration, conflicts_with = "wait")]
+    #[arg(long, value_name = "DURATION", value_parser = values::positive_duration, allow_hyphen_values = true,
+          conflicts_with = "wait")]
     once: Option<Duration>,
     /// Be the one leader: if the lease is lost, end the command, wait for the fence, and start the command again
     #[arg(long, conflicts_with_all = ["once", "wait"])]
     lead: bool,
+    /// Let up to NUMBER commands run at once. Each holds a fence of its own: FENCE.slot-1, FENCE.slot-2, ...
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, conflicts_with = "once",
+          value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: Option<u32>,
+    /// End the command, and give the fence up, when it has been held for this long: for a job that may hang
+    #[arg(long, value_name = "DURATION", value_parser = values::positive_duration, allow_hyphen_values = true)]
+    max_hold: Option<Duration>,
     /// Time between SIGTERM and SIGKILL for the command if the lease is lost
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
     grace: Duration,
@@ -74,6 +82,7 @@ impl RunCommand {
         let mut supervisor = Supervisor {
             signals: signals()?,
             grace: self.grace,
+            max_hold: self.max_hold,
             restarts: self.lead,
         };
         if self.once.is_some() && self.backend.is_local_by_default()? {
@@ -115,6 +124,7 @@ impl RunCommand {
             },
             give_up: self.wait.map(|wait| Instant::now() + wait),
             once: self.once,
+            limit: self.limit,
             outlasts_outages: self.lead,
             outer: &leases,
             settings,
@@ -130,16 +140,16 @@ impl RunCommand {
             acquired = acquisition.acquire() => acquired,
         };
         let end = match acquired {
-            Ok(Some(lease)) => {
+            Ok(Acquired::Own(lease)) => {
                 self.note_default_store(backend)?;
                 leases.add(lease.fence(), lease.token());
                 supervisor
                     .run(self.command(lease.fence(), &leases)?, lease)
                     .await?
             }
-            Ok(None) => {
+            Ok(Acquired::Outer(fence)) => {
                 supervisor
-                    .run_in_outer_lease(self.command(fence, &leases)?)
+                    .run_in_outer_lease(self.command(&fence, &leases)?)
                     .await?
             }
             Err(error) if self.once.is_some() && ExitStatus::of(&error) == ExitStatus::Held => {
@@ -155,9 +165,7 @@ impl RunCommand {
         };
         Ok(match end {
             JobEnd::Exited(status) => Some(exit_code(status)),
-            JobEnd::LeaseLost {
-                is_interrupted: false,
-            } if self.lead => None,
+            JobEnd::LeaseLost { may_restart: true } if self.lead => None,
             JobEnd::LeaseLost { .. } => Some(ExitStatus::LeaseLost.into()),
         })
     }

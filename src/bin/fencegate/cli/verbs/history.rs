@@ -1,0 +1,105 @@
+//! `fencegate history`: who held a fence, and whether a job has run.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::Args;
+use fencegate::{FenceName, client::HistoryEntry, internal::text::for_terminal};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use crate::cli::{
+    args::{BackendArgs, values},
+    backend::Backend,
+    output::{OutputArgs, format_time, note, print_line, table, write_stdout},
+};
+
+#[derive(Args)]
+pub struct HistoryCommand {
+    /// Name of the fence
+    fence: FenceName,
+    /// Exit with 1 unless a run has succeeded in this time
+    #[arg(long, value_name = "DURATION", value_parser = values::positive_duration, allow_hyphen_values = true)]
+    expect: Option<Duration>,
+    /// Number of leases, the newest first
+    #[arg(long, value_name = "NUMBER", default_value_t = 20, allow_negative_numbers = true,
+          value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: u32,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    backend: BackendArgs,
+}
+
+impl HistoryCommand {
+    pub async fn run(self) -> anyhow::Result<()> {
+        let backend = self.backend.connect_existing().await?;
+        let history = backend.history(&self.fence, self.limit).await?;
+        let text = self.output.render(&history, || format_history(&history))?;
+        let verdict = match self.expect {
+            Some(period) => expect_success(&backend, &self.fence, period).await,
+            None => Ok(()),
+        };
+        match verdict {
+            // A reader that closes the pipe early, as `head` does, must not turn the alarm into a success.
+            Err(_) if !text.is_empty() => drop(write_stdout(format!("{}\n", for_terminal(&text)).as_bytes())),
+            _ => print_line(&text)?,
+        }
+        if history.is_empty() && self.expect.is_none() {
+            note(&format!(
+                "{} has no history in {}",
+                self.fence,
+                backend.describe()
+            ));
+        }
+        verdict
+    }
+}
+
+async fn expect_success(backend: &Backend, fence: &FenceName, period: Duration) -> anyhow::Result<()> {
+    let last = match backend.last_success(fence).await? {
+        Some(age) if age <= period => return Ok(()),
+        Some(age) => format!("the last success was {} ago", format_span(age)),
+        None => "the history has no success".into(),
+    };
+    let period = values::format_duration(period);
+    bail!("no run of {fence} has succeeded in the last {period}: {last}")
+}
+
+fn format_history(history: &[HistoryEntry]) -> String {
+    let row = |entry: &HistoryEntry| {
+        let outcome = match (entry.exit_code, &entry.taken_over_at) {
+            (Some(code), _) if code != 0 => format!("{}, exit status {code}", entry.outcome),
+            (_, Some(_)) => format!("{}, taken over", entry.outcome),
+            _ => entry.outcome.clone(),
+        };
+        [
+            entry.number.clone(),
+            format_time(entry.granted_at.as_deref()),
+            held_for(entry).map(format_span).unwrap_or_default(),
+            outcome,
+            entry.label.clone(),
+        ]
+    };
+    table(
+        ["TOKEN", "SINCE", "FOR", "OUTCOME", "HELD BY"],
+        history.iter().map(row),
+    )
+}
+
+/// Returns `None` while the lease is held.
+fn held_for(entry: &HistoryEntry) -> Option<Duration> {
+    let parse = |time: &Option<String>| OffsetDateTime::parse(time.as_deref()?, &Rfc3339).ok();
+    (parse(&entry.ended_at)? - parse(&entry.granted_at)?)
+        .try_into()
+        .ok()
+}
+
+/// Milliseconds matter for the first seconds only.
+fn format_span(span: Duration) -> String {
+    let milliseconds = if span.as_secs() < 10 {
+        span.subsec_millis()
+    } else {
+        0
+    };
+    values::format_duration(Duration::new(span.as_secs(), milliseconds * 1_000_000))
+}
