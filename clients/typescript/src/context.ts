@@ -27,10 +27,19 @@ export function bindLeases<This, Arguments extends unknown[], Result>(
   }
 }
 
+/** A promise in place of a query builder, and any other result as it is. */
+export type Started<T> = T extends PromiseLike<infer Value> ? Promise<Value> : T
+
+/** Knex, Drizzle and Prisma send a query only when it is awaited, which may happen under other leases. */
+export function start<T>(result: T): Started<T> {
+  const isThenable = typeof (result as Partial<PromiseLike<unknown>> | null)?.then === 'function'
+  return (isThenable ? Promise.resolve(result) : result) as Started<T>
+}
+
 /**
  * Runs `work` without the current locks, and returns its result. Use it to start a scheduler or a worker that
  * outlives the lock.
  */
-export function unguarded<T>(work: () => T): T {
-  return withLeases([], work)
+export function unguarded<T>(work: () => T): Started<T> {
+  return withLeases([], () => start(work()))
 }

@@ -54,6 +54,8 @@ async function serve<T>(
   const stop = () => lease.stop(signal?.reason)
   if (signal?.aborted) stop()
   signal?.addEventListener('abort', stop)
+  // A leader keeps the process alive, as a candidate does.
+  const keepAlive = setInterval(ignore, 2 ** 31 - 1)
   let wasCutShort = false
   try {
     return await hold(lease, async () => {
@@ -73,6 +75,7 @@ async function serve<T>(
     if (!wasCutShort && !lease.isLost) throw error
     return undefined
   } finally {
+    clearInterval(keepAlive)
     signal?.removeEventListener('abort', stop)
   }
 }

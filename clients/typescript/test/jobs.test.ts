@@ -113,6 +113,19 @@ test('a leader stands again after a loss, once its work has ended', async () => 
   assert.equal(await isHeld(name), false)
 })
 
+test('a leader keeps its process alive, and hands over at once when it is stopped', async (t) => {
+  const name = fence()
+  const source = `
+    const stop = new AbortController()
+    process.once('SIGTERM', () => stop.abort())
+    await locks.lead('${name}', { ttl: 600_000, signal: stop.signal }, ({ signal }) => once(signal, 'abort'))`
+  const leader = startProgram(t, source)
+  await until(() => isHeld(name))
+  await assert.rejects(locks.lock(name, { wait: 300 }), LockHeld)
+  leader.process.kill('SIGTERM')
+  assert.deepEqual([await leader.exit, await isHeld(name)], [0, false])
+})
+
 test('status and history show holders, outcomes and refused writes', async (t) => {
   const name = fence()
   assert.deepEqual((await npx(t, 'history', name, '--expect', '25h'))[0], 1)

@@ -17,7 +17,7 @@ async function lostLease(client = locks): Promise<Lease> {
   return lease
 }
 
-const under = <T>(lease: Lease, work: () => T): T => lease.wrap(work)()
+const under = <T>(lease: Lease, work: () => T) => lease.wrap(work)()
 const exists = (relation: string) => one<boolean>('select to_regclass($1) is not null', [relation])
 const advisoryLocks = () => one<number>("select count(*)::int from pg_locks where locktype = 'advisory'")
 

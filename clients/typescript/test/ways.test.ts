@@ -39,7 +39,7 @@ for (const { name, url, pool, ways } of settings) {
       test(way, async () => {
         const library = (['TypeORM', 'Sequelize'] as const).find((library) => way.startsWith(library))
         const locks = libraries.clients[library ?? 'pool']
-        const pay = async (table: Table, id: number) => write(rowOf(libraries, table, id))
+        const pay = (table: Table, id: number) => write(rowOf(libraries, table, id))
         /** Has the pool's only connection used by code without a lock, so that the write waits for it. */
         const occupy = () => libraries.pool.query('select pg_sleep(0.01)')
         const [lock, lost] = [fence(), fence()]
@@ -67,7 +67,7 @@ for (const { name, url, pool, ways } of settings) {
           await other.query(`select fencegate.enter('billed', '${token}'); update billed set paid = false`)
           await pay('billed', 1)
         })
-        await assert.rejects(pay('billed', 2), 'no token stays on the connection')
+        await assert.rejects(async () => pay('billed', 2), 'no token stays on the connection')
         assert.deepEqual(await paid('billed'), [1])
       })
     }

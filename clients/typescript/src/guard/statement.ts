@@ -52,6 +52,8 @@ export class Statement {
 
   /** Whether it is sent as it is, in a connection with this transaction status. */
   isControl(status: string): boolean {
+    // The text of a cursor or a stream may not be all that it sends.
+    if (!this.#query.requiresPreparation) return false
     // After a failure, the server refuses every command but one that ends the transaction or the savepoint.
     if (status === 'E' && this.#words?.length === 1) return true
     return this.#hasOnly(status === 'T' ? SESSION_CONTROL : [...SESSION_CONTROL, ...COMMITS])
