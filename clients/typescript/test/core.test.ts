@@ -161,6 +161,31 @@ test('a second copy of the package shares errors and the guard', async () => {
   await second.close()
 })
 
+test('on an older schema released calls work, and the others name the command that upgrades it', async (t) => {
+  const database = `old_${process.pid}`
+  await other.query(`create database ${database}`)
+  const address = url.replace(/\w+$/, database)
+  const migrate = async () => {
+    const program = startNode(t, ['node_modules/fencegate/dist/program.js', 'migrate', address])
+    return [await program.exit, program.output.trim()]
+  }
+  assert.deepEqual(await migrate(), [0, 'created the schema fencegate'])
+  const pool = new pg.Pool({ connectionString: address })
+  const locks = new Client(pool)
+  await pool.query(`set search_path = fencegate;
+    drop function revision, renew_many, acquire_slot, enter_session, leave_session cascade; reset search_path`)
+  await locks.lock('old', { ttl: 1500 }, async (lease) => {
+    await pool.query('do $$ begin create table written (); end $$')
+    const isRenewed = "select from fencegate.fences where expires_at > granted_at + interval '2 s'"
+    await until(async () => (await pool.query(isRenewed)).rowCount)
+    lease.signal.throwIfAborted()
+  })
+  await assert.rejects(locks.lock('old', { limit: 2 }), /npx fencegate migrate/)
+  assert.deepEqual(await migrate(), [0, 'the schema fencegate is up to date'])
+  await locks.lock('old', { limit: 2 }, () => undefined)
+  await Promise.all([pool.end(), locks.close()])
+})
+
 test('Jest loads the package with its default settings', async (t) => {
   const jest = startNode(t, ['node_modules/jest/bin/jest.js', '--rootDir', 'jest', '--config', '{}'])
   assert.equal(await jest.exit, 0, jest.output)

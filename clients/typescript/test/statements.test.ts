@@ -49,6 +49,20 @@ describe('after the lock was lost', () => {
     assert.equal(await state(), before)
   })
 
+  test('a rollback to a savepoint that gave the fence up does not let a write pass', async () => {
+    await other.query('update invoice set paid = false')
+    const lease = await locks.lock(fence())
+    const client = await pool.connect()
+    await client.query('begin; savepoint a')
+    await under(lease, async () => {
+      await client.query('select 1')
+      await client.query('rollback to a')
+      await steal(lease.name)
+      await assert.rejects(client.query('update invoice set paid = true'), LeaseLost)
+    }).finally(() => client.query('commit').finally(() => client.release()))
+    assert.equal(await isPaid(1), false)
+  })
+
   test('a refused commit ends its transaction', async () => {
     await other.query('update invoice set paid = false')
     const lease = await lostLease()

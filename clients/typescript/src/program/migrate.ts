@@ -16,9 +16,7 @@ export async function migrate(connection: Connection): Promise<void> {
   const isLeftOver = ({ message, hint }: Notice) => `${message} ${hint}`.includes('renew_protections')
   const ofScript = notices.splice(0).filter((notice) => isWarning(notice) && !isLeftOver(notice))
   try {
-    if (!unchanged) await connection.query('call fencegate.renew_protections()')
-  } catch (error) {
-    if ((error as Notice).code !== '42883') throw error
+    await connection.query('call fencegate.renew_protections()')
   } finally {
     for (const { message, hint } of [...ofScript, ...notices.filter(isWarning)]) {
       console.error(`warning: ${printable(message)}${hint ? `\n${printable(hint)}` : ''}`)
