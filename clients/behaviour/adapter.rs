@@ -1,72 +1,230 @@
 //! The Rust client for `run.py`.
 
-use std::{env, error::Error as StdError, io, time::Duration};
+use std::{collections::HashMap, env, future::pending, io, time::Duration};
 
-use fencegate::{AcquireOptions, Error, LeaseGroup, connect};
-use sqlx::postgres::{PgConnectOptions, PgPool};
+use axum::{extract::FromRequestParts, http::Request};
+use fencegate::{
+    AcquireOptions, CallerToken, Error, FencedTransaction, Lease, LeaseGroup, Locks, Outcome, connect,
+    wait_for_releases,
+};
+use sqlx::{PgPool, PgTransaction, postgres::PgConnectOptions};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+type Answer = Result<String, Failure>;
+
+/// What the process writes under.
+enum Holding {
+    Nothing,
+    One(Lease),
+    Several(LeaseGroup),
+    /// A fence, and the value of `Fencing-Token`.
+    Adopted(String, String),
+    /// A fence, and the token of the leader's latest work, with whether that still runs.
+    Leader(String, watch::Receiver<(String, bool)>),
+}
+
+/// Tells that the leader's work has stopped, when it is dropped.
+struct Working(watch::Sender<(String, bool)>);
+
+impl Drop for Working {
+    fn drop(&mut self) {
+        self.0.send_modify(|(_, is_running)| *is_running = false);
+    }
+}
+
+struct Adapter {
+    url: String,
+    locks: Locks,
+    holding: Holding,
+    leaders: JoinSet<Result<(), Error>>,
+}
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn StdError>> {
+async fn main() -> Result<(), Failure> {
     // Before version 1.21, PgBouncer mixes up the prepared statements of its clients.
     let url = env::var("DATABASE_URL")? + "?statement-cache-capacity=0";
-    let options = url.parse::<PgConnectOptions>()?.extra_float_digits(None);
-    let database = PgPool::connect_lazy_with(options);
-    let mut leases = None;
-    for line in io::stdin().lines() {
-        let line = line?;
+    let mut interruptions = signal(SignalKind::user_defined2())?;
+    let mut adapter = Adapter {
+        locks: connect(&url, None).await?,
+        url,
+        holding: Holding::Nothing,
+        leaders: JoinSet::new(),
+    };
+    let (sender, mut lines) = mpsc::unbounded_channel();
+    std::thread::spawn(move || io::stdin().lines().try_for_each(|line| sender.send(line)));
+    while let Some(line) = lines.recv().await.transpose()? {
         let words: Vec<_> = line.split(' ').collect();
-        let answer = match words[..] {
-            ["lock", ttl, wait, ref names @ ..] => acquire(&url, None, ttl, wait, names, &mut leases).await,
-            ["take", ttl, wait, ref names @ ..] => {
-                let redis = env::var("REDIS_URL")?;
-                acquire(&url, Some(&redis), ttl, wait, names, &mut leases).await
-            }
-            ["write", value] => write(&database, leases.as_ref().ok_or("no lease")?, value.parse()?).await,
-            ["release"] => leases
-                .take()
-                .ok_or("no lease")?
-                .release()
-                .await
-                .map(|()| "released"),
-            _ => return Err(line.into()),
-        };
-        match answer {
-            Ok(answer) => println!("{answer}"),
-            Err(Error::Held { .. }) => println!("LockHeld"),
-            Err(error) if error.is_lost() || error.is_stale() => println!("LeaseLost"),
-            Err(error) => println!("error {error}"),
+        tokio::select! {
+            _ = interruptions.recv() => println!("interrupted"),
+            answer = adapter.run(&words) => println!("{}", answer.unwrap_or_else(describe)),
         }
     }
+    adapter.leaders.shutdown().await;
+    drop(adapter);
+    wait_for_releases().await;
     Ok(())
 }
 
-async fn acquire(
-    url: &str,
-    service: Option<&str>,
-    ttl: &str,
-    wait: &str,
-    names: &[&str],
-    leases: &mut Option<LeaseGroup>,
-) -> Result<&'static str, Error> {
-    let milliseconds = |text: &str| Duration::from_millis(text.parse().expect("milliseconds"));
-    let options = AcquireOptions {
-        ttl: milliseconds(ttl),
-        wait: milliseconds(wait),
-        ..AcquireOptions::default()
-    };
-    let locks = connect(url, service).await.expect("a URL");
-    *leases = Some(locks.acquire_many(names.iter().copied(), options).await?);
-    Ok("held")
+fn describe(failure: Failure) -> String {
+    match failure.downcast_ref::<Error>() {
+        Some(Error::Held { .. }) => "LockHeld".into(),
+        Some(error) if error.is_lost() || error.is_stale() => "LeaseLost".into(),
+        _ if failure.to_string() == "failed" => "failed".into(),
+        _ => format!("error {failure}"),
+    }
 }
 
-async fn write(database: &PgPool, leases: &LeaseGroup, value: i32) -> Result<&'static str, Error> {
-    let names: Vec<_> = leases.iter().map(|lease| lease.fence().to_string()).collect();
-    let mut transaction = leases.begin(database).await?;
+fn milliseconds(text: &str) -> Result<Duration, Failure> {
+    Ok(Duration::from_millis(text.parse()?))
+}
+
+impl Adapter {
+    async fn run(&mut self, words: &[&str]) -> Answer {
+        match *words {
+            ["lock", ttl, wait, ref rest @ ..] => self.lock(ttl, wait, rest).await,
+            ["take", ttl, wait, name] => {
+                self.locks = connect(&self.url, Some(&env::var("REDIS_URL")?)).await?;
+                self.lock(ttl, wait, &[name]).await
+            }
+            ["token"] => {
+                let tokens: Vec<_> = self.leases().iter().map(|lease| lease.token().expose()).collect();
+                Ok(tokens.join(" "))
+            }
+            ["adopt", fence, ref tokens @ ..] => {
+                self.holding = Holding::Adopted(fence.into(), tokens.join(" "));
+                Ok("adopted".into())
+            }
+            ["write", value] => self.write(value).await,
+            ["release", ref how @ ..] => self.release(how == ["failed"]).await,
+            ["once", period, fence, value] => self.once(period, fence, value).await,
+            ["lead", ttl, fence] => self.lead(ttl, fence),
+            ["work"] => match &self.holding {
+                Holding::Leader(_, work) if work.borrow().1 => Ok("running".into()),
+                _ => Ok("stopped".into()),
+            },
+            _ => Err("no such command".into()),
+        }
+    }
+
+    fn leases(&self) -> Vec<&Lease> {
+        match &self.holding {
+            Holding::One(lease) => vec![lease],
+            Holding::Several(leases) => leases.iter().collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    async fn lock(&mut self, ttl: &str, wait: &str, words: &[&str]) -> Answer {
+        let given: HashMap<_, _> = words.iter().filter_map(|word| word.split_once('=')).collect();
+        let names = &words[..words.len() - given.len()];
+        let options = AcquireOptions {
+            label: given.get("label").copied().unwrap_or_default().into(),
+            ttl: milliseconds(ttl)?,
+            wait: milliseconds(wait)?,
+            ..AcquireOptions::default()
+        };
+        self.holding = match (names, given.get("limit")) {
+            ([name], Some(limit)) => {
+                Holding::One(self.locks.acquire_slot(*name, limit.parse()?, options).await?)
+            }
+            ([name], None) => {
+                let lease = self.locks.acquire_with(*name, options).await?;
+                if let Some(max_hold) = given.get("max_hold") {
+                    lease.set_max_hold(milliseconds(max_hold)?)?;
+                }
+                Holding::One(lease)
+            }
+            _ => Holding::Several(self.locks.acquire_many(names.iter().copied(), options).await?),
+        };
+        Ok("held".into())
+    }
+
+    /// The program's own connections: new ones for each write, as in the other adapters.
+    fn database(&self) -> Result<PgPool, Failure> {
+        let options = self.url.parse::<PgConnectOptions>()?.extra_float_digits(None);
+        Ok(PgPool::connect_lazy_with(options))
+    }
+
+    async fn write(&self, value: &str) -> Answer {
+        let database = self.database()?;
+        let names = self.leases().into_iter().map(|lease| lease.fence().to_string());
+        let (transaction, names) = match &self.holding {
+            Holding::Nothing => return Err("no lease".into()),
+            Holding::One(lease) => (lease.begin(&database).await?, names.collect()),
+            Holding::Several(leases) => (leases.begin(&database).await?, names.collect()),
+            Holding::Adopted(fence, token) => (adopt(&database, fence, token).await?, vec![fence.clone()]),
+            Holding::Leader(fence, work) => {
+                let (token, _) = work.borrow().clone();
+                (adopt(&database, fence, &token).await?, vec![fence.clone()])
+            }
+        };
+        update(transaction, names, value).await?;
+        Ok("written".into())
+    }
+
+    async fn release(&mut self, has_failed: bool) -> Answer {
+        match std::mem::replace(&mut self.holding, Holding::Nothing) {
+            Holding::One(lease) if has_failed => lease.finish(Outcome::FAILED).await?,
+            Holding::One(lease) => lease.release().await?,
+            Holding::Several(leases) => leases.release().await?,
+            _ => return Err("no lease".into()),
+        }
+        Ok("released".into())
+    }
+
+    async fn once(&self, period: &str, fence: &str, value: &str) -> Answer {
+        let database = self.database()?;
+        let job = async |lease: &Lease| match value {
+            "fail" => Err("failed".into()),
+            _ => update(lease.begin(&database).await?, vec![fence.into()], value).await,
+        };
+        let result = self.locks.once(fence, milliseconds(period)?, job).await?;
+        Ok(if result.is_some() { "ran" } else { "skipped" }.into())
+    }
+
+    fn lead(&mut self, ttl: &str, fence: &str) -> Answer {
+        let (sender, work) = watch::channel((String::new(), false));
+        let (locks, fence, ttl) = (self.locks.clone(), fence.to_owned(), milliseconds(ttl)?);
+        self.holding = Holding::Leader(fence.clone(), work);
+        let job = async move |lease: &Lease| {
+            let _working = Working(sender.clone());
+            sender.send_replace((lease.token().expose(), true));
+            pending().await
+        };
+        self.leaders
+            .spawn(async move { locks.lead(fence.as_str(), ttl, job).await });
+        Ok("started".into())
+    }
+}
+
+/// Begins a transaction as a route of axum does.
+async fn adopt(
+    database: &PgPool,
+    fence: &str,
+    token: &str,
+) -> Result<FencedTransaction<PgTransaction<'static>>, Failure> {
+    let (mut request, ()) = Request::builder()
+        .header("Fencing-Token", token)
+        .body(())?
+        .into_parts();
+    let token = CallerToken::from_request_parts(&mut request, &()).await;
+    Ok(token.map_err(|_| "no token")?.begin(database, fence).await?)
+}
+
+async fn update(
+    mut transaction: FencedTransaction<PgTransaction<'static>>,
+    fences: Vec<String>,
+    value: &str,
+) -> Result<(), Failure> {
     sqlx::query("update behaviour set value = $1 where fence = any ($2)")
-        .bind(value)
-        .bind(names)
+        .bind(value.parse::<i32>()?)
+        .bind(fences)
         .execute(&mut *transaction)
         .await?;
-    transaction.commit().await?;
-    Ok("written")
+    Ok(transaction.commit().await?)
 }

@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 class Network:
     def __init__(self) -> None:
         self.listeners: list[socket.socket] = []
-        # The client's ends of the open connections. Those that are silent lose all data, as behind a NAT
-        # that has forgotten them.
-        self.connections: set[socket.socket] = set()
+        # The client's end of each open connection, and the port of its server.
+        self.connections: dict[socket.socket, int] = {}
+        # Connections that lose all data, as behind a NAT that has forgotten them.
         self.silent: set[socket.socket] = set()
         # Called before an answer of a server is passed on. True closes its connection instead.
         self.loses_answer: Callable[[], bool] = lambda: False
@@ -35,12 +35,12 @@ class Network:
                 threading.Thread(target=self.serve, args=[client, port], daemon=True).start()
 
     def serve(self, client: socket.socket, port: int) -> None:
-        self.connections.add(client)
+        self.connections[client] = port
         with client, suppress(OSError), socket.create_connection(("127.0.0.1", port)) as server:
             self.forward(client, server)
             while client in self.silent and client.recv(65536):
                 pass
-        self.connections.remove(client)
+        del self.connections[client]
 
     def forward(self, client: socket.socket, server: socket.socket) -> None:
         for end in (client, server):

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from network import Network
 
-TIMEOUT = 40
+TIMEOUT = 45
 
 
 class Failure(Exception):

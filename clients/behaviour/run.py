@@ -66,7 +66,7 @@ class Test(NamedTuple):
             for step in self.steps:
                 try:
                     situation.check(step)
-                except Failure as failure:
+                except (Failure, OSError) as failure:
                     self.report(f"FAILED  {self.title}\n    {step}\n    {failure}{situation.errors()}")
                     return False
         self.report(f"passed  {self.title}")

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import secrets
 import signal
 import socket
+import ssl
 import subprocess
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
+from urllib.parse import urlsplit
+from urllib.request import Request, urlopen
 
 from process import TIMEOUT, Failure, Process
 from psql import Psql
 
+SIGNALS = {"pause": signal.SIGSTOP, "continue": signal.SIGCONT, "kill": signal.SIGKILL}
 TURNS = 20
 # How long an answer is late: the client needs a moment for the signal that interrupts it.
 LATENESS = 0.5
@@ -72,6 +77,11 @@ class Situation:
         match words:
             case [fence, "expires"]:
                 eventually(lambda: self.column(fence, "expires_at < clock_timestamp()"))
+            case [fence, "is", "unreserved"]:
+                eventually(lambda: self.column(fence, "reserved_until < clock_timestamp()"))
+            case [fence, "value"]:
+                query = f"select value from behaviour where fence = {self.name(fence)}"
+                eventually(lambda: self.sql(query), expected)
             case [fence, "label"]:
                 pattern = expected.replace("HOST", socket.gethostname().split(".")[0])
                 pattern = pattern.replace("PID", str(self.process("A").child.pid))
@@ -84,15 +94,15 @@ class Situation:
                 query = f"select sum(count) from fencegate.rejections where fence = {self.name(fence)}"
                 eventually(lambda: self.sql(query) or "0", expected)
             case [fence, "has", "a", "waiter"]:
-                self.await_waiter(fence)
+                eventually(lambda: self.waiters(fence), "[1-9]")
             case [who, "is", "renewed"]:
                 # A renewal that is on its way does not count: the second one has been sent after this step.
                 for _ in range(2):
                     self.await_renewal(self.process(who).fence)
             case [who, "is", "disconnected"]:
-                network = self.process(who).network
-                before = set(network.connections)
-                eventually(lambda: f"{len(before & network.connections)} connections", "0 connections")
+                ports, port = self.process(who).network.connections, urlsplit(self.database).port
+                before = [connection for connection in list(ports) if ports.get(connection) == port]
+                eventually(lambda: f"{sum(connection in ports for connection in before)} open", "0 open")
             case [who, "work"]:
                 eventually(lambda: self.process(who).ask("work"), expected)
             case _:
@@ -103,11 +113,16 @@ class Situation:
         expiry = self.column(fence, "expires_at")
         eventually(lambda: self.column(fence, f"expires_at > '{expiry}'"))
 
-    def await_waiter(self, fence: str) -> None:
-        if "GATEWAY_URL" in os.environ:
-            time.sleep(1)  # The queue is in the lock service. The situations hold for a late waiter, too.
-        else:
-            eventually(lambda: self.column(fence, "waiting > 0"))
+    def waiters(self, fence: str) -> str:
+        if "GATEWAY_URL" not in os.environ:
+            return self.column(fence, "waiting")
+        # The queue is in the lock service.
+        request = Request(f"{os.environ['GATEWAY_URL']}/v1/fences/{self.prefix}{fence}")
+        if "GATEWAY_API_KEY" in os.environ:
+            request.add_header("Authorization", f"Bearer {os.environ['GATEWAY_API_KEY']}")
+        tls = ssl.create_default_context(cafile=os.environ["GATEWAY_CA"]) if request.type == "https" else None
+        with urlopen(request, timeout=TIMEOUT, context=tls) as response:
+            return str(json.load(response)["waiting"])
 
     def act(self, words: list[str]) -> str | None:
         """Runs one step, and returns the answer of the process, if it has to give one."""
@@ -125,8 +140,8 @@ class Situation:
                 self.database = self.database.replace("//postgres@", f"//{role}@")
             case [who, "uses", variable]:
                 self.process(who, os.environ[variable])
-            case [who, "pause" | "continue" as what]:
-                self.process(who).child.send_signal(signal.SIGSTOP if what == "pause" else signal.SIGCONT)
+            case [who, what] if what in SIGNALS:
+                self.process(who).child.send_signal(SIGNALS[what])
             case [who, "exit"]:
                 self.process(who).exit()
             case [who, "connections", "go", "silent"]:
