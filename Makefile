@@ -55,10 +55,11 @@ test-failover: ## Fail over a Patroni cluster under load, and measure the outage
 test-clients: test-python test-node test-behaviour ## Run the next three targets
 
 test-python: program ## Run the tests and linters of the client for Python
-	@tools/install-dependencies clients
+	@tools/install-dependencies gateways
 	@tools/test-python
 
 test-node: program node-client ## Run the tests and linters of the client for Node.js
+	@tools/install-dependencies gateways
 	@clients/servers.py npm --prefix clients/typescript test --silent
 	@npm --prefix clients/typescript run --silent lint
 
@@ -94,8 +95,27 @@ test-deploy: ## Check the files for Kubernetes and systemd
 	@tools/install-dependencies deploy
 	@tools/test-deploy
 
-test-http-client: ## Test a client of the HTTP API: a proxy makes trouble (URL=gateway CLIENT=command)
+ifdef CLIENT
+test-http-client:
 	@tools/test-http-client $(URL) $(CLIENT)
+else
+test-http-client: program clients ## Test clients of the HTTP API through a proxy that makes trouble (URL=gateway CLIENT=command)
+	@tools/install-dependencies gateways
+	clients/servers.py --locks etcd $(MAKE) --no-print-directory -j2 http-python http-node
+	clients/servers.py --locks zookeeper $(MAKE) --no-print-directory -j2 http-python http-node
+endif
+
+http-python:
+	PYTHONPATH=clients/python tools/test-http-client $(GATEWAY_URL),$(OTHER_GATEWAY_URL) \
+		$(PYTHON) clients/python/tests/http_job.py
+
+http-node:
+	tools/test-http-client $(GATEWAY_URL),$(OTHER_GATEWAY_URL) node clients/typescript/test/http-job.mjs
+
+example-two-services: program clients examples/two_services/node_modules/.ready ## Watch a token travel from a Python worker to a Node.js service
+	@tools/install-dependencies gateways
+	clients/servers.py --locks etcd $(PYTHON) examples/two_services/run.py
+	clients/servers.py --locks zookeeper $(PYTHON) examples/two_services/run.py
 
 dist: ## Build packages for this kind of machine: .deb, Python wheel, npm
 	@tools/install-dependencies dist
@@ -106,7 +126,7 @@ test-dist: ## Install and try each package that `make dist` has built
 	@tools/install-dependencies core dist
 	@tools/test-dist
 
-lint: clients ## Check the scripts in Python, JavaScript and shell, the workflows, and docker-compose.yml
+lint: clients examples/two_services/node_modules/.ready ## Check the scripts in Python, JavaScript and shell, the workflows, and docker-compose.yml
 	@tools/lint $(VENV)
 
 deny: ## Check the crates for advisories, licenses and sources
@@ -132,6 +152,10 @@ clients/typescript/node_modules/.ready: $(addprefix clients/typescript/,package-
 	@tools/install-dependencies clients
 	@npm --prefix clients/typescript ci --silent --no-audit --no-fund
 	@npm --prefix clients/typescript/test ci --silent --no-audit --no-fund
+	@touch $@
+
+examples/two_services/node_modules/.ready: examples/two_services/package.json | node-client
+	@npm --prefix examples/two_services install --silent --no-audit --no-fund --ignore-scripts
 	@touch $@
 
 $(VENV)/.ready: .config/requirements.txt

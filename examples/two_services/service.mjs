@@ -1,0 +1,21 @@
+// The invoice service. It holds no lock: it writes under the lease of its caller.
+import express from 'express'
+import { Client } from 'fencegate'
+import pg from 'pg'
+
+const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
+const locks = new Client(pool)
+
+/**
+ * @param {express.Request} request
+ * @param {express.Response} response
+ */
+async function pay(request, response) {
+  await pool.query('update invoice set paid_by = $1 where id = $2', [request.query.by, request.params.id])
+  response.sendStatus(204)
+}
+
+const app = express()
+// The service names the fence. The caller only sends its token, in the header Fencing-Token.
+app.post('/invoices/:id/pay', locks.route('billing', pay))
+app.listen(Number(process.env.PORT), '127.0.0.1', () => console.log('The service listens'))
