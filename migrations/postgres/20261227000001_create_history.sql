@@ -1,4 +1,4 @@
--- Leases that have ended. fencegate.record_lease writes and prunes it; people read the view fencegate.history.
+-- Leases that have ended. fencegate.record_lease writes and prunes it. People read fencegate.history.
 create table fencegate.ended_lease (
     id             bigint generated always as identity,
     fence          text collate "C" not null,

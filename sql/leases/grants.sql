@@ -14,7 +14,7 @@ grant execute on function
     fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.count_waiters
 to public;
 
--- Functions of an earlier release that a migration has kept, because a user's view or function calls them.
+-- Functions of an earlier release that a migration has renamed: a user's view or function may call them.
 do $$
 declare
     kept regprocedure;
