@@ -6,7 +6,9 @@ create or replace view fencegate.history as
       from fencegate.ended_lease e
     union all
     select t.name, t.number, t.service, t.label, t.granted_at,
-           case when not fencegate.is_held(t) then least(fencegate.lease_end(t), fencegate.clock()) end,
+           -- A failover ends a lease before its expiry, and also one without.
+           case when not fencegate.is_held(t)
+                then least(coalesce(t.expires_at, pg_postmaster_start_time()), fencegate.clock()) end,
            case when fencegate.is_held(t) then 'held' else 'expired' end, null, t.once is not null, null
       from fencegate.current_token t
      where t.holder is not null;

@@ -22,10 +22,11 @@ begin
         -- See fencegate.record_late_release.
         release_due_at := least(fencegate.lease_end(ended), now + interval '2 s');
     end if;
-    insert into fencegate.ended_lease (fence, number, service, label, granted_at, ended_at, outcome, exit_code,
-                                       job, taken_over_at, holder, release_due_at)
+    insert into fencegate.ended_lease (fence, number, service, label, granted_at, ended_at, outcome,
+                                       exit_code, job, taken_over_at, holder, release_due_at)
     values (ended.name, ended.number, ended.service, ended.label, ended.granted_at,
-            case when outcome in ('expired', 'forced') then least(fencegate.lease_end(ended), now) else now end,
+            case when outcome in ('expired', 'forced') then least(ended.expires_at, now)
+                 else now end,
             outcome, exit_code, is_job, case when successor is not null then now end,
             case when release_due_at > now then ended.holder end, release_due_at)
     returning id into entry;

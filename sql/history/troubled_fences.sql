@@ -9,10 +9,10 @@ create or replace view fencegate.troubled_fences as
               where r.fence <> '' order by r.id desc limit 5000)
             union all
             -- The holder is gone, and no other client has come yet.
-            select f.name, least(f.expires_at, fencegate.clock()), 'expired'
-              from (select c.name, fencegate.lease_end(c) as expires_at, fencegate.is_held(c) as held
+            select f.name, f.expires_at, 'expired'
+              from (select c.name, c.expires_at, fencegate.is_held(c) as held
                       from fencegate.current_token c where c.holder is not null order by c.name limit 10000) f
-             where not f.held
+             where not f.held and f.expires_at < fencegate.clock()
            ) t (name, at, trouble)
      where t.at > fencegate.clock() - interval '24 hours'
      order by t.name, t.at desc;

@@ -71,8 +71,8 @@ declare
     token text;
     writers text;
 begin
-    if over is null and once is null then
-        token := fencegate.acquire_free(fence, ttl, label, nonce, false);
+    if once is null then
+        token := fencegate.acquire_free(fence, ttl, label, nonce, over, false);
         if token is not null then
             return token;
         end if;

@@ -4,7 +4,7 @@
 --
 -- The steps are those of fencegate.replace_token. A fence without a holder has no writers to wait for.
 create or replace function fencegate.acquire_free(
-    fence text, ttl interval, label text, nonce uuid, takes_turns boolean
+    fence text, ttl interval, label text, nonce uuid, over bigint, takes_turns boolean
 ) returns text
     language plpgsql volatile security definer
     set search_path = pg_catalog, pg_temp set lock_timeout = '5s' set enable_seqscan = off
@@ -25,6 +25,7 @@ begin
     select fencegate.make_token(t.number + 1, nonce, run) as token, fencegate.prepare_handover() into free
       from fencegate.current_token t
      where t.name = fence collate "C" and t.holder is null and t.once is null and t.server_run = run
+       and (over is null or t.number = over)
        for update skip locked;
     if not found then
         return null;

@@ -22,12 +22,14 @@ begin
     begin
         -- In the same order for every client: requests for the same fences wait for each other's rows.
         for wanted in select distinct f collate "C" from unnest(fences) f order by 1 loop
-            request := case cardinality(fences) when 1 then nonce else fencegate.fence_nonce(nonce, wanted) end;
+            request := case cardinality(fences) when 1 then nonce
+                            else fencegate.fence_nonce(nonce, wanted) end;
             ahead := fencegate.waiters_ahead(wanted, nonce);
             select * into seen from fencegate.current_token t where t.name = wanted;
             -- A client whose answer was lost has the fence already.
             token := case
-                when ahead = 0 or seen.expires_at > clock_timestamp() and fencegate.is_granted_to(seen, request)
+                when ahead = 0
+                     or seen.expires_at > clock_timestamp() and fencegate.is_granted_to(seen, request)
                 then fencegate.acquire_as_owner(wanted, ttl, label, request, over, once) end;
             if token is null then
                 exit when acquired = '{}';
@@ -70,9 +72,9 @@ as $$
 declare
     writers text;
 begin
-    if cardinality(fences) = 1 and over is null and once is null then
+    if cardinality(fences) = 1 and once is null then
         begin
-            tokens := array[fencegate.acquire_free(fences[1], ttl, label, nonce, true)];
+            tokens := array[fencegate.acquire_free(fences[1], ttl, label, nonce, over, true)];
         exception when lock_not_available then
             -- The whole table was locked for five seconds.
             pause := case when waits then interval '50 ms' end;

@@ -5,7 +5,6 @@ create or replace function fencegate.acquire_slot_as_owner(
 )
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
-    set enable_hashjoin = off set enable_mergejoin = off
 as $$
 declare
     prefix text := name || '.slot-';
@@ -26,18 +25,19 @@ begin
     -- A request that is sent twice must not get two slots.
     perform pg_advisory_xact_lock(hashtextextended(queue || nonce, 7411));
 
-    -- Released slots come first, since the holder of an expired one may only be slow. The others are in random
-    -- order, so that a writer that cannot be disconnected does not block every call.
+    -- Released slots come first, since the holder of an expired one may only be slow. The others are in
+    -- random order, so that a writer that cannot be disconnected does not block every call.
     select min(s.n) filter (where s.is_own), min(s.n) filter (where s.is_free), max(s.granted_at),
            array_agg(s.n order by case when s.holder is not null then random() end nulls first, s.n)
                filter (where s.is_free)
       into own, lowest, held_since, free
-      from (select n, t.holder, t.granted_at,
-                   fencegate.is_held(t)
-                       and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name)) as is_own,
-                   (fencegate.is_held(t) or fencegate.is_reserved(t, null)) is not true as is_free
+      from (select n, c.holder, c.granted_at,
+                   fencegate.is_held(c.t)
+                       and fencegate.is_granted_to(c.t, fencegate.fence_nonce(nonce, c.name)) as is_own,
+                   (fencegate.is_held(c.t) or fencegate.is_reserved(c.t, null)) is not true as is_free
               from generate_series(1, slots) n
-              left join fencegate.current_token t on t.name = (prefix || n) collate "C") s;
+              left join lateral (select t, t.name, t.holder, t.granted_at from fencegate.current_token t
+                                  where t.name = (prefix || n) collate "C" offset 0) c on true) s;
     ahead := fencegate.waiters_ahead(queue, nonce, lowest);
 
     -- One free slot is left for each waiter ahead.
@@ -76,8 +76,8 @@ $$;
 -- Acquires one of the fences `NAME.slot-1` to `NAME.slot-N`, so that at most N clients work at once. Returns
 -- that fence and its token. While all are held, both are null: call again after `pause`, with the same nonce.
 --
--- All slots of a name have one queue, and the first waiter gets whichever slot is free first. `waits` is as in
--- fencegate.acquire_many.
+-- All slots of a name have one queue, and the first waiter gets whichever slot is free first. `waits` is as
+-- in fencegate.acquire_many.
 create or replace function fencegate.acquire_slot(
     name text, slots int, ttl interval default '30 s', label text default null,
     nonce uuid default gen_random_uuid(), waits boolean default true,

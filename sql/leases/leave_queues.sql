@@ -3,11 +3,11 @@ create or replace function fencegate.leave_queues(queues text[], nonce uuid) ret
     language plpgsql volatile
 as $$
 begin
-    delete from fencegate.waiter gone
-     using (select w.fence, w.nonce from fencegate.waiter w
-             where w.fence = any (queues collate "C")
-               and (w.nonce = leave_queues.nonce or w.expires_at < clock_timestamp() - interval '1 min')
-               for update skip locked) w
-     where gone.fence = w.fence and gone.nonce = w.nonce;
+    delete from fencegate.waiter
+     where ctid = any (array(
+        select w.ctid from fencegate.waiter w
+         where w.fence = any (queues collate "C")
+           and (w.nonce = leave_queues.nonce or w.expires_at < clock_timestamp() - interval '1 min')
+           for update skip locked));
 end;
 $$;

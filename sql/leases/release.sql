@@ -20,7 +20,8 @@ begin
         perform fencegate.wait_for_writers(fence, token);
     end if;
     loop
-        select * into seen from fencegate.current_token t where t.name = fence collate "C" and t.holder = hash;
+        select * into seen from fencegate.current_token t
+         where t.name = fence collate "C" and t.holder = hash;
         if not found then
             perform fencegate.require_durable_commit();
             perform fencegate.record_late_release(fence, hash, outcome, exit_code, job);

@@ -6,8 +6,8 @@
 -- if the server started within ten minutes of its end.
 --
 -- For a lock of another service, renew that lock first, then call this. It extends the time for which clients
--- of other services wait, and after a restart of the database the token writes again. If the lock was lost and
--- has been acquired again, pass `regained => true`: fencegate.take then refuses a client that had it in
+-- of other services wait, and after a restart of the database the token writes again. If the lock was lost
+-- and has been acquired again, pass `regained => true`: fencegate.take then refuses a client that had it in
 -- between, and comes late.
 create or replace function fencegate.renew(fence text, token text, ttl interval default null, regained boolean default false) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'

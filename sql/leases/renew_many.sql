@@ -5,8 +5,7 @@
 -- still live: ask fencegate.renew.
 create or replace function fencegate.renew_many(fences text[], tokens text[]) returns int[]
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
-    set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off
-    set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan set enable_seqscan = off
 as $$
 declare
     run text := fencegate.server_run();
@@ -19,15 +18,17 @@ begin
     -- A client that stalls before its commit would keep the rows locked.
     perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
     with held as materialized (
-        select t.name, w.n
+        select l.name, w.n
           from unnest(fences, tokens) with ordinality w(fence, token, n)
-          join fencegate.current_token t on t.name = w.fence collate "C"
-         where t.holder = fencegate.token_hash(w.token) and fencegate.is_renewable(t, run)
-           for no key update of t skip locked
+         cross join lateral (
+            select t.name from fencegate.current_token t
+             where t.name = w.fence collate "C"
+               and t.holder = fencegate.token_hash(w.token) and fencegate.is_renewable(t, run)
+               for no key update skip locked) l
     ), extended as (
         update fencegate.current_token t
            set expires_at = clock_timestamp() + coalesce(t.ttl, t.lock_ttl), server_run = run
-          from held h where t.name = h.name
+         where t.name = any (array(select h.name from held h))
     )
     select array_agg(h.n order by h.n) into renewed from held h;
     return coalesce(renewed, '{}');

@@ -9,6 +9,7 @@ create or replace function fencegate.replace_tokens(
 ) returns int[]
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
     set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off set enable_seqscan = off
+    set jit = off
 as $$
 declare
     run text := fencegate.server_run();
@@ -20,27 +21,30 @@ begin
     perform fencegate.prepare_handover();
     ended := array(
         select case when t.holder is null then '' when pg_try_advisory_xact_lock(fencegate.token_lock(t.holder)) then t.holder end
-          from unnest(fences) with ordinality w(fence, n) left join fencegate.current_token t on t.name = w.fence
+          from unnest(fences) with ordinality w(fence, n)
+          left join lateral (select t.holder from fencegate.current_token t
+                              where t.name = w.fence offset 0) t on true
          order by w.n);
     -- In a later statement, which sees what was committed before the locks were free.
     for change in
         with expected as materialized (
-            select t.name, t as seen, w.n, w.number, case when w.released is null then w.ttl end as ttl,
+            select l.ctid, l.seen, w.n, w.number, case when w.released is null then w.ttl end as ttl,
                    case when w.released is null
                         then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
               from unnest(fences, released, numbers, server_runs, generations, nonces, ended, services, ttls)
                    with ordinality w(fence, released, number, server_run, generation, nonce, ended, service,
                                      ttl, n)
-              join fencegate.current_token t on t.name = w.fence
-             where coalesce(t.holder, '') = w.ended
-               and case when w.released is null
-                        then w.server_run = run and w.generation = t.generation
-                             and w.number > t.number and w.number <= 1::bigint << 62
-                             and (t.granted_at + t.once > clock_timestamp()) is not true
-                             and (w.ttl is null or fencegate.is_ttl(w.ttl)
-                                                   and not fencegate.is_held_elsewhere(t, w.service))
-                        else t.holder = fencegate.token_hash(w.released) end
-               for update of t skip locked
+             cross join lateral (
+                select t.ctid, t as seen from fencegate.current_token t
+                 where t.name = w.fence and coalesce(t.holder, '') = w.ended
+                   and case when w.released is null
+                            then w.server_run = run and w.generation = t.generation
+                                 and w.number > t.number and w.number <= 1::bigint << 62
+                                 and (t.granted_at + t.once > clock_timestamp()) is not true
+                                 and (w.ttl is null or fencegate.is_ttl(w.ttl)
+                                                       and not fencegate.is_held_elsewhere(t, w.service))
+                            else t.holder = fencegate.token_hash(w.released) end
+                   for update of t skip locked) l
         )
         update fencegate.current_token t
            set number = coalesce(e.number, t.number), holder = e.holder, server_run = run,
@@ -50,12 +54,18 @@ begin
                service = case when e.holder is null then t.service else left(services[e.n], 200) end,
                label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
                granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
-          from expected e where t.name = e.name
-        returning e.n::int, e.seen, t.name, t.holder, t.service
+          from expected e where t.ctid = e.ctid
+        returning e.n::int, e.seen, t.holder, t.service,
+                  -- Most releases leave no history and have no waiter, and the two calls would cost a third.
+                  e.holder is null and fencegate.is_brief(e.seen) and not exists (
+                      select from fencegate.waiter w where w.fence in (t.name, fencegate.slot_queue(t.name))
+                  ) as is_done
     loop
         replaced := replaced || change.n;
+        continue when change.is_done;
         if change.holder is null then
-            perform fencegate.record_lease(change.seen, 'released'), fencegate.wake_next(change.name);
+            perform fencegate.record_lease(change.seen, 'released'),
+                    fencegate.wake_next((change.seen).name);
         elsif ended[change.n] <> '' then
             perform fencegate.record_lease(change.seen, 'expired', successor => coalesce(change.service, ''));
         end if;

@@ -85,9 +85,9 @@ $$;
 -- `once` reserves the fence, as in fencegate.acquire. While another client has reserved it, `take` raises an error: a null would have the
 -- program try again at once.
 --
--- With `ttl`, the ttl of the lock, the fence is one lock for clients of all services. `take` then returns null
--- while a lease of another service lives. Those clients in turn wait for this lease, until it has not been
--- extended by fencegate.renew for so long.
+-- With `ttl`, the ttl of the lock, the fence is one lock for clients of all services. `take` then returns
+-- null while a lease of another service lives. Those clients in turn wait for this lease, until it has not
+-- been extended by fencegate.renew for so long.
 create or replace function fencegate.take(
     fence text, number bigint default null, over bigint default null, server_run text default null, generation uuid default null,
     service text default null, label text default null, nonce uuid default gen_random_uuid(),
@@ -98,12 +98,14 @@ as $$
 declare
     writers text;
 begin
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once, ttl);
+    return fencegate.take_as_owner(fence, number, over, server_run, generation,
+                                   service, label, nonce, once, ttl);
 exception when lock_not_available then
     get stacked diagnostics writers = pg_exception_detail;
     if not fencegate.end_own_sessions(writers) then
         raise;
     end if;
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once, ttl);
+    return fencegate.take_as_owner(fence, number, over, server_run, generation,
+                                   service, label, nonce, once, ttl);
 end;
 $$;

@@ -56,13 +56,15 @@ begin
                     when c.server_run is distinct from run then 'not-renewed'
                     else 'admit' end
           from unnest(fences, holders) with ordinality t(fence, holder, n)
-          left join fencegate.current_token c on c.name = t.fence
+          left join lateral (select c.holder, c.server_run from fencegate.current_token c
+                              where c.name = t.fence offset 0) c on true
          order by t.n);
     if exists (select from unnest(verdicts) v where v <> 'admit') then
         return query
-            select verdicts[t.n], t.n::int, null::bigint, null::boolean, c.number, null::text, null::text
+            select verdicts[t.n], t.n::int, null::bigint, null::boolean,
+                   (select c.number from fencegate.current_token c where c.name = t.fence),
+                   null::text, null::text
               from unnest(fences) with ordinality t(fence, n)
-              left join fencegate.current_token c on c.name = t.fence
              where verdicts[t.n] <> 'admit';
     end if;
     now := fencegate.new_version();
@@ -91,7 +93,8 @@ begin
         -- Null if the row exists, but is not free.
         writable := array(
             select case when found_versions[w.n] is null and exists (
-                            select from fencegate.record r where r.fence = fences[w.token] and r.key = w.key) then null
+                            select from fencegate.record r where r.fence = fences[w.token] and r.key = w.key
+                            offset 0) then null
                         when w.condition = 0 then true
                         when w.condition = 1 then found_versions[w.n] is null
                         when w.condition = 2 then found_versions[w.n] is not null
@@ -122,10 +125,11 @@ begin
               left join made m on m.fence = fences[w.token] and m.key = w.key
              where verdicts[w.token] = 'admit' and writable[w.n] and w.put and w.condition = 1;
 
-        delete from fencegate.record r
-         using unnest(tokens, keys, puts) with ordinality w(token, key, put, n)
-         where verdicts[w.token] = 'admit' and writable[w.n] and not w.put
-           and r.fence = fences[w.token] and r.key = w.key;
+        delete from fencegate.record
+         where ctid = any (array(
+            select (select r.ctid from fencegate.record r where r.fence = fences[w.token] and r.key = w.key)
+              from unnest(tokens, keys, puts) with ordinality w(token, key, put, n)
+             where verdicts[w.token] = 'admit' and writable[w.n] and not w.put));
         return query
             select 'written', w.n::int, null::bigint, found_versions[w.n] is not null, null::bigint, null::text, null::text
               from unnest(tokens, puts) with ordinality w(token, put, n)
