@@ -1,6 +1,8 @@
 //! Locked out before you begin: when a client has a fence, no transaction of an older holder can commit any
 //! more.
 
+mod fast_paths;
+
 use std::time::{Duration, Instant};
 
 use fencegate::Token;
@@ -282,6 +284,8 @@ async fn client_that_does_not_commit_its_acquisition_is_disconnected() {
         .await;
     frozen.begin("read committed").await;
     frozen.acquire("f").await;
+    let limit = frozen.text("show idle_in_transaction_session_timeout").await;
+    assert_eq!(limit, "3s", "the session may stay idle");
     let mut next = backend.session().await;
     eventually(CONDITION_TIMEOUT, async || {
         next.run("select from (select fencegate.acquire('f')) a (token) where token is not null")

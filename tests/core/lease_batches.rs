@@ -1,5 +1,7 @@
 //! Tokens that are replaced together: as safe as one by one, and no fence waits for another.
 
+mod renewals;
+
 use std::time::Duration;
 
 use fencegate::Token;

@@ -41,6 +41,14 @@ async fn program_needs_only_usage_of_the_schema() {
     app.must("select fencegate.take('f'); select * from fencegate.fences")
         .await;
     app.must("call fencegate.wait('g', '1 s')").await;
+    app.must(
+        "select fencegate.renew_many(array[fence], array[token]),
+                fencegate.release(fence, token, exit_code => 1)
+           from fencegate.acquire_slot('s', 2);
+         select * from fencegate.history; select * from fencegate.rejections;
+         select * from fencegate.troubled_fences",
+    )
+    .await;
     app.must("create temp table mine (n int)").await;
 
     // From Rust.
@@ -74,6 +82,11 @@ async fn program_cannot_get_around_the_rule() {
         "select from fencegate.current_token for key share",
         "select value from fencegate.record",
         "delete from fencegate.rejection",
+        "delete from fencegate.rejections",
+        "select holder from fencegate.ended_lease",
+        "select nonce from fencegate.waiter",
+        "select fencegate.record_lease(null, 'released')",
+        "select fencegate.prune_history('f', 'failed', true)",
         "delete from fencegate.protected_table",
         "select fencegate.force_release('f')",
         "select fencegate.replace_token(null, null)",

@@ -1,8 +1,13 @@
 //! Leases from SQL: acquire, renew, release, force_release, take and wait.
 
+mod history;
+mod outside_leases;
+mod plans;
+mod upgrade;
+
 use fencegate::Token;
 
-use crate::support::{Backend, Session};
+use crate::support::{Backend, Postgres, Session};
 
 async fn backend() -> (Backend, Session) {
     let backend = Backend::postgres().await;
@@ -77,6 +82,31 @@ async fn lease_that_had_long_expired_before_a_restart_is_over() {
     let mut session = backend.session().await;
     assert_eq!(session.call("renew", "recent", &recent).await, Ok(true));
     assert_eq!(session.call("renew", "old", &old).await, Ok(false));
+}
+
+/// Its last writes may be lost, so the holder has to acquire and read again.
+#[tokio::test]
+async fn failover_ends_a_living_lease() {
+    let backend = Backend::on(Postgres::builder().keep_log().start().await).await;
+    let mut session = backend.session().await;
+    let token = session.acquire("f").await;
+    let written = session.text("select pg_current_wal_lsn()").await;
+    let standby = backend.postgres.as_ref().unwrap().start_standby().await;
+    let mut session = Session::open(&standby.url()).await;
+    session
+        .until(&format!("select pg_last_wal_replay_lsn() >= '{written}'"))
+        .await;
+    let shown =
+        "select held and waiting is null and outcome = 'held' from fencegate.fences, fencegate.history";
+    assert_eq!(session.text(shown).await, "t", "a standby shows the lease");
+    session.must("select pg_promote()").await;
+    assert_eq!(
+        session.call("renew", "f", &token).await,
+        Ok(false),
+        "the lease goes on"
+    );
+    let next = session.value("select fencegate.acquire('f')").await;
+    assert!(next.is_some(), "the fence is still held");
 }
 
 /// A worker with a fixed nonce was restarted, and its predecessor is only paused.
@@ -235,7 +265,7 @@ async fn number_of_the_fence_is_not_taken_for_that_of_a_lock() {
     }
 }
 
-/// The database does not learn when the lock of another service expires.
+/// Without a ttl, the database does not learn when the lock of another service expires.
 #[tokio::test]
 async fn holder_of_a_lock_in_another_service_keeps_its_fence() {
     let (_backend, mut session) = backend().await;
@@ -304,14 +334,57 @@ async fn arguments_out_of_range_are_refused() {
     assert_eq!(session.run("select from fencegate.current_token").await, Ok(0));
 }
 
+#[tokio::test]
+async fn error_names_the_argument_that_is_zero_or_negative() {
+    let (_backend, mut session) = backend().await;
+    // A free fence takes the fast path.
+    session
+        .must("select fencegate.release('f', fencegate.acquire('f'))")
+        .await;
+    for (call, argument) in [
+        ("acquire('f', '0')", "ttl"),
+        ("acquire_many('{f}', '-1 s')", "ttl"),
+        ("acquire_many('{f}', once => '0')", "once"),
+        ("take('f', ttl => '0')", "ttl"),
+        ("acquire_slot('f', 1, '0')", "ttl"),
+        ("acquire_slot('f', 0)", "slots"),
+        ("acquire_slot('f', -1)", "slots"),
+        ("acquire_slot('f', null)", "slots"),
+        ("acquire_slot('f', 1001)", "slots"),
+        ("renew_many('{f}', '{}')", "fences"),
+    ] {
+        let statement = sqlx::raw_sql(sqlx::AssertSqlSafe(format!("select fencegate.{call}")));
+        let error = statement.execute(&mut session.connection).await.unwrap_err();
+        let error = error.as_database_error().unwrap();
+        assert_eq!(error.code().unwrap(), "22023", "{call}");
+        assert!(error.message().starts_with(argument), "{call}: {error}");
+    }
+}
+
+/// A fence that was released takes the fast path.
+#[tokio::test]
+async fn released_fence_is_not_acquired_over_another_number() {
+    let (_backend, mut session) = backend().await;
+    session
+        .must("select fencegate.release('f', fencegate.acquire('f'))")
+        .await;
+    let late = session.value("select fencegate.acquire('f', over => 0)").await;
+    assert_eq!(late, None, "a late request got the fence");
+    session.text("select fencegate.acquire('f', over => 1)").await;
+}
+
 /// An older snapshot would hide the last holder's writes from the new one.
 #[tokio::test]
 async fn fence_changes_hands_at_read_committed_only() {
     let (_backend, mut session) = backend().await;
     let token = session.acquire("f").await;
+    session
+        .must("select fencegate.release('released', fencegate.acquire('released'))")
+        .await;
     for isolation in ["repeatable read", "serializable"] {
         for call in [
             "acquire('g')".to_owned(),
+            "acquire('released')".to_owned(),
             "take('f')".into(),
             format!("release('f', '{}')", token.expose()),
         ] {

@@ -1,10 +1,21 @@
 //! Clients in SQL that wait for fences, and that forget to commit: `acquire_many`, `is_guarded`, and `release` without ending writers.
 
+mod notifications;
+mod slots;
+
 use crate::support::{Backend, Session};
+
+/// Keeps waiters in their queues, however slow the machine is.
+const KEEP_PLACES: &str = "update fencegate.waiter set expires_at = clock_timestamp() + interval '1 h'";
+
+/// Returns the nonce of the client with this number.
+fn nonce(client: u32) -> String {
+    format!("00000000-0000-0000-0000-{client:012}")
+}
 
 /// Asks for fences, as the client with this number, and returns the first token.
 async fn ask(session: &mut Session, fences: &str, client: u32, waits: bool) -> Option<String> {
-    let nonce = format!("00000000-0000-0000-0000-{client:012}");
+    let nonce = nonce(client);
     let request = format!(
         "select tokens[1] from fencegate.acquire_many('{{{fences}}}', '1 h', nonce => '{nonce}', waits => {waits})"
     );
@@ -41,6 +52,31 @@ async fn several_fences_are_acquired_together_or_not_at_all() {
 }
 
 #[tokio::test]
+async fn several_fences_are_reserved_together() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    for (fences, is_job) in [("f", false), ("a,b", true)] {
+        let run = format!(
+            "select bool_and(fencegate.release(fence, token, job => {is_job}))
+               from fencegate.acquire_many('{{{fences}}}', once => '1 h') granted,
+                    unnest('{{{fences}}}'::text[], granted.tokens) held(fence, token)"
+        );
+        assert_eq!(session.text(&run).await, "t");
+    }
+    for fence in ["f", "a", "b"] {
+        assert_eq!(
+            ask(&mut session, fence, 1, false).await,
+            None,
+            "{fence} is not reserved"
+        );
+    }
+    // A request that fails reserves nothing.
+    let refused = "select tokens from fencegate.acquire_many('{c,f}', once => '1 h', waits => false)";
+    assert_eq!(session.value(refused).await, None);
+    session.acquire("c").await;
+}
+
+#[tokio::test]
 async fn opposite_orders_do_not_deadlock() {
     let backend = Backend::postgres().await;
     let work = async |fences: &str, client: u32| {
@@ -67,10 +103,12 @@ async fn waiters_take_turns() {
     assert_eq!(ask(&mut session, "f", 3, true).await, None);
     release(&mut session, "f", &first).await;
     // The last holder and the third client come after the second one.
-    session
-        .must("update fencegate.waiter set expires_at = clock_timestamp() + interval '1 h'")
-        .await;
-    assert_eq!(ask(&mut session, "f", 4, true).await, None);
+    session.must(KEEP_PLACES).await;
+    assert_eq!(
+        ask(&mut session, "f", 4, true).await,
+        None,
+        "a waiter was overtaken"
+    );
     assert_eq!(ask(&mut session, "f", 3, true).await, None);
     // The second one gives up.
     session

@@ -1,0 +1,107 @@
+//! A release wakes the first waiter, and the pauses of waiters follow the pace of the queue.
+
+use sha2::{Digest, Sha256};
+use sqlx::postgres::PgListener;
+
+use super::{KEEP_PLACES, ask, nonce, release, slots};
+use crate::support::{Backend, Session};
+
+async fn listen(backend: &Backend) -> PgListener {
+    let mut listener = PgListener::connect(&backend.url).await.unwrap();
+    listener.listen("fencegate").await.unwrap();
+    listener
+}
+
+/// Returns the clients that were woken since the last call. They compute their keys like this.
+async fn woken(listener: &mut PgListener, session: &mut Session) -> Vec<u32> {
+    // Notifications arrive in the order of their commits.
+    session.must("notify fencegate, 'end'").await;
+    let mut clients = Vec::new();
+    loop {
+        let notification = listener.recv().await.unwrap();
+        let is_woken =
+            |client: &u32| hex::encode(&Sha256::digest(nonce(*client))[..8]) == notification.payload();
+        match notification.payload() {
+            "end" => return clients,
+            _ => clients.push((1..10).find(is_woken).expect("the key of a client")),
+        }
+    }
+}
+
+#[tokio::test]
+async fn every_release_wakes_the_first_waiter_only() {
+    let backend = Backend::postgres().await;
+    let (mut session, mut listener) = (backend.session().await, listen(&backend).await);
+    for end in [
+        "release('f', '{token}')",
+        "release('f', '{token}', exit_code => 0)",
+        "force_release('f')",
+        "replace_tokens('{f}', '{{token}}', null, null, null, null, null, null)",
+    ] {
+        for (waiters, expected) in [(vec![], vec![]), (vec![3, 2], vec![3])] {
+            session.must("delete from fencegate.waiter").await;
+            let token = session.acquire("f").await.expose();
+            // It has given up.
+            assert_eq!(ask(&mut session, "f", 1, true).await, None);
+            for waiter in waiters {
+                assert_eq!(ask(&mut session, "f", waiter, true).await, None);
+            }
+            let gone = format!(
+                "update fencegate.waiter set expires_at = now() where nonce = '{}'",
+                nonce(1)
+            );
+            session.must(&format!("{KEEP_PLACES}; {gone}")).await;
+            session
+                .must(&format!("select fencegate.{}", end.replace("{token}", &token)))
+                .await;
+            assert_eq!(
+                woken(&mut listener, &mut session).await,
+                expected,
+                "woken by {end}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn two_free_slots_wake_two_waiters() {
+    let backend = Backend::postgres().await;
+    let (mut session, mut listener) = (backend.session().await, listen(&backend).await);
+    let mut held = Vec::new();
+    for client in 1..=4 {
+        held.extend(slots::ask(&mut session, 2, client).await);
+    }
+    for (slot, token) in held {
+        release(&mut session, &slot, &token).await;
+    }
+    assert_eq!(woken(&mut listener, &mut session).await, [3, 3]);
+    slots::ask(&mut session, 2, 3).await.unwrap();
+    assert_eq!(woken(&mut listener, &mut session).await, [4]);
+}
+
+#[tokio::test]
+async fn pause_follows_the_pace_of_the_queue() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    session.acquire("f").await;
+    assert_eq!(ask(&mut session, "f", 1, true).await, None);
+    for (held_for, places_gained, waited, shortest, longest) in [
+        ("1 h", 0, "0 s", "10 ms", "50 ms"),
+        ("1 min", 60_000, "0 s", "1 ms", "1 ms"),
+        ("1 min", 3_000, "0 s", "3 ms", "6 ms"),
+        ("2 h", 0, "1 h", "2 s", "2 s"),
+    ] {
+        let pause = format!(
+            "update fencegate.waiter set held_since = now() - interval '{held_for}',
+                                         first_ahead = {places_gained}, since = now() - interval '{waited}';
+             select case when pause not between '{shortest}' and '{longest}' then pause end
+               from fencegate.acquire_many('{{f}}', nonce => '{}')",
+            nonce(1)
+        );
+        assert_eq!(
+            session.value(&pause).await,
+            None,
+            "not from {shortest} to {longest}"
+        );
+    }
+}
