@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 5;
+    revision constant int := 6;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -376,8 +376,8 @@ alter table fencegate.waiter
     add column slots int;
 $file$)
 ,(20261227000001, 'create history',
-  '51a4ada643c83e1b856af9085f2b559c4b672351db820ce4a0a092798c2b59005b827b80f48785a494df2e2b67a08b38', $file$
--- Leases that have ended. fencegate.record_lease writes and prunes it; people read the view fencegate.history.
+  'de101b78d245e51db2dfbebd53ae7feaf037f19a9efe13b1d2e6dcd64133abf09f63e15a4ae750646a9c4f504f27fb2d', $file$
+-- Leases that have ended. fencegate.record_lease writes and prunes it. People read fencegate.history.
 create table fencegate.ended_lease (
     id             bigint generated always as identity,
     fence          text collate "C" not null,
@@ -402,14 +402,14 @@ create index ended_lease_trouble on fencegate.ended_lease (id) where outcome <> 
 
 comment on table fencegate.ended_lease is 'The newest leases that have ended.';
 $file$)
-,(20261227000002, 'drop lease functions',
-  '05f7d34ace7533a7fd2e99640f5eded82dfe260ae920a5ea22114973c7f5f9ff49e91f0abf9938b35c31e8b6ca1bb25b', $file$
--- They have more arguments since, and the old ones would make calls ambiguous. One that a user's view or
--- function depends on stays under another name, and goes on working: it calls the new `_as_owner` function.
+,(20261227000002, 'retire lease functions',
+  '9667dc0660e986fa14ec33844a4ca337307304fda1e6ab5b3a5f9712f760d667970738d518be4aa09e291703b789ed0d', $file$
+-- They have more arguments since, and the old ones would make calls ambiguous. They are renamed, not dropped:
+-- calls that wait for this migration would fail, and a user's view or function may depend on one. The old
+-- `take`, `acquire_many` and `release` go on working, because they call the new `_as_owner` functions.
 do $$
 declare
     signature text;
-    old regprocedure;
 begin
     foreach signature in array array[
         'take(text, bigint, bigint, text, uuid, text, text, uuid, interval)',
@@ -420,16 +420,10 @@ begin
         'release_as_owner(text, text, boolean, boolean)',
         'replace_tokens(text[], text[], bigint[], text[], uuid[], text[], text[], uuid[])'
     ] loop
-        old := to_regprocedure('fencegate.' || signature);
-        continue when old is null;
-        begin
-            execute format('drop function %s', old);
-        exception when dependent_objects_still_exist then
-            if split_part(signature, '(', 1) not in ('take', 'acquire_many', 'release') then
-                raise;
-            end if;
-            execute format('alter function %s rename to %I', old, split_part(signature, '(', 1) || '_v1');
-        end;
+        if to_regprocedure('fencegate.' || signature) is not null then
+            execute format('alter function fencegate.%s rename to %s_v1',
+                           signature, split_part(signature, '(', 1));
+        end if;
     end loop;
 end;
 $$;
@@ -447,7 +441,7 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 5$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 6$$;
 
 
 -- sql/leases/lease_end.sql
@@ -528,7 +522,9 @@ create or replace view fencegate.history as
       from fencegate.ended_lease e
     union all
     select t.name, t.number, t.service, t.label, t.granted_at,
-           case when not fencegate.is_held(t) then least(fencegate.lease_end(t), fencegate.clock()) end,
+           -- A failover ends a lease before its expiry, and also one without.
+           case when not fencegate.is_held(t)
+                then least(coalesce(t.expires_at, pg_postmaster_start_time()), fencegate.clock()) end,
            case when fencegate.is_held(t) then 'held' else 'expired' end, null, t.once is not null, null
       from fencegate.current_token t
      where t.holder is not null;
@@ -652,10 +648,11 @@ begin
         -- See fencegate.record_late_release.
         release_due_at := least(fencegate.lease_end(ended), now + interval '2 s');
     end if;
-    insert into fencegate.ended_lease (fence, number, service, label, granted_at, ended_at, outcome, exit_code,
-                                       job, taken_over_at, holder, release_due_at)
+    insert into fencegate.ended_lease (fence, number, service, label, granted_at, ended_at, outcome,
+                                       exit_code, job, taken_over_at, holder, release_due_at)
     values (ended.name, ended.number, ended.service, ended.label, ended.granted_at,
-            case when outcome in ('expired', 'forced') then least(fencegate.lease_end(ended), now) else now end,
+            case when outcome in ('expired', 'forced') then least(ended.expires_at, now)
+                 else now end,
             outcome, exit_code, is_job, case when successor is not null then now end,
             case when release_due_at > now then ended.holder end, release_due_at)
     returning id into entry;
@@ -687,7 +684,8 @@ $file$;
 execute $file$
 -- The newest refused writes, for roles that may not read the table.
 create or replace view fencegate.rejections as
-    select r.id, r.at, r.fence, r.reason, r.presented, r.current, r.late, r.source, r.client, r.relation, r.count
+    select r.id, r.at, r.fence, r.reason, r.presented, r.current, r.late, r.source, r.client,
+           r.relation, r.count
       from fencegate.rejection r;
 $file$;
 
@@ -704,10 +702,10 @@ create or replace view fencegate.troubled_fences as
               where r.fence <> '' order by r.id desc limit 5000)
             union all
             -- The holder is gone, and no other client has come yet.
-            select f.name, least(f.expires_at, fencegate.clock()), 'expired'
-              from (select c.name, fencegate.lease_end(c) as expires_at, fencegate.is_held(c) as held
+            select f.name, f.expires_at, 'expired'
+              from (select c.name, c.expires_at, fencegate.is_held(c) as held
                       from fencegate.current_token c where c.holder is not null order by c.name limit 10000) f
-             where not f.held
+             where not f.held and f.expires_at < fencegate.clock()
            ) t (name, at, trouble)
      where t.at > fencegate.clock() - interval '24 hours'
      order by t.name, t.at desc;
@@ -788,8 +786,8 @@ declare
     token text;
     writers text;
 begin
-    if over is null and once is null then
-        token := fencegate.acquire_free(fence, ttl, label, nonce, false);
+    if once is null then
+        token := fencegate.acquire_free(fence, ttl, label, nonce, over, false);
         if token is not null then
             return token;
         end if;
@@ -815,7 +813,7 @@ execute $file$
 --
 -- The steps are those of fencegate.replace_token. A fence without a holder has no writers to wait for.
 create or replace function fencegate.acquire_free(
-    fence text, ttl interval, label text, nonce uuid, takes_turns boolean
+    fence text, ttl interval, label text, nonce uuid, over bigint, takes_turns boolean
 ) returns text
     language plpgsql volatile security definer
     set search_path = pg_catalog, pg_temp set lock_timeout = '5s' set enable_seqscan = off
@@ -836,6 +834,7 @@ begin
     select fencegate.make_token(t.number + 1, nonce, run) as token, fencegate.prepare_handover() into free
       from fencegate.current_token t
      where t.name = fence collate "C" and t.holder is null and t.once is null and t.server_run = run
+       and (over is null or t.number = over)
        for update skip locked;
     if not found then
         return null;
@@ -876,12 +875,14 @@ begin
     begin
         -- In the same order for every client: requests for the same fences wait for each other's rows.
         for wanted in select distinct f collate "C" from unnest(fences) f order by 1 loop
-            request := case cardinality(fences) when 1 then nonce else fencegate.fence_nonce(nonce, wanted) end;
+            request := case cardinality(fences) when 1 then nonce
+                            else fencegate.fence_nonce(nonce, wanted) end;
             ahead := fencegate.waiters_ahead(wanted, nonce);
             select * into seen from fencegate.current_token t where t.name = wanted;
             -- A client whose answer was lost has the fence already.
             token := case
-                when ahead = 0 or seen.expires_at > clock_timestamp() and fencegate.is_granted_to(seen, request)
+                when ahead = 0
+                     or seen.expires_at > clock_timestamp() and fencegate.is_granted_to(seen, request)
                 then fencegate.acquire_as_owner(wanted, ttl, label, request, over, once) end;
             if token is null then
                 exit when acquired = '{}';
@@ -924,9 +925,9 @@ as $$
 declare
     writers text;
 begin
-    if cardinality(fences) = 1 and over is null and once is null then
+    if cardinality(fences) = 1 and once is null then
         begin
-            tokens := array[fencegate.acquire_free(fences[1], ttl, label, nonce, true)];
+            tokens := array[fencegate.acquire_free(fences[1], ttl, label, nonce, over, true)];
         exception when lock_not_available then
             -- The whole table was locked for five seconds.
             pause := case when waits then interval '50 ms' end;
@@ -955,7 +956,6 @@ create or replace function fencegate.acquire_slot_as_owner(
 )
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
-    set enable_hashjoin = off set enable_mergejoin = off
 as $$
 declare
     prefix text := name || '.slot-';
@@ -976,18 +976,19 @@ begin
     -- A request that is sent twice must not get two slots.
     perform pg_advisory_xact_lock(hashtextextended(queue || nonce, 7411));
 
-    -- Released slots come first, since the holder of an expired one may only be slow. The others are in random
-    -- order, so that a writer that cannot be disconnected does not block every call.
+    -- Released slots come first, since the holder of an expired one may only be slow. The others are in
+    -- random order, so that a writer that cannot be disconnected does not block every call.
     select min(s.n) filter (where s.is_own), min(s.n) filter (where s.is_free), max(s.granted_at),
            array_agg(s.n order by case when s.holder is not null then random() end nulls first, s.n)
                filter (where s.is_free)
       into own, lowest, held_since, free
-      from (select n, t.holder, t.granted_at,
-                   fencegate.is_held(t)
-                       and fencegate.is_granted_to(t, fencegate.fence_nonce(nonce, t.name)) as is_own,
-                   (fencegate.is_held(t) or fencegate.is_reserved(t, null)) is not true as is_free
+      from (select n, c.holder, c.granted_at,
+                   fencegate.is_held(c.t)
+                       and fencegate.is_granted_to(c.t, fencegate.fence_nonce(nonce, c.name)) as is_own,
+                   (fencegate.is_held(c.t) or fencegate.is_reserved(c.t, null)) is not true as is_free
               from generate_series(1, slots) n
-              left join fencegate.current_token t on t.name = (prefix || n) collate "C") s;
+              left join lateral (select t, t.name, t.holder, t.granted_at from fencegate.current_token t
+                                  where t.name = (prefix || n) collate "C" offset 0) c on true) s;
     ahead := fencegate.waiters_ahead(queue, nonce, lowest);
 
     -- One free slot is left for each waiter ahead.
@@ -1026,8 +1027,8 @@ $$;
 -- Acquires one of the fences `NAME.slot-1` to `NAME.slot-N`, so that at most N clients work at once. Returns
 -- that fence and its token. While all are held, both are null: call again after `pause`, with the same nonce.
 --
--- All slots of a name have one queue, and the first waiter gets whichever slot is free first. `waits` is as in
--- fencegate.acquire_many.
+-- All slots of a name have one queue, and the first waiter gets whichever slot is free first. `waits` is as
+-- in fencegate.acquire_many.
 create or replace function fencegate.acquire_slot(
     name text, slots int, ttl interval default '30 s', label text default null,
     nonce uuid default gen_random_uuid(), waits boolean default true,
@@ -1259,11 +1260,12 @@ $file$;
 -- sql/leases/fences.sql
 execute $file$
 -- The holder of each fence that was ever acquired. Before `reserved_until` no other client can acquire it,
--- also if it is not held. `waiting` counts the clients in the queue of fencegate.acquire_many.
+-- also if it is not held. `waiting` counts the clients that Postgres keeps in its queue meanwhile.
 create or replace view fencegate.fences as
     select t.name, t.number, fencegate.is_held(t) as held, t.service, t.label, t.granted_at, t.ttl,
            fencegate.lease_end(t) as expires_at, t.granted_at + t.once as reserved_until, t.lock_ttl,
-           fencegate.count_waiters(t.name) as waiting
+           case when t.holder is null and t.once is null then 0
+                else fencegate.count_waiters(t.name) end as waiting
       from fencegate.current_token t
      where t.granted_at is not null;
 $file$;
@@ -1423,12 +1425,12 @@ create or replace function fencegate.leave_queues(queues text[], nonce uuid) ret
     language plpgsql volatile
 as $$
 begin
-    delete from fencegate.waiter gone
-     using (select w.fence, w.nonce from fencegate.waiter w
-             where w.fence = any (queues collate "C")
-               and (w.nonce = leave_queues.nonce or w.expires_at < clock_timestamp() - interval '1 min')
-               for update skip locked) w
-     where gone.fence = w.fence and gone.nonce = w.nonce;
+    delete from fencegate.waiter
+     where ctid = any (array(
+        select w.ctid from fencegate.waiter w
+         where w.fence = any (queues collate "C")
+           and (w.nonce = leave_queues.nonce or w.expires_at < clock_timestamp() - interval '1 min')
+           for update skip locked));
 end;
 $$;
 $file$;
@@ -1537,7 +1539,8 @@ begin
         perform fencegate.wait_for_writers(fence, token);
     end if;
     loop
-        select * into seen from fencegate.current_token t where t.name = fence collate "C" and t.holder = hash;
+        select * into seen from fencegate.current_token t
+         where t.name = fence collate "C" and t.holder = hash;
         if not found then
             perform fencegate.require_durable_commit();
             perform fencegate.record_late_release(fence, hash, outcome, exit_code, job);
@@ -1639,8 +1642,8 @@ execute $file$
 -- if the server started within ten minutes of its end.
 --
 -- For a lock of another service, renew that lock first, then call this. It extends the time for which clients
--- of other services wait, and after a restart of the database the token writes again. If the lock was lost and
--- has been acquired again, pass `regained => true`: fencegate.take then refuses a client that had it in
+-- of other services wait, and after a restart of the database the token writes again. If the lock was lost
+-- and has been acquired again, pass `regained => true`: fencegate.take then refuses a client that had it in
 -- between, and comes late.
 create or replace function fencegate.renew(fence text, token text, ttl interval default null, regained boolean default false) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
@@ -1686,8 +1689,7 @@ execute $file$
 -- still live: ask fencegate.renew.
 create or replace function fencegate.renew_many(fences text[], tokens text[]) returns int[]
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
-    set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off
-    set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan set enable_seqscan = off
 as $$
 declare
     run text := fencegate.server_run();
@@ -1700,15 +1702,17 @@ begin
     -- A client that stalls before its commit would keep the rows locked.
     perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
     with held as materialized (
-        select t.name, w.n
+        select l.name, w.n
           from unnest(fences, tokens) with ordinality w(fence, token, n)
-          join fencegate.current_token t on t.name = w.fence collate "C"
-         where t.holder = fencegate.token_hash(w.token) and fencegate.is_renewable(t, run)
-           for no key update of t skip locked
+         cross join lateral (
+            select t.name from fencegate.current_token t
+             where t.name = w.fence collate "C"
+               and t.holder = fencegate.token_hash(w.token) and fencegate.is_renewable(t, run)
+               for no key update skip locked) l
     ), extended as (
         update fencegate.current_token t
            set expires_at = clock_timestamp() + coalesce(t.ttl, t.lock_ttl), server_run = run
-          from held h where t.name = h.name
+         where t.name = any (array(select h.name from held h))
     )
     select array_agg(h.n order by h.n) into renewed from held h;
     return coalesce(renewed, '{}');
@@ -1765,6 +1769,7 @@ create or replace function fencegate.replace_tokens(
 ) returns int[]
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
     set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off set enable_seqscan = off
+    set jit = off
 as $$
 declare
     run text := fencegate.server_run();
@@ -1776,27 +1781,30 @@ begin
     perform fencegate.prepare_handover();
     ended := array(
         select case when t.holder is null then '' when pg_try_advisory_xact_lock(fencegate.token_lock(t.holder)) then t.holder end
-          from unnest(fences) with ordinality w(fence, n) left join fencegate.current_token t on t.name = w.fence
+          from unnest(fences) with ordinality w(fence, n)
+          left join lateral (select t.holder from fencegate.current_token t
+                              where t.name = w.fence offset 0) t on true
          order by w.n);
     -- In a later statement, which sees what was committed before the locks were free.
     for change in
         with expected as materialized (
-            select t.name, t as seen, w.n, w.number, case when w.released is null then w.ttl end as ttl,
+            select l.ctid, l.seen, w.n, w.number, case when w.released is null then w.ttl end as ttl,
                    case when w.released is null
                         then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
               from unnest(fences, released, numbers, server_runs, generations, nonces, ended, services, ttls)
                    with ordinality w(fence, released, number, server_run, generation, nonce, ended, service,
                                      ttl, n)
-              join fencegate.current_token t on t.name = w.fence
-             where coalesce(t.holder, '') = w.ended
-               and case when w.released is null
-                        then w.server_run = run and w.generation = t.generation
-                             and w.number > t.number and w.number <= 1::bigint << 62
-                             and (t.granted_at + t.once > clock_timestamp()) is not true
-                             and (w.ttl is null or fencegate.is_ttl(w.ttl)
-                                                   and not fencegate.is_held_elsewhere(t, w.service))
-                        else t.holder = fencegate.token_hash(w.released) end
-               for update of t skip locked
+             cross join lateral (
+                select t.ctid, t as seen from fencegate.current_token t
+                 where t.name = w.fence and coalesce(t.holder, '') = w.ended
+                   and case when w.released is null
+                            then w.server_run = run and w.generation = t.generation
+                                 and w.number > t.number and w.number <= 1::bigint << 62
+                                 and (t.granted_at + t.once > clock_timestamp()) is not true
+                                 and (w.ttl is null or fencegate.is_ttl(w.ttl)
+                                                       and not fencegate.is_held_elsewhere(t, w.service))
+                            else t.holder = fencegate.token_hash(w.released) end
+                   for update of t skip locked) l
         )
         update fencegate.current_token t
            set number = coalesce(e.number, t.number), holder = e.holder, server_run = run,
@@ -1806,12 +1814,18 @@ begin
                service = case when e.holder is null then t.service else left(services[e.n], 200) end,
                label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
                granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
-          from expected e where t.name = e.name
-        returning e.n::int, e.seen, t.name, t.holder, t.service
+          from expected e where t.ctid = e.ctid
+        returning e.n::int, e.seen, t.holder, t.service,
+                  -- Most releases leave no history and have no waiter, and the two calls would cost a third.
+                  e.holder is null and fencegate.is_brief(e.seen) and not exists (
+                      select from fencegate.waiter w where w.fence in (t.name, fencegate.slot_queue(t.name))
+                  ) as is_done
     loop
         replaced := replaced || change.n;
+        continue when change.is_done;
         if change.holder is null then
-            perform fencegate.record_lease(change.seen, 'released'), fencegate.wake_next(change.name);
+            perform fencegate.record_lease(change.seen, 'released'),
+                    fencegate.wake_next((change.seen).name);
         elsif ended[change.n] <> '' then
             perform fencegate.record_lease(change.seen, 'expired', successor => coalesce(change.service, ''));
         end if;
@@ -1984,9 +1998,9 @@ $$;
 -- `once` reserves the fence, as in fencegate.acquire. While another client has reserved it, `take` raises an error: a null would have the
 -- program try again at once.
 --
--- With `ttl`, the ttl of the lock, the fence is one lock for clients of all services. `take` then returns null
--- while a lease of another service lives. Those clients in turn wait for this lease, until it has not been
--- extended by fencegate.renew for so long.
+-- With `ttl`, the ttl of the lock, the fence is one lock for clients of all services. `take` then returns
+-- null while a lease of another service lives. Those clients in turn wait for this lease, until it has not
+-- been extended by fencegate.renew for so long.
 create or replace function fencegate.take(
     fence text, number bigint default null, over bigint default null, server_run text default null, generation uuid default null,
     service text default null, label text default null, nonce uuid default gen_random_uuid(),
@@ -1997,13 +2011,15 @@ as $$
 declare
     writers text;
 begin
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once, ttl);
+    return fencegate.take_as_owner(fence, number, over, server_run, generation,
+                                   service, label, nonce, once, ttl);
 exception when lock_not_available then
     get stacked diagnostics writers = pg_exception_detail;
     if not fencegate.end_own_sessions(writers) then
         raise;
     end if;
-    return fencegate.take_as_owner(fence, number, over, server_run, generation, service, label, nonce, once, ttl);
+    return fencegate.take_as_owner(fence, number, over, server_run, generation,
+                                   service, label, nonce, once, ttl);
 end;
 $$;
 $file$;
@@ -2251,13 +2267,15 @@ begin
                     when c.server_run is distinct from run then 'not-renewed'
                     else 'admit' end
           from unnest(fences, holders) with ordinality t(fence, holder, n)
-          left join fencegate.current_token c on c.name = t.fence
+          left join lateral (select c.holder, c.server_run from fencegate.current_token c
+                              where c.name = t.fence offset 0) c on true
          order by t.n);
     if exists (select from unnest(verdicts) v where v <> 'admit') then
         return query
-            select verdicts[t.n], t.n::int, null::bigint, null::boolean, c.number, null::text, null::text
+            select verdicts[t.n], t.n::int, null::bigint, null::boolean,
+                   (select c.number from fencegate.current_token c where c.name = t.fence),
+                   null::text, null::text
               from unnest(fences) with ordinality t(fence, n)
-              left join fencegate.current_token c on c.name = t.fence
              where verdicts[t.n] <> 'admit';
     end if;
     now := fencegate.new_version();
@@ -2286,7 +2304,8 @@ begin
         -- Null if the row exists, but is not free.
         writable := array(
             select case when found_versions[w.n] is null and exists (
-                            select from fencegate.record r where r.fence = fences[w.token] and r.key = w.key) then null
+                            select from fencegate.record r where r.fence = fences[w.token] and r.key = w.key
+                            offset 0) then null
                         when w.condition = 0 then true
                         when w.condition = 1 then found_versions[w.n] is null
                         when w.condition = 2 then found_versions[w.n] is not null
@@ -2317,10 +2336,11 @@ begin
               left join made m on m.fence = fences[w.token] and m.key = w.key
              where verdicts[w.token] = 'admit' and writable[w.n] and w.put and w.condition = 1;
 
-        delete from fencegate.record r
-         using unnest(tokens, keys, puts) with ordinality w(token, key, put, n)
-         where verdicts[w.token] = 'admit' and writable[w.n] and not w.put
-           and r.fence = fences[w.token] and r.key = w.key;
+        delete from fencegate.record
+         where ctid = any (array(
+            select (select r.ctid from fencegate.record r where r.fence = fences[w.token] and r.key = w.key)
+              from unnest(tokens, keys, puts) with ordinality w(token, key, put, n)
+             where verdicts[w.token] = 'admit' and writable[w.n] and not w.put));
         return query
             select 'written', w.n::int, null::bigint, found_versions[w.n] is not null, null::bigint, null::text, null::text
               from unnest(tokens, puts) with ordinality w(token, put, n)
@@ -3818,7 +3838,7 @@ grant execute on function
     fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.count_waiters
 to public;
 
--- Functions of an earlier release that a migration has kept, because a user's view or function calls them.
+-- Functions of an earlier release that a migration has renamed: a user's view or function may call them.
 do $$
 declare
     kept regprocedure;
