@@ -91,13 +91,13 @@ class Acquisition:
             return LockHeld(f'other clients hold all {self.options.limit} slots of "{self.fences[0]}"')
         return LockHeld(f'another client holds the lock "{", ".join(self.fences)}"')
 
-    def give_back(self, service: LockService, ask_again: Callable[[], Grant | None]) -> None:
+    def give_back(self, ask_again: Callable[[], Grant | None]) -> None:
         """Releases the lease that an abandoned request may have got. Others would wait for its whole ttl."""
 
         def run() -> None:
             with suppress(Exception):
                 if grant := ask_again():
-                    service.release(grant, unused=True)
+                    grant.service.release(grant, unused=True)
 
         with suppress(RuntimeError):
             in_thread(run)

@@ -233,7 +233,9 @@ class Taken(Block):
         if token is None:
             return None
         lease = Lease(
-            self._service, {self.name: token}, Grant(self._names, [Token(token)], math.inf, math.inf)
+            self._service,
+            {self.name: token},
+            Grant(self._service, self._names, [Token(token)], math.inf, math.inf),
         )
         if not inspect.iscoroutinefunction(self._renew):
             lease._renew_other = self._renew or _refuse_to_renew

@@ -7,6 +7,7 @@ import functools
 import inspect
 import math
 import os
+import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
@@ -33,6 +34,8 @@ Arguments = ParamSpec("Arguments")
 Later = Coroutine[Any, Any, Result]
 
 MAX_LIMIT = 1000
+
+_services: weakref.WeakValueDictionary[Database, Postgres] = weakref.WeakValueDictionary()
 
 
 class OnceDecorator(Protocol):
@@ -71,13 +74,13 @@ class Client:
         if gateway is None:
             if api_key is not None or ssl is not None:
                 raise TypeError("api_key and ssl are for a gateway: pass gateway=URL, too")
-            self._service = self._postgres = Postgres(_database(database))
+            self._service = self._postgres = _postgres(_database(database))
         else:
             from ._gateway import Gateway
 
             guarded = None if database is None else _database(database)
             self._service = Gateway(guarded, gateway, api_key, ssl)
-            self._postgres = Postgres(guarded) if guarded else None
+            self._postgres = _postgres(guarded) if guarded else None
 
     def close(self) -> None:
         """Closes the client's idle connections. The next lock opens new ones."""
@@ -180,6 +183,11 @@ class Client:
         if self._postgres is None:
             raise TypeError(f"{method} needs a database: Client(engine, gateway=URL)")
         return self._postgres
+
+
+def _postgres(database: Database) -> Postgres:
+    """The clients of an engine or of a Django alias share one renewer."""
+    return _services.setdefault(database, Postgres(database))
 
 
 def _database(database: Any) -> Database:

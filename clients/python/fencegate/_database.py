@@ -50,13 +50,25 @@ class Database:
 
     def is_same(self, other: Database | None) -> bool:
         """Whether both lead to one database, whatever their addresses are."""
-        return other is self or (other is not None and self._identify() == other._identify())
+        if other is None or other is self:
+            return other is self
+        (name, system), (other_name, other_system) = self._identify(), other._identify()
+        # In doubt they are the same: then a wrong lease refuses a write, and none goes unguarded.
+        return name == other_name and (system == other_system or None in (system, other_system))
 
     def _identify(self) -> Row:
-        if self._identity is None:
-            question = "select system_identifier, current_database()::text from pg_control_system()"
-            self._identity = self.ask(question, {})
-        return self._identity
+        identity = self._identity
+        if identity is None:
+            try:
+                identity = self.ask(
+                    "select current_database()::text, (pg_control_system()).system_identifier", {}
+                )
+            except Exception as error:
+                if sqlstate(error) not in ("42501", "0A000"):  # A managed server may deny the function.
+                    raise
+                identity = self.ask("select current_database()::text, null", {})
+            self._identity = identity
+        return identity
 
     def open(self) -> Connection:
         """Returns a connection outside the pools."""
@@ -82,10 +94,11 @@ class Database:
         try:
             return self.ask_once(sql, parameters, timeout, is_renewal=is_renewal)
         except Exception as error:
-            self._identity = None
             if needs_new_session(error):
                 repeated = None
-            elif not lost_answer(error):
+            elif lost_answer(error):
+                self._identity = None  # The address may lead to another server now.
+            else:
                 raise
         return self.ask_once(repeated or sql, parameters, 2 * timeout, is_renewal=is_renewal)
 

@@ -77,7 +77,11 @@ class Gateway(LockService):
         ordered = [grants[fence] for fence in acquisition.fences]
         deadline, ttl = min(grant.deadline for grant in ordered), acquisition.options.ttl
         return Grant(
-            [grant.fences[0] for grant in ordered], [grant.tokens[0] for grant in ordered], ttl, deadline
+            self,
+            [grant.fences[0] for grant in ordered],
+            [grant.tokens[0] for grant in ordered],
+            ttl,
+            deadline,
         )
 
     def _give_back(self, grants: dict[str, Grant]) -> None:
@@ -95,7 +99,7 @@ class Gateway(LockService):
             except BaseException as error:
                 if acquisition.is_cancelled or not isinstance(error, Error):
                     # The gateway may grant the lease in this moment.
-                    acquisition.give_back(self, lambda: ask(1)[1])  # noqa: B023
+                    acquisition.give_back(lambda: ask(1)[1])  # noqa: B023
                 raise
             if grant:
                 return grant
@@ -156,7 +160,7 @@ class Gateway(LockService):
         if not is_token(token):
             raise Error("the answer has no token: check the URL of the gateway")
         deadline = sent + answer.body["expires_in_ms"] / 1000
-        return answer, Grant([answer.body["fence"]], [token], options.ttl, deadline)
+        return answer, Grant(self, [answer.body["fence"]], [token], options.ttl, deadline)
 
     def _is_fresh(self, grant: Grant) -> bool:
         """The ttl counts from before the request. After a long wait, only a renewal tells that it lasts."""
@@ -179,28 +183,28 @@ class Gateway(LockService):
     def release(
         self, grant: Grant, *, failed: bool = False, unused: bool = False, at_exit: bool = False
     ) -> bool:
-        query = "?unused=true" if unused else "?failed=true" if failed else ""
         was_held, failure = True, None
+        if not (unused or at_exit):
+            # A release succeeds with a stale token, too. Only a renewal tells whether the lease has lasted.
+            with suppress(Error):
+                was_held = self.renew(grant, REQUEST_TIMEOUT, in_background=False)
+        query = "?unused=true" if unused else "?failed=true" if failed else ""
         for fence, token in zip(grant.fences, grant.tokens, strict=True):
             try:
-                was_held &= self._release_one(fence, Token(token), query, 1 if at_exit else REQUEST_TIMEOUT)
+                self._release_one(fence, token, query, 1 if at_exit else REQUEST_TIMEOUT)
             except Error as error:
                 failure = error
-        if failure:
+        if failure and was_held:
             raise failure
         return was_held
 
-    def _release_one(self, fence: str, token: Token, query: str, timeout: float) -> bool:
-        transport, failures = self._requests.get(), 0
+    def _release_one(self, fence: str, token: str, query: str, timeout: float) -> None:
+        failures = 0
         while True:
             try:
-                answer = transport.request("DELETE", _path(fence) + query, timeout, token=token)
-                if answer.problem in _OVER and failures:
-                    # The first request may have released the lock. Then the fence has no newer token.
-                    state = transport.request("GET", _path(fence).removesuffix("/lease"), timeout)
-                    return state.body.get("number") == str(token.number)
+                answer = self._requests.get().request("DELETE", _path(fence) + query, timeout, token=token)
                 if answer.status == 204 or answer.problem in _OVER:
-                    return answer.status == 204
+                    return
                 if not (answer.problem == "query-malformed" and query):
                     raise answer.error()
                 query = ""  # An older gateway keeps no history.

@@ -16,7 +16,7 @@ import functools
 import importlib
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -57,8 +57,8 @@ class State:
     database: Database
     # Keeps the statements of other threads or tasks out of the guard's own transaction.
     mutex: Any
-    # Tokens that the marked transaction has entered.
-    entered: tuple[str, ...] = ()
+    # The fences and tokens of the leases that the marked transaction has entered.
+    entered: Sequence[Mapping[str, str]] = ()
     is_pooled: bool | None = None
 
 
@@ -180,11 +180,11 @@ class Guard(ABC):
         """Enters the fences in the present transaction, or raises LeaseLost."""
         was_marked = self.is_marked()
         for lease in self._leases:
-            if lease.token not in self.state.entered and not await self._try_enter(lease):
+            if lease.tokens not in self.state.entered and not await self._try_enter(lease):
                 await self._ask(_ENTER, lease)
         # An older mark would outlast a rollback to a savepoint in between.
         if not was_marked and not self.is_pipelined():
-            self.state.entered = tuple(lease.token for lease in self._leases)
+            self.state.entered = [lease.tokens for lease in self._leases]
 
     async def _try_enter(self, lease: Lease) -> bool:
         """Raises no refusal, which would abort the transaction: after a restart, a renewal is the remedy."""

@@ -106,7 +106,7 @@ def _require_unbroken(lease: Lease) -> None:
 def _stands_again(lock: Lock, lease: Lease | None, error: Exception) -> bool:
     """After a loss, and after a failed connection. Other errors are the program's."""
     is_of_connection = lease is None or is_database_error(error) or isinstance(error, ConnectionError)
-    is_outage = is_of_connection and lost_answer(error) and not isinstance(error, LockHeld)
+    is_outage = is_of_connection and lost_answer(error)
     if isinstance(error, LeaseLost) or is_outage:
         logger.warning("standing again for %r: %s", lock.name, message(error))
         return True

@@ -53,7 +53,7 @@ class Postgres(LockService):
         except BaseException as error:
             if not (isinstance(error, LockHeld | OldSchema) or sqlstate(error) or lost_answer(error)):
                 # A time limit has interrupted the request, which may still be granted.
-                acquisition.give_back(self, lambda: self._ask(acquisition, waits=False)[0])
+                acquisition.give_back(lambda: self._ask(acquisition, waits=False)[0])
             raise
 
     def _wait(self, acquisition: Acquisition, listener: Listener) -> Grant:
@@ -95,7 +95,7 @@ class Postgres(LockService):
         if not tokens:
             return None, pause or 0
         return Grant(
-            [slot] if slot else acquisition.fences, tokens.split(), options.ttl, sent + options.ttl
+            self, [slot] if slot else acquisition.fences, tokens.split(), options.ttl, sent + options.ttl
         ), 0
 
     def _lock_held(self, acquisition: Acquisition) -> LockHeld:

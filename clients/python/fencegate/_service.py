@@ -35,6 +35,7 @@ class Options(NamedTuple):
 class Grant:
     """The tokens that a service has granted, and until when they last by this process's clock."""
 
+    service: LockService
     fences: Sequence[str]
     tokens: Sequence[str]
     ttl: float
@@ -57,7 +58,9 @@ class Grant:
 class LockService(ABC):
     def __init__(self, database: Database | None) -> None:
         self.database = database
-        self.renewer: PerProcess[Renewer] = PerProcess(lambda: Renewer(self))
+        # Only grants keep the service alive, so a client that the program drops disconnects at once.
+        service = weakref.proxy(self)
+        self.renewer: PerProcess[Renewer] = PerProcess(lambda: Renewer(service))
 
     @abstractmethod
     def acquire(self, acquisition: Acquisition) -> Grant:

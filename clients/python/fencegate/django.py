@@ -123,6 +123,9 @@ class GuardedAlias(Database):
         is_in_test = not getattr(transaction.Atomic, "_ensure_durability", True)
         if blocks and not (is_in_test or getattr(blocks[-1], "_from_testcase", False)):
             raise RuntimeError("acquire the lock outside atomic(): it would be released before the commit")
+        # Outside a request, Django keeps a broken connection. A leader would never write again.
+        if wrapper.connection is not None and wrapper.connection.closed and not wrapper.in_atomic_block:
+            wrapper.close()
         _guard(wrapper)
 
     async def prepare_async(self) -> None:

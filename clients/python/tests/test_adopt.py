@@ -42,6 +42,19 @@ def test_adopt_neither_renews_nor_releases(fence: str, sql: Sql) -> None:
     assert lease.tokens[fence] not in str(caught.value)
 
 
+def test_each_adopted_fence_is_entered(fence: str, steal: Steal, sql: Sql) -> None:
+    """Also if the transaction has entered another fence with the same text."""
+    engine, second = make_engine(), fence + "2"
+    locks, lease = Client(engine), Client(URL).lock(fence, second).acquire()
+    steal(second)
+    with pytest.raises(LeaseLost), locks.adopt(fence, lease.token), engine.begin() as transaction:
+        transaction.execute(sa.text("select 1"))
+        with locks.adopt(second, lease.token):
+            transaction.execute(sa.text("update invoice set paid = true"))
+    assert sql(PAID) is None
+    assert not lease.release()
+
+
 def test_takeover_of_an_adopted_lease_is_named(fence: str, steal: Steal) -> None:
     """The successor disconnects the open transaction."""
     engine, token = make_engine(), (lease := Client(URL).lock(fence).acquire()).token

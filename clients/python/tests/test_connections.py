@@ -41,6 +41,18 @@ def test_many_locks_share_a_few_connections_and_one_thread(fence: str, sql: Sql)
     assert sql(HELD, fence) == 0
 
 
+def test_client_that_is_dropped_disconnects(fence: str, sql: Sql) -> None:
+    gc.disable()
+    try:
+        for _ in range(20):
+            with Client(f"{URL}?application_name={fence}").lock(fence):
+                pass
+        connections = "select count(*) from pg_stat_activity where application_name = %s"
+        eventually(lambda: sql(connections, fence) == 0, 20)
+    finally:
+        gc.enable()
+
+
 def test_silent_connections_are_replaced(fence: str) -> None:
     def check(driver: str) -> None:
         network = Network()
@@ -63,10 +75,10 @@ def test_lock_works_after_a_time_limit(fence: str, sql: Sql) -> None:
     locks.lock(fence).acquire().release()
 
     def interrupt(*_: object) -> None:
-        raise KeyError
+        raise TimeoutError
 
     before = signal.signal(signal.SIGALRM, interrupt)
-    with psycopg.connect(URL) as slow, pytest.raises(KeyError):
+    with psycopg.connect(URL) as slow, pytest.raises(TimeoutError):
         slow.execute("select from fencegate.current_token where name = %s for update", [fence])
         signal.setitimer(signal.ITIMER_REAL, 0.3)
         locks.lock(fence, ttl=600).acquire()
@@ -112,7 +124,7 @@ def test_notification_ends_a_pause(
 def test_waiters_with_serializable_as_default(fence: str, sql: Sql, is_pooled: bool) -> None:
     url = os.environ["PGBOUNCER_URL"] if is_pooled else URL
     reconnect = "select count(pg_terminate_backend(pid)) from pg_stat_activity where client_port is not null"
-    reconnect += " and pid <> pg_backend_pid()"
+    reconnect += " and pid <> pg_backend_pid() and application_name <> 'django'"
 
     def work(_: int) -> None:
         locks = Client(url)

@@ -18,6 +18,7 @@ DATABASE = {
     "PORT": address.port,
     "USER": address.username,
     "NAME": address.path[1:],
+    "OPTIONS": {"application_name": "django"},
 }
 settings.configure(DATABASES={"default": DATABASE}, DEFAULT_AUTO_FIELD="django.db.models.AutoField", DEBUG=True)
 django.setup()

@@ -50,6 +50,13 @@ def test_lock(gateways: Variables, service: str, fence: str, sql: Sql) -> None:
     assert sql(PAID) == [1]
 
 
+@pytest.mark.parametrize("service", ["etcd", "zookeeper"])
+def test_release_tells_of_a_loss(gateways: Variables, service: str, fence: str, sql: Sql) -> None:
+    with pytest.raises(LeaseLost), Client(gateway=gateways[service]).lock(fence):
+        sql("select fencegate.force_release(%s)", fence)
+    assert Client(gateway=gateways[service]).lock(fence, wait=10).acquire().release()
+
+
 def test_rules_for_http_clients(gateways: Variables) -> None:
     job = [sys.executable, ROOT / "clients/python/tests/http_job.py"]
     words = [ROOT / "tools/test-http-client", gateways["etcd"], *job]

@@ -157,6 +157,18 @@ def test_lease_guards_its_own_database_under_any_address(fence: str, steal: Stea
         connection.exec_driver_sql("select from reports")
 
 
+def test_lease_guards_its_database_if_the_server_hides_its_identity(fence: str) -> None:
+    url = new_database()
+    assert command("migrate", url=url).returncode == 0
+    with psycopg.connect(url) as admin:
+        admin.execute(f'create role "{fence}" login; grant usage on schema fencegate to "{fence}"')
+        admin.execute("revoke execute on function pg_control_system from public")
+    engine = make_engine(url=url.replace("postgres@", f"{fence}@"))
+    Client(engine)
+    with Client(url).lock(fence), engine.begin() as connection:
+        assert connection.exec_driver_sql(f"select fencegate.is_guarded('{fence}')").scalar()
+
+
 def test_wrap_gives_all_locks_to_a_thread(engine: Any, fence: str, steal: Steal, sql: Sql) -> None:
     locks = Client(engine)
     with ThreadPoolExecutor(1) as threads:

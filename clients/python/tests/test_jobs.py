@@ -18,6 +18,7 @@ import pytest
 from apscheduler.schedulers.background import BackgroundScheduler
 from conftest import URL, eventually
 from support import Network, Sql, Steal, command, make_engine, pay, python
+from test_django import Invoice, connection
 
 import fencegate
 from fencegate import Client, Lease, LeaseLost, LockHeld, Once
@@ -181,6 +182,19 @@ def test_async_leader_is_cancelled_and_stands_again(fence: str, sql: Sql) -> Non
     assert events == ["begin", "end", "begin"]
     with pytest.raises(FileNotFoundError):
         Client(URL).lead(fence, lambda: open(f"missing-{fence}"))
+
+
+def test_leader_with_django_gets_a_new_connection(fence: str, sql: Sql) -> None:
+    terms: list[int] = []
+
+    def work(lease: Lease) -> int:
+        terms.append(Invoice.objects.count() if not terms else 0)
+        assert len(terms) < 3
+        if len(terms) == 1:
+            sql("select pg_terminate_backend(%s, 9000)", connection.connection.info.backend_pid)
+        return Invoice.objects.count()
+
+    assert Client(connection).lead(fence, work) == 9
 
 
 @pytest.mark.usefixtures("unpaid")

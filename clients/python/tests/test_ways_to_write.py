@@ -10,6 +10,7 @@ import io
 import os
 import threading
 import time
+import uuid
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -20,6 +21,7 @@ import pytest
 import sqlalchemy as sa
 from conftest import URL, eventually
 from psycopg import sql as compose
+from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 from support import make_engine
 from test_django import connection as django_connection
@@ -298,6 +300,7 @@ def test_sqlalchemy_async(judge: Judge, driver: str, autocommit: bool) -> None:
 @pytest.mark.parametrize("autocommit", [False, True], ids=["atomic", "autocommit"])
 def test_django(judge: Judge, autocommit: bool) -> None:
     locks = Client(django_connection)
+    django_connection.close()  # An earlier test may have restarted Postgres.
 
     def write(way: Way) -> None:
         with contextlib.nullcontext() if autocommit else django_transaction.atomic():
@@ -473,3 +476,23 @@ def test_behind_a_pooler(judge: Judge, driver: str, caplog: pytest.LogCaptureFix
         judge.run(locks, name, lambda: write(text))  # noqa: B023
     assert judge.faults == []
     assert caplog.text.count("is checked only at its start") == len(ONLY_IN_AUTOCOMMIT)
+
+
+@pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
+def test_asyncpg_behind_a_pooler(judge: Judge, autocommit: bool) -> None:
+    """With the settings that SQLAlchemy recommends for PgBouncer."""
+    engine = create_async_engine(
+        os.environ["PGBOUNCER_URL"].replace("postgres:", "postgresql+asyncpg:"),
+        poolclass=sa.pool.NullPool,
+        connect_args={"prepared_statement_name_func": lambda: f"test_{uuid.uuid4().hex}"},
+    )
+
+    async def write() -> None:
+        async with engine.begin() as connection:
+            if autocommit:  # SQLAlchemy has not yet begun its transaction.
+                await (await connection.get_raw_connection()).driver_connection.execute(INSERT)
+            else:
+                await connection.exec_driver_sql(INSERT)
+
+    asyncio.run(judge.run_async(Client(engine), "insert", write))
+    assert judge.faults == []
