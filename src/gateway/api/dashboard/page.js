@@ -234,7 +234,7 @@ function fencesSection({ fences, held, troubles }) {
 }
 
 function fenceSection(fence, { body, status, error }) {
-  const title = [make('a', { href: '#', 'aria-label': 'All fences' }, '←'), heading(fence)];
+  const title = heading('Lease');
   if (status === 404) return section(title, make('p', {}, 'No client ever acquired this lock. This acquires it for a minute:', acquireCommand(fence)));
   if (error) return section(title, problem(error));
   const { holder, waiting } = body;
@@ -253,9 +253,9 @@ function fenceSection(fence, { body, status, error }) {
     !holder && make('p', {}, 'This acquires it for a minute:', acquireCommand(fence)));
 }
 
-function timelineSection(fence, { history: { body, error, date }, rejections }) {
+function timelineSection({ history: { body, error, date }, rejections }) {
   const frame = (...children) => make('section', { class: 'wide' },
-    make('header', {}, heading('Timeline of ' + fence), make('span', { class: 'faint small right' },
+    make('header', {}, heading('Timeline'), make('span', { class: 'faint small right' },
       'Leases that were released within a second are left out, unless they were jobs.')), children);
   if (error) return frame(problem(error));
   if (!body.history.length) return null;
@@ -335,7 +335,9 @@ function content(fence) {
   const refusalsAndEvents = () => column(rejectionsSection(fence, answers.rejections), eventsSection(fence));
   if (fence && answers.fence) {
     const state = column(fenceSection(fence, answers.fence), recordsSection(fence, answers.records));
-    return [timelineSection(fence, answers), state, refusalsAndEvents()];
+    const back = make('a', { href: '#', 'aria-label': 'All fences' }, '←');
+    const title = make('h2', { class: 'wide title' }, back, ' ', fence);
+    return [title, timelineSection(answers), state, refusalsAndEvents()];
   }
   if (!fence && answers.fences) return [fencesSection(answers), refusalsAndEvents()];
   return [];
