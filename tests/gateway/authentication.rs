@@ -24,6 +24,8 @@ const OPERATION_RIGHTS: &str = r#"
     admin       DELETE  /v1/fences/{fence}/lease?force=true
     any         GET     /v1/fences
     read        GET     /v1/fences/{fence}
+    read        GET     /v1/fences/{fence}/history
+    any         GET     /v1/troubles
     read,write  POST    /v1/fences/{fence}/check
     read        GET     /v1/fences/{fence}/records
     read        GET     /v1/fences/{fence}/records/{key}
