@@ -141,7 +141,7 @@ program:
 
 all-tests:
 	cargo test --all-features --no-run --lib --bins --tests --test chaos
-	cargo build --all-features --examples
+	cargo build --all-features --example behaviour
 
 clients: node-client $(VENV)/.ready
 
