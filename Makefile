@@ -140,7 +140,7 @@ program:
 	@$(BUILD)
 
 all-tests:
-	cargo test --all-features --no-run --lib --bins --tests --test chaos
+	cargo test --all-features --no-run --lib --bins --test '*'
 	cargo build --all-features --example behaviour
 
 clients: node-client $(VENV)/.ready
