@@ -175,6 +175,8 @@ def main() -> None:
                 status(connection, arguments.fence, arguments.limit)
             else:
                 history(connection, arguments.fence, arguments.limit, arguments.expect)
+    except BrokenPipeError:  # The reader has seen enough, as `head` has.
+        os._exit(0)
     except Exception as error:
         remedy = ""
         if sqlstate(error) == "42501":

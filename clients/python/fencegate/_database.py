@@ -103,12 +103,6 @@ class Database:
         return self.ask_once(repeated or sql, parameters, 2 * timeout, is_renewal=is_renewal)
 
     def ask_once(self, sql: str, parameters: Parameters, timeout: float, *, is_renewal: bool = False) -> Row:
-        rows = self.rows(sql, parameters, timeout, is_renewal=is_renewal)
-        return rows[0] if rows else ()
-
-    def rows(
-        self, sql: str, parameters: Parameters, timeout: float, *, is_renewal: bool = False
-    ) -> list[Row]:
         try:
             rows = (self._renewals if is_renewal else self._requests).get().ask(sql, parameters, timeout)
         except Exception as error:
@@ -117,7 +111,7 @@ class Database:
                 raise
             raise explained from error
         # psycopg 3 returns text as bytes if the database has the encoding SQL_ASCII.
-        return [[value.decode() if isinstance(value, bytes) else value for value in row] for row in rows]
+        return [value.decode() if isinstance(value, bytes) else value for row in rows[:1] for value in row]
 
     def _explain(self, error: Exception) -> Exception:
         if sqlstate(error) in ("3F000", "42883", "42P01", "42703"):
