@@ -194,6 +194,6 @@ fn lease_may_end_early(model: &FenceModel) -> bool {
             LockKind::Unnumbered => happens(LockFailure) || happens(Repeat),
             LockKind::PlainTake => true,
             // As with a reservation: a request that was refused during a lease of Postgres arrives late.
-            LockKind::PostgresAnd(_) => happens(LockFailure) || happens(Repeat),
+            LockKind::PostgresAnd(other) => *other == LockKind::Numbered && happens(Repeat),
         }
 }
