@@ -32,6 +32,8 @@ pub struct Workload {
     pub is_fenced: bool,
     /// A single client pauses between leases, so that a fence stays released for a while.
     pub has_single_client: bool,
+    /// Clients in Rust have their leases from Postgres, and the others from the lock service of the run.
+    pub has_two_services: bool,
     /// The clients of one process.
     pub clients: Vec<Interface>,
 }
@@ -69,6 +71,7 @@ async fn run_workloads(config: ProcessConfig) {
         locks: fencegate::connect(&config.store_url, Some(&config.locks_url))
             .await
             .unwrap(),
+        postgres_locks: fencegate::connect(&config.store_url, None).await.unwrap(),
         pool: sqlx::postgres::PgPoolOptions::new()
             .max_connections(12)
             .acquire_timeout(REQUEST_TIMEOUT)
@@ -110,6 +113,7 @@ struct ProcessState {
     event_log: EventLog,
     gateways: Vec<GatewayClient>,
     locks: Locks,
+    postgres_locks: Locks,
     pool: sqlx::PgPool,
 }
 

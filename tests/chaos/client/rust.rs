@@ -15,7 +15,10 @@ impl Client {
     pub(super) async fn acquire_in_rust(&mut self, fences: &[String]) -> Result<HeldLeases, LeaseAbandoned> {
         let operation = self.log_call(Input::Acquire(fences.to_vec()));
         let options = self.acquire_options();
-        let locks = &self.process.locks;
+        let locks = match self.workload.has_two_services {
+            true => &self.process.postgres_locks,
+            false => &self.process.locks,
+        };
         let result = match fences {
             [fence] => with_timeout(locks.acquire_with(fence.as_str(), options))
                 .await

@@ -96,7 +96,8 @@ async fn requests_of_a_lost_batch_are_repeated() {
     let granted = acquire_all().await;
     tokio::time::timeout(CONDITION_TIMEOUT, cut)
         .await
-        .expect("no batch was lost");
+        .expect("no batch was lost")
+        .unwrap();
     for (request, granted) in requests.iter().zip(granted) {
         let holder = locks.status(&request.fence).await.unwrap().holder.unwrap();
         assert_eq!(holder.number, granted.unwrap().number);
