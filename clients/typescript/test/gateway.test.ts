@@ -106,11 +106,15 @@ for (const service of ['etcd', 'zookeeper']) {
       }
     })
 
-    test('once, and a release after a loss', async () => {
+    test('once, limit, and a release after a loss', async () => {
       const name = fence()
       assert.deepEqual(await locks.once(name, 60_000, () => 7), { ran: true, value: 7 })
       assert.deepEqual(await others.once(name, 60_000, () => 8), { ran: false })
-      const first = await locks.lock(fence())
+      const [first, second] = [await locks.lock(name, { limit: 2 }), await others.lock(name, { limit: 2 })]
+      await assert.rejects(locks.lock(name, { limit: 2, wait: 0 }), LockHeld)
+      const third = locks.lock(name, { limit: 2 }, (lease) => lease.name)
+      await second.release()
+      assert.equal(await third, second.name)
       await pool.query('select fencegate.force_release($1), fencegate.take($1)', [first.name])
       assert.equal(await first.release(), false)
     })
