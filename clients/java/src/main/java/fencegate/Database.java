@@ -1,0 +1,199 @@
+package fencegate;
+
+import java.sql.Array;
+import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.time.Duration;
+import java.util.Deque;
+import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
+import org.postgresql.PGConnection;
+
+/** A bounded pool of the client's own connections. Each request has a timeout. */
+final class Database {
+  /** The server's functions give up after five seconds. */
+  static final Duration REQUEST_TIMEOUT = Duration.ofSeconds(7);
+
+  /** A parameter that is true if the request is sent again because its answer was lost. */
+  static final Object IS_REPEATED = new Object();
+
+  /** A NAT may have forgotten a connection that was idle for longer. */
+  private static final Duration MAX_IDLE_TIME = Duration.ofMinutes(1);
+
+  /** An open connection. Behind a pooler, it must not change the settings of its session. */
+  record Session(Connection connection, boolean isBehindPooler) implements AutoCloseable {
+    @Override
+    public void close() {
+      try {
+        connection.close();
+      } catch (SQLException e) {
+        Errors.LOG.log(System.Logger.Level.DEBUG, "could not close a connection", e);
+      }
+    }
+  }
+
+  private record Idle(Session session, Deadline expiry) {}
+
+  private final Connector connector;
+  private final Semaphore turns;
+  private final Deque<Idle> idle = new ConcurrentLinkedDeque<>();
+  private volatile Deadline lastAnswer = Deadline.after(Duration.ZERO);
+  private volatile boolean isClosed;
+
+  Database(Connector connector, int maxConnections) {
+    this.connector = connector;
+    this.turns = new Semaphore(maxConnections, true);
+  }
+
+  Object[] ask(String sql, Object... parameters) {
+    return ask(REQUEST_TIMEOUT, sql, parameters);
+  }
+
+  /**
+   * Returns the first row of a query, or null. After a disconnection or a timeout it asks once
+   * more, on a new connection, so the query has to be idempotent.
+   */
+  Object[] ask(Duration timeout, String sql, Object... parameters) {
+    awaitTurn(timeout);
+    try {
+      try {
+        return attempt(timeout, sql, parameters, false);
+      } catch (SQLException e) {
+        if (!Errors.isDisconnection(e)) {
+          throw e;
+        }
+        closeIdle();
+        return attempt(timeout, sql, parameters, true);
+      }
+    } catch (SQLException e) {
+      throw Errors.translate(e);
+    } finally {
+      turns.release();
+    }
+  }
+
+  /** Waits as long as other requests get answers. An interrupted thread must be able to release. */
+  private void awaitTurn(Duration timeout) {
+    boolean wasInterrupted = false;
+    try {
+      while (true) {
+        try {
+          if (turns.tryAcquire(timeout.toNanos(), TimeUnit.NANOSECONDS)) {
+            return;
+          }
+          if (lastAnswer.plus(timeout).hasPassed()) {
+            throw new NoAnswerException("Postgres did not answer the earlier requests", null);
+          }
+        } catch (InterruptedException e) {
+          wasInterrupted = true;
+        }
+      }
+    } finally {
+      if (wasInterrupted) {
+        Thread.currentThread().interrupt();
+      }
+    }
+  }
+
+  private Object[] attempt(Duration timeout, String sql, Object[] parameters, boolean isRepeated)
+      throws SQLException {
+    Session session = borrow();
+    Connection connection = session.connection;
+    String text = session.isBehindPooler ? readCommitted(sql) : sql;
+    boolean isUsable = false;
+    try (PreparedStatement statement = connection.prepareStatement(text)) {
+      connection.setNetworkTimeout(Runnable::run, (int) timeout.toMillis());
+      for (int i = 0; i < parameters.length; i++) {
+        statement.setObject(i + 1, parameters[i] == IS_REPEATED ? isRepeated : parameters[i]);
+      }
+      if (!statement.execute()) {
+        statement.getMoreResults();
+      }
+      Object[] row = firstRow(statement.getResultSet());
+      isUsable = true;
+      return row;
+    } catch (SQLException e) {
+      isUsable = Errors.hasState(e, "ZF") && !session.isBehindPooler;
+      throw e;
+    } finally {
+      if (isUsable) {
+        lastAnswer = Deadline.after(Duration.ZERO);
+        idle.push(new Idle(session, lastAnswer.plus(MAX_IDLE_TIME)));
+      } else {
+        session.close();
+      }
+      if (isClosed) {
+        closeIdle();
+      }
+    }
+  }
+
+  private static Object[] firstRow(ResultSet rows) throws SQLException {
+    if (!rows.next()) {
+      return null;
+    }
+    var row = new Object[rows.getMetaData().getColumnCount()];
+    for (int i = 0; i < row.length; i++) {
+      Object value = rows.getObject(i + 1);
+      row[i] = value instanceof Array array ? array.getArray() : value;
+    }
+    return row;
+  }
+
+  private Session borrow() throws SQLException {
+    for (Idle next; (next = idle.poll()) != null; next.session.close()) {
+      if (!next.expiry.hasPassed()) {
+        return next.session;
+      }
+    }
+    return open();
+  }
+
+  /** Opens a connection that the caller has to close. */
+  Session open() throws SQLException {
+    Connection connection = connector.connect();
+    try {
+      connection.setAutoCommit(true);
+      connection.setNetworkTimeout(Runnable::run, (int) REQUEST_TIMEOUT.toMillis());
+      var session = new Session(connection, isBehindPooler(connection));
+      if (session.isBehindPooler) {
+        connection.unwrap(PGConnection.class).setPrepareThreshold(0);
+      } else {
+        connection.setTransactionIsolation(Connection.TRANSACTION_READ_COMMITTED);
+      }
+      return session;
+    } catch (SQLException e) {
+      connection.close();
+      throw e;
+    }
+  }
+
+  /** The server's functions need this isolation level, whatever the role's default is. */
+  static String readCommitted(String sql) {
+    return "begin isolation level read committed;\n" + sql + ";\ncommit";
+  }
+
+  /** A pooler makes up the process id of its handshake. */
+  static boolean isBehindPooler(Connection connection) throws SQLException {
+    try (Statement statement = connection.createStatement();
+        ResultSet row = statement.executeQuery("select pg_backend_pid()")) {
+      return row.next() && row.getInt(1) != connection.unwrap(PGConnection.class).getBackendPID();
+    }
+  }
+
+  /** Keeps no connection from now on. A late request still works. */
+  void close() {
+    isClosed = true;
+    closeIdle();
+  }
+
+  private void closeIdle() {
+    for (Idle next; (next = idle.poll()) != null; ) {
+      next.session.close();
+    }
+  }
+}

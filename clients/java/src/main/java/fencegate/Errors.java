@@ -1,0 +1,51 @@
+package fencegate;
+
+import java.sql.SQLException;
+import java.util.Objects;
+import java.util.stream.Stream;
+import org.postgresql.util.PSQLException;
+
+/** What the errors of the database mean. */
+final class Errors {
+  static final System.Logger LOG = System.getLogger("fencegate");
+
+  static final String STALE = "ZF001";
+  static final String NOT_RENEWED = "ZF002";
+  static final String HELD_ELSEWHERE = "ZF007";
+
+  private Errors() {}
+
+  /** Whether the error or its cause has an SQLSTATE that begins with one of these. */
+  static boolean hasState(Throwable error, String... prefixes) {
+    Throwable source = error instanceof SQLException ? error : error.getCause();
+    return source instanceof SQLException e
+        && Stream.of(prefixes).anyMatch(Objects.toString(e.getSQLState(), "")::startsWith);
+  }
+
+  /** Whether the connection broke, or the server stops, starts, or has too many connections. */
+  static boolean isDisconnection(SQLException error) {
+    return hasState(error, "08", "57P", "53300", "25P03");
+  }
+
+  static RuntimeException translate(SQLException error) {
+    if (isDisconnection(error)) {
+      return new NoAnswerException("Postgres did not answer: " + message(error), error);
+    }
+    if (hasState(error, "22021", "22023", "ZF004")) {
+      return new IllegalArgumentException(message(error), error);
+    }
+    if (hasState(error, "3F000", "42883", "42P01")) {
+      return new FencegateException(
+          "the schema fencegate is missing or too old: call Fencegate.migrate() as its owner",
+          error);
+    }
+    return new FencegateException(message(error), error);
+  }
+
+  /** The server's message, without the driver's additions. */
+  static String message(SQLException error) {
+    return error instanceof PSQLException e && e.getServerErrorMessage() != null
+        ? e.getServerErrorMessage().getMessage()
+        : error.getMessage();
+  }
+}

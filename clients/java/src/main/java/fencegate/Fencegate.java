@@ -1,0 +1,283 @@
+package fencegate;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Set;
+import java.util.UUID;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Supplier;
+import javax.sql.DataSource;
+
+/**
+ * The locks of one database. A program needs one instance, which all threads share.
+ *
+ * <pre>{@code
+ * var locks = new Fencegate(url);
+ * DataSource database = locks.guard(pool);
+ *
+ * try (var lease = locks.lock("billing")) {
+ *   // Once another client has the lock, statements through `database` throw LeaseLostException.
+ * }
+ * }</pre>
+ *
+ * <p>It opens up to five connections of its own, on demand: three for requests, one for renewals,
+ * and one for notifications.
+ */
+public final class Fencegate implements AutoCloseable {
+  private static final int MAX_REQUEST_CONNECTIONS = 3;
+  private static final String TAKE =
+      "select fencegate.take(?, ?::bigint, ?, ?, ?, label => ?, nonce => ?)";
+
+  final Database database;
+  final Renewer renewer;
+  final Listener listener;
+  final Refusals refusals;
+  private final Set<Lease> held = ConcurrentHashMap.newKeySet();
+  private final Thread shutdownHook = new Thread(this::close, "fencegate-exit");
+  private volatile boolean isClosed;
+
+  /** Takes {@code jdbc:postgresql://host/database} or {@code postgres://user@host/database}. */
+  public Fencegate(String url) {
+    this(url, null, null);
+  }
+
+  /** User and password replace those of the URL, unless they are null. */
+  public Fencegate(String url, String user, String password) {
+    this(Connector.of(Objects.requireNonNull(url, "url"), user, password));
+  }
+
+  /** Gets its connections from a source such as {@code PGSimpleDataSource}, and keeps them. */
+  public Fencegate(DataSource source) {
+    this((Connector) GuardedDataSource.unguarded(source)::getConnection);
+  }
+
+  private Fencegate(Connector connector) {
+    database = new Database(connector, MAX_REQUEST_CONNECTIONS);
+    renewer = new Renewer(connector);
+    listener = new Listener(database);
+    refusals = new Refusals(database);
+    Runtime.getRuntime().addShutdownHook(shutdownHook);
+  }
+
+  /**
+   * Returns a data source whose statements run under the leases that their thread has from this
+   * client. Pass the pool itself, and give the result to JDBC, Spring, JPA or jOOQ.
+   */
+  public DataSource guard(DataSource source) {
+    return new GuardedDataSource(this, Objects.requireNonNull(source, "source"));
+  }
+
+  /** Waits for the lock, in the order of arrival. The lease is renewed until it is closed. */
+  public Lease lock(String name) throws InterruptedException {
+    return lock(name, LockOptions.defaults());
+  }
+
+  /**
+   * Like {@link #lock(String)}.
+   *
+   * @throws LockHeldException if the options limit the wait, and it is over
+   */
+  public Lease lock(String name, LockOptions options) throws InterruptedException {
+    return lock(List.of(name), options);
+  }
+
+  /** Acquires all of these locks or none, so two clients cannot wait for each other. */
+  public Lease lock(List<String> names, LockOptions options) throws InterruptedException {
+    requireNotHeld(names);
+    return begin(new Acquisition(this, names, options, null).await());
+  }
+
+  /** Acquires the lock if it is free. It never waits. */
+  public Optional<Lease> tryLock(String name) {
+    return tryLock(name, LockOptions.defaults());
+  }
+
+  /** Like {@link #tryLock(String)}. */
+  public Optional<Lease> tryLock(String name, LockOptions options) {
+    return new Acquisition(this, List.of(name), options, null).attempt().map(this::begin);
+  }
+
+  /**
+   * Runs the job under the lock, unless a client has begun to within the period. It never waits.
+   *
+   * @return whether the job has run
+   */
+  public <E extends Exception> boolean once(String name, Duration period, Job<E> job) throws E {
+    return once(name, period, LockOptions.defaults(), job);
+  }
+
+  /** Like {@link #once(String, Duration, Job)}. */
+  public <E extends Exception> boolean once(
+      String name, Duration period, LockOptions options, Job<E> job) throws E {
+    LockOptions.require(period.toMillis() >= 100, "period is 100 ms or more, not " + period);
+    Optional<Lease> granted = new Acquisition(this, List.of(name), options, period).attempt();
+    if (granted.isPresent()) {
+      try (Lease lease = begin(granted.get())) {
+        try {
+          job.run(lease);
+        } catch (Throwable e) {
+          lease.markFailed();
+          throw e;
+        }
+      }
+    }
+    return granted.isPresent();
+  }
+
+  /**
+   * Waits for the lock, and runs the job in a thread of its own. At a loss it interrupts that
+   * thread, waits for its end, and stands again. It returns or throws when the job does so with the
+   * lock still held. To resign, interrupt the caller, or close this client.
+   */
+  public <E extends Exception> void lead(String name, Job<E> job) throws E, InterruptedException {
+    lead(name, LockOptions.defaults(), job);
+  }
+
+  /** Like {@link #lead(String, Job)}. */
+  public <E extends Exception> void lead(String name, LockOptions options, Job<E> job)
+      throws E, InterruptedException {
+    Leader.lead(this, name, options, job);
+  }
+
+  /**
+   * Makes the database refuse the earlier holders of a lock that this program holds elsewhere.
+   *
+   * @throws LeaseLostException if that lock is lost
+   */
+  public Lease take(String name, OutsideLock lock) {
+    return takeFence(name, null, lock);
+  }
+
+  /**
+   * Like {@link #take(String, OutsideLock)}. The lock's own rising number, such as a czxid, becomes
+   * the token's, unless the fence has had a higher one.
+   */
+  public Lease take(String name, long number, OutsideLock lock) {
+    return takeFence(name, number, lock);
+  }
+
+  private Lease takeFence(String name, Long number, OutsideLock lock) {
+    requireOpen();
+    while (true) {
+      // The state is read before the renewal, so Postgres refuses a call that is delayed after it.
+      Object[] state = database.ask("select * from fencegate.fence_state(?)", name);
+      if (!Lease.callOutside(lock::renew)) {
+        throw new LeaseLostException(name, "the lock \"" + name + "\" was lost", false, null);
+      }
+      // A second token would end the first one.
+      requireNotHeld(List.of(name));
+      UUID nonce = UUID.randomUUID();
+      Object[] answer =
+          database.ask(TAKE, name, number, state[0], state[1], state[2], DefaultLabel.TEXT, nonce);
+      if (answer[0] instanceof String token) {
+        return begin(Lease.taken(this, new Fence(name, token), lock));
+      }
+    }
+  }
+
+  /**
+   * Guards this thread by the lease of another process. It neither renews nor releases that lease.
+   *
+   * @param token its {@link Lease#token}, also that of several locks
+   */
+  public Lease adopt(String name, String token) {
+    var fence = new Fence(Objects.requireNonNull(name, "name"), token.strip());
+    LockOptions.require(
+        Fence.isToken(fence.token()),
+        "this is no token: pass lease.token() as it is, a number, a hyphen and 32 hex digits");
+    return Lease.adopted(this, fence).begin();
+  }
+
+  /** Runs the work without the thread's leases. A transaction that has one keeps it. */
+  public static <T> T unguarded(Supplier<T> work) {
+    List<Lease> before = Context.replace(List.of());
+    try {
+      return work.get();
+    } finally {
+      Context.replace(before);
+    }
+  }
+
+  /** Runs the work without the thread's leases. A transaction that has one keeps it. */
+  public static void unguarded(Runnable work) {
+    unguarded(
+        () -> {
+          work.run();
+          return null;
+        });
+  }
+
+  /**
+   * Installs or upgrades the schema fencegate. Several programs may call it at the same time.
+   *
+   * @return warnings about what an administrator still has to do
+   */
+  public List<String> migrate() {
+    return Migration.run(database);
+  }
+
+  /**
+   * Leaves {@link #close} to the caller. Shutdown hooks run at the same time, so the client's own
+   * would end the leases of jobs that a framework still lets finish.
+   */
+  public Fencegate withoutShutdownHook() {
+    try {
+      Runtime.getRuntime().removeShutdownHook(shutdownHook);
+    } catch (IllegalStateException e) {
+      Errors.LOG.log(System.Logger.Level.DEBUG, "the shutdown has begun");
+    }
+    return this;
+  }
+
+  /** Releases all leases, and closes the connections. An orderly exit calls it, too. */
+  @Override
+  public void close() {
+    isClosed = true;
+    withoutShutdownHook();
+    try {
+      held.forEach(Lease::revoke);
+      refusals.report();
+    } catch (FencegateException e) {
+      Errors.LOG.log(System.Logger.Level.WARNING, "leases are left to expire: " + e.getMessage());
+    } finally {
+      held.forEach(renewer::remove);
+      renewer.close();
+      database.close();
+    }
+  }
+
+  private Lease begin(Lease lease) {
+    held.add(lease);
+    if (isClosed) {
+      lease.giveBack();
+      requireOpen();
+    }
+    return lease.begin();
+  }
+
+  void forget(Lease lease) {
+    held.remove(lease);
+  }
+
+  boolean isClosed() {
+    return isClosed;
+  }
+
+  void requireOpen() {
+    if (isClosed) {
+      throw new IllegalStateException("this Fencegate is closed");
+    }
+  }
+
+  private void requireNotHeld(List<String> names) {
+    for (Lease lease : Guard.leasesOfThread(this)) {
+      if (lease.isInTheWayOf(names)) {
+        throw new IllegalStateException(
+            "this thread already holds the lock \"%s\": close its lease, and end its transaction"
+                .formatted(lease.name()));
+      }
+    }
+  }
+}

@@ -1,0 +1,30 @@
+package fencegate;
+
+/**
+ * The lock was lost. Begin again: acquire the lock, then read, then write.
+ *
+ * <p>The guard throws it from JDBC's methods. It is unchecked, so that frameworks roll back and
+ * pass it on.
+ */
+public final class LeaseLostException extends FencegateException {
+  private static final long serialVersionUID = 1;
+
+  private final String name;
+  private final boolean isRenewable;
+
+  LeaseLostException(String name, String message, boolean isRenewable, Throwable cause) {
+    super(message, cause);
+    this.name = name;
+    this.isRenewable = isRenewable;
+  }
+
+  /** The name of the lock. */
+  public String name() {
+    return name;
+  }
+
+  /** Whether Postgres was restarted, and the token writes again once its holder has renewed it. */
+  public boolean isRenewable() {
+    return isRenewable;
+  }
+}

@@ -1,0 +1,77 @@
+package fencegate;
+
+import java.time.Duration;
+import java.time.temporal.ChronoUnit;
+import java.util.Objects;
+
+/** How a lock is acquired and held. Immutable: each method returns a changed copy. */
+public final class LockOptions {
+  private static final Duration FOREVER = ChronoUnit.FOREVER.getDuration();
+  private static final Duration MIN_TTL = Duration.ofMillis(100);
+  private static final Duration MAX_TTL = Duration.ofDays(1);
+  private static final int MAX_LIMIT = 1000;
+  private static final LockOptions DEFAULTS =
+      new LockOptions(Duration.ofSeconds(30), FOREVER, FOREVER, null, 0);
+
+  final Duration ttl;
+  final Duration wait;
+  final Duration maxHold;
+  private final String label;
+
+  /** Zero for a lock without slots. */
+  final int limit;
+
+  private LockOptions(Duration ttl, Duration wait, Duration maxHold, String label, int limit) {
+    this.ttl = ttl;
+    this.wait = wait;
+    this.maxHold = maxHold;
+    this.label = label;
+    this.limit = limit;
+  }
+
+  /** One holder, a ttl of 30 seconds, and no limit on waiting or holding. */
+  public static LockOptions defaults() {
+    return DEFAULTS;
+  }
+
+  /** For how long the lease outlasts its last renewal: from 100 ms to one day. */
+  public LockOptions withTtl(Duration ttl) {
+    require(
+        ttl.compareTo(MIN_TTL) >= 0 && ttl.compareTo(MAX_TTL) <= 0,
+        "ttl is from 100 ms to one day, not " + ttl);
+    return new LockOptions(ttl, wait, maxHold, label, limit);
+  }
+
+  /** For how long the caller waits for the lock. With zero it asks once. */
+  public LockOptions withWait(Duration wait) {
+    require(!wait.isNegative(), "wait is zero or more, not " + wait);
+    return new LockOptions(ttl, wait, maxHold, label, limit);
+  }
+
+  /** After this time the lease is not renewed any more, so a job that hangs frees the lock. */
+  public LockOptions withMaxHold(Duration maxHold) {
+    require(maxHold.compareTo(Duration.ZERO) > 0, "maxHold is more than zero, not " + maxHold);
+    return new LockOptions(ttl, wait, maxHold, label, limit);
+  }
+
+  /** What other clients see of the holder. The default names program, host and process. */
+  public LockOptions withLabel(String label) {
+    return new LockOptions(ttl, wait, maxHold, Objects.requireNonNull(label, "label"), limit);
+  }
+
+  /** Lets this many clients hold the lock. Each gets a slot, which is a fence of its own. */
+  public LockOptions withLimit(int limit) {
+    require(limit >= 1 && limit <= MAX_LIMIT, "limit is from 1 to " + MAX_LIMIT + ", not " + limit);
+    return new LockOptions(ttl, wait, maxHold, label, limit);
+  }
+
+  String label() {
+    return label == null ? DefaultLabel.TEXT : label;
+  }
+
+  static void require(boolean condition, String message) {
+    if (!condition) {
+      throw new IllegalArgumentException(message);
+    }
+  }
+}

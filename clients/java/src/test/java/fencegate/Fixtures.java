@@ -1,0 +1,128 @@
+package fencegate;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+
+import com.zaxxer.hikari.HikariDataSource;
+import java.net.URI;
+import java.sql.Array;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+import java.sql.Statement;
+import java.time.Duration;
+import java.util.List;
+import java.util.Objects;
+import java.util.UUID;
+import java.util.concurrent.Callable;
+import java.util.concurrent.FutureTask;
+
+/** The servers that tools/test-java has started, and what an operator does with them. */
+public final class Fixtures {
+  public static final String URL = jdbcUrl("DATABASE_URL");
+  public static final Fencegate LOCKS = new Fencegate(URL);
+
+  private static Connection operator;
+
+  private Fixtures() {}
+
+  static String variable(String name) {
+    return Objects.requireNonNull(System.getenv(name), name + " is not set: run tools/test-java");
+  }
+
+  static String jdbcUrl(String variable) {
+    URI url = URI.create(variable(variable));
+    return "jdbc:postgresql://%s:%d%s?user=%s"
+        .formatted(url.getHost(), url.getPort(), url.getPath(), url.getUserInfo());
+  }
+
+  static HikariDataSource pool(String url, int size) {
+    var pool = new HikariDataSource();
+    pool.setJdbcUrl(url);
+    pool.setMaximumPoolSize(size);
+    pool.setMinimumIdle(0);
+    return pool;
+  }
+
+  /** Runs a statement without any lease, and returns its first value. */
+  public static synchronized Object sql(String text, Object... values) throws SQLException {
+    if (operator == null || operator.isClosed()) {
+      operator = DriverManager.getConnection(URL);
+    }
+    try (Statement statement = operator.createStatement()) {
+      if (!statement.execute(text.formatted(values))) {
+        return null;
+      }
+      ResultSet rows = statement.getResultSet();
+      Object value = rows.next() ? rows.getObject(1) : null;
+      return value instanceof Array array ? List.of((Object[]) array.getArray()) : value;
+    }
+  }
+
+  /** Returns a name that no other test uses, for a fence or a table. */
+  public static String name() {
+    return "t" + UUID.randomUUID().toString().replace("-", "");
+  }
+
+  /** Returns the name of a new table with the unpaid invoices 1 to 9. */
+  static String invoices() throws SQLException {
+    String table = name();
+    sql("create table %s (id int primary key, paid boolean not null)", table);
+    sql("insert into %s select generate_series(1, 9), false", table);
+    return table;
+  }
+
+  static Object paid(String table) throws SQLException {
+    return sql("select array(select id from %s where paid order by id)", table);
+  }
+
+  static void pay(Connection connection, String table, int id) throws SQLException {
+    execute(connection, "update %s set paid = true where id = %d".formatted(table, id));
+  }
+
+  static void execute(Connection connection, String text) throws SQLException {
+    try (Statement statement = connection.createStatement()) {
+      statement.execute(text);
+    }
+  }
+
+  /** Gives the fence to another client, and returns its token. */
+  static String steal(String fence) throws SQLException {
+    sql("select fencegate.force_release('%s')", fence);
+    return (String) sql("select fencegate.acquire('%s')", fence);
+  }
+
+  public static boolean isHeld(String fence) throws SQLException {
+    return sql("select 1 from fencegate.fences where name = '%s' and held", fence) != null;
+  }
+
+  static synchronized void restartPostgres() throws Exception {
+    if (operator != null) {
+      operator.close();
+    }
+    var restart = new ProcessBuilder("sh", "-c", "cd / && " + variable("RESTART_POSTGRES"));
+    assertEquals(0, restart.start().waitFor(), "Postgres did not start again");
+  }
+
+  public static void eventually(Callable<Boolean> condition) throws Exception {
+    Deadline end = Deadline.after(Duration.ofSeconds(40));
+    while (!condition.call()) {
+      assertFalse(end.hasPassed(), "the condition did not come true");
+      Thread.sleep(20);
+    }
+  }
+
+  public static <T> FutureTask<T> inThread(Callable<T> work) {
+    var task = new FutureTask<>(work);
+    Threads.start("test", task);
+    return task;
+  }
+
+  /** Returns the loss that has caused the error, or null. */
+  public static LeaseLostException lossIn(Throwable error) {
+    return error == null || error instanceof LeaseLostException
+        ? (LeaseLostException) error
+        : lossIn(error.getCause());
+  }
+}

@@ -1,0 +1,144 @@
+package fencegate;
+
+import static fencegate.Fixtures.*;
+import static org.junit.jupiter.api.Assertions.*;
+
+import com.zaxxer.hikari.HikariDataSource;
+import fencegate.Ways.Row;
+import fencegate.Ways.Way;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.stream.Stream;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.DynamicTest;
+import org.junit.jupiter.api.TestFactory;
+
+/**
+ * Runs each way to write without a lock, while it is held, and after it was lost. The rows decide.
+ */
+class WaysToWriteTest {
+  private static final List<HikariDataSource> POOLS = new ArrayList<>();
+  private static String open;
+  private static String billed;
+
+  @BeforeAll
+  static void createTables() throws Exception {
+    sql(Ways.FIXTURES);
+    open = invoices();
+    billed = invoices();
+    sql("select fencegate.protect('%s', '%1$s')", billed);
+  }
+
+  @AfterAll
+  static void closePools() {
+    POOLS.forEach(HikariDataSource::close);
+  }
+
+  @TestFactory
+  Stream<DynamicTest> direct() {
+    return table(URL, true);
+  }
+
+  @TestFactory
+  Stream<DynamicTest> withAutosave() {
+    return table(URL + "&autosave=always", true);
+  }
+
+  @TestFactory
+  Stream<DynamicTest> withTheSimpleProtocol() {
+    return table(URL + "&preferQueryMode=simple", true);
+  }
+
+  @TestFactory
+  Stream<DynamicTest> behindPgBouncer() {
+    return table(jdbcUrl("PGBOUNCER_URL") + "&prepareThreshold=0", false);
+  }
+
+  private static Stream<DynamicTest> table(String url, boolean hasSessions) {
+    POOLS.add(pool(url, 2));
+    DataSource source = LOCKS.guard(POOLS.get(POOLS.size() - 1));
+    return Stream.concat(
+        tests(Ways.WAYS, source, true), tests(Ways.ACROSS_TRANSACTIONS, source, hasSessions));
+  }
+
+  private static Stream<DynamicTest> tests(
+      Map<String, Way<DataSource>> ways, DataSource source, boolean keepsToken) {
+    return ways.entrySet().stream()
+        .map(
+            way ->
+                DynamicTest.dynamicTest(
+                    way.getKey(),
+                    () ->
+                        assertAll(
+                            way.getKey(),
+                            () -> checkOpenTable(way.getValue(), source),
+                            () -> {
+                              if (keepsToken) {
+                                checkProtectedTable(way.getValue(), source);
+                              }
+                            })));
+  }
+
+  private static void checkOpenTable(Way<DataSource> way, DataSource source) throws Exception {
+    sql("update %s set paid = false", open);
+    way.write(source, new Row(open, 1));
+    Callable<Void> late;
+    try (Lease held = LOCKS.lock(name())) {
+      way.write(source, new Row(open, 2));
+      late =
+          held.wrap(
+              () -> {
+                way.write(source, new Row(open, 3));
+                return null;
+              });
+    }
+    var errors = new ArrayList<Exception>();
+    errors.add(errorOf(late));
+    Lease stale = LOCKS.lock(name());
+    try {
+      steal(stale.name());
+      // The second time, the client knows of the loss.
+      for (int id : List.of(4, 5)) {
+        errors.add(
+            errorOf(
+                () -> {
+                  way.write(source, new Row(open, id));
+                  return null;
+                }));
+      }
+    } finally {
+      stale.release();
+    }
+    way.write(source, new Row(open, 6));
+    assertEquals(List.of(1, 2, 6), paid(open));
+    errors.forEach(error -> assertNotNull(lossIn(error), String.valueOf(error)));
+  }
+
+  private static void checkProtectedTable(Way<DataSource> way, DataSource source) throws Exception {
+    try (Lease lease = LOCKS.lock(billed)) {
+      String reset = "update %s set paid = false".formatted(billed);
+      sql(
+          "do $$ begin perform fencegate.enter('%s', '%s'); %s; end $$",
+          billed, lease.token(), reset);
+      way.write(source, new Row(billed, 1));
+      // No token stays on the connection.
+      Fencegate.unguarded(
+          () -> assertThrows(Exception.class, () -> way.write(source, new Row(billed, 2))));
+    }
+    assertFalse(isHeld(billed));
+    assertEquals(List.of(1), paid(billed));
+  }
+
+  private static Exception errorOf(Callable<Void> write) {
+    try {
+      write.call();
+      return null;
+    } catch (Exception e) {
+      return e;
+    }
+  }
+}

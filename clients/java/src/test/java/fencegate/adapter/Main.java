@@ -1,0 +1,211 @@
+package fencegate.adapter;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import fencegate.Fencegate;
+import fencegate.Lease;
+import fencegate.LeaseLostException;
+import fencegate.LockHeldException;
+import fencegate.LockOptions;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.lang.invoke.MethodHandleProxies;
+import java.lang.invoke.MethodHandles;
+import java.lang.invoke.MethodType;
+import java.net.Socket;
+import java.net.URI;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.UUID;
+import java.util.concurrent.FutureTask;
+import javax.sql.DataSource;
+import org.postgresql.ds.PGSimpleDataSource;
+
+/** The Java client for clients/behaviour/run.py. It needs no library but the driver. */
+public final class Main {
+  private static final String URL = System.getenv("DATABASE_URL");
+
+  private final Fencegate locks = new Fencegate(URL);
+  private final DataSource database = locks.guard(source());
+  private volatile Lease lease;
+  private volatile boolean isWorking;
+
+  private Main() {}
+
+  public static void main(String[] arguments) throws Exception {
+    var adapter = new Main();
+    interruptOnSignal();
+    var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+    for (String line; (line = input.readLine()) != null; ) {
+      System.out.println(adapter.answer(List.of(line.split(" "))));
+    }
+  }
+
+  private String answer(List<String> words) {
+    try {
+      return run(words);
+    } catch (LeaseLostException e) {
+      return "LeaseLost";
+    } catch (LockHeldException e) {
+      return "LockHeld";
+    } catch (InterruptedException e) {
+      return "interrupted";
+    } catch (UnsupportedOperationException e) {
+      return "failed";
+    } catch (Exception e) {
+      return "error " + e.toString().replace('\n', ' ');
+    }
+  }
+
+  private String run(List<String> words) throws Exception {
+    return switch (words.get(0)) {
+      case "lock" -> lock(words);
+      case "take" -> take(words.get(3), words.get(1));
+      case "token" -> lease.headers().get("Fencing-Token");
+      case "adopt" -> {
+        lease = locks.adopt(words.get(1), String.join(" ", words.subList(2, words.size())));
+        yield "adopted";
+      }
+      case "write" -> lease.wrap(() -> write(lease, words.get(1))).call();
+      case "release" -> {
+        if (words.contains("failed")) {
+          lease.markFailed();
+        }
+        yield lease.release() ? "released" : "LeaseLost";
+      }
+      case "once" -> once(words.get(2), time(words.get(1)), words.get(3));
+      case "lead" -> lead(words.get(2), LockOptions.defaults().withTtl(time(words.get(1))));
+      case "work" -> isWorking ? "running" : "stopped";
+      default -> throw new IllegalArgumentException("unknown command");
+    };
+  }
+
+  private String lock(List<String> words) throws InterruptedException {
+    var options = LockOptions.defaults().withTtl(time(words.get(1))).withWait(time(words.get(2)));
+    var names = new ArrayList<String>();
+    for (String word : words.subList(3, words.size())) {
+      String[] pair = word.split("=");
+      switch (pair[0]) {
+        case "label" -> options = options.withLabel(pair[1]);
+        case "limit" -> options = options.withLimit(Integer.parseInt(pair[1]));
+        case "max_hold" -> options = options.withMaxHold(time(pair[1]));
+        default -> names.add(word);
+      }
+    }
+    lease = locks.lock(names, options);
+    return "held";
+  }
+
+  private String take(String name, String ttl) throws Exception {
+    String arguments = String.join(" ", name, UUID.randomUUID().toString());
+
+    String renew =
+        "eval \"return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2])\"";
+    while (true) {
+      while (!redis("set " + arguments + " nx px " + ttl).equals("+OK")) {
+        Thread.sleep(50);
+      }
+      try {
+        lease = locks.take(name, () -> redis(renew + " 1 " + arguments + " " + ttl).equals(":1"));
+        return "held";
+      } catch (LeaseLostException e) {
+        // The JVM has loaded the driver for longer than the ttl.
+        System.err.println(e.getMessage());
+      }
+    }
+  }
+
+  private String write(Lease own, String value) throws SQLException {
+    try (Connection connection = database.getConnection();
+        var update =
+            connection.prepareStatement("update behaviour set value = ? where fence = any (?)")) {
+      connection.setAutoCommit(false);
+      update.setInt(1, Integer.parseInt(value));
+      update.setObject(2, own.tokens().keySet().toArray(String[]::new));
+      update.execute();
+      connection.commit();
+    }
+    return "written";
+  }
+
+  private String once(String name, Duration period, String value) throws SQLException {
+    boolean ran =
+        locks.once(
+            name,
+            period,
+            own -> {
+              if (value.equals("fail")) {
+                throw new UnsupportedOperationException();
+              }
+              write(own, value);
+            });
+    return ran ? "ran" : "skipped";
+  }
+
+  private String lead(String name, LockOptions options) {
+    var thread =
+        new Thread(
+            new FutureTask<>(
+                () -> {
+                  locks.lead(name, options, this::work);
+                  return null;
+                }));
+    thread.setDaemon(true);
+    thread.start();
+    return "started";
+  }
+
+  private void work(Lease own) throws InterruptedException {
+    lease = own;
+    isWorking = true;
+    try {
+      Thread.sleep(Long.MAX_VALUE);
+    } finally {
+      isWorking = false;
+    }
+  }
+
+  private static Duration time(String milliseconds) {
+    return Duration.ofMillis(Long.parseLong(milliseconds));
+  }
+
+  private static DataSource source() {
+    URI url = URI.create(URL);
+    var source = new PGSimpleDataSource();
+    source.setUrl("jdbc:postgresql://" + url.getHost() + ":" + url.getPort() + url.getPath());
+    source.setUser(url.getUserInfo());
+    source.setPrepareThreshold(0);
+    return source;
+  }
+
+  private static String redis(String command) throws IOException {
+    URI url = URI.create(System.getenv("REDIS_URL"));
+    try (var socket = new Socket(url.getHost(), url.getPort())) {
+      socket.getOutputStream().write((command + "\r\n").getBytes(UTF_8));
+      return new BufferedReader(new InputStreamReader(socket.getInputStream(), UTF_8)).readLine();
+    }
+  }
+
+  /**
+   * Has SIGUSR2 interrupt this thread. The JVM leaves that signal alone if _JAVA_SR_SIGNUM names
+   * another one. The compiler warns of every direct use of sun.misc.
+   */
+  private static void interruptOnSignal() throws ReflectiveOperationException {
+    Class<?> signal = Class.forName("sun.misc.Signal");
+    Class<?> handler = Class.forName("sun.misc.SignalHandler");
+    var interrupt =
+        MethodHandles.lookup()
+            .bind(Thread.currentThread(), "interrupt", MethodType.methodType(void.class));
+    signal
+        .getMethod("handle", signal, handler)
+        .invoke(
+            null,
+            signal.getConstructor(String.class).newInstance("USR2"),
+            MethodHandleProxies.asInterfaceInstance(
+                handler, MethodHandles.dropArguments(interrupt, 0, signal)));
+  }
+}

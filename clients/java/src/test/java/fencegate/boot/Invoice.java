@@ -1,0 +1,10 @@
+package fencegate.boot;
+
+import jakarta.persistence.Entity;
+import jakarta.persistence.Id;
+
+@Entity
+public class Invoice {
+  @Id int id;
+  String paidBy;
+}

@@ -1,0 +1,112 @@
+package fencegate.boot;
+
+import static fencegate.Fixtures.*;
+import static org.junit.jupiter.api.Assertions.*;
+
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import javax.sql.DataSource;
+import net.javacrumbs.shedlock.core.LockProvider;
+import net.javacrumbs.shedlock.provider.jdbctemplate.JdbcTemplateLockProvider;
+import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.boot.WebApplicationType;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
+import org.springframework.transaction.annotation.EnableTransactionManagement;
+
+/** An application with JPA and ShedLock, whose job outlasts lockAtMostFor. */
+class SpringBootTest {
+  @EnableAutoConfiguration
+  @Import(Billing.class)
+  static class Application {
+    @Bean
+    LockProvider lockProvider(DataSource source) {
+      return new JdbcTemplateLockProvider(source);
+    }
+  }
+
+  @EnableSchedulerLock(defaultLockAtMostFor = "1m", order = 1)
+  @EnableTransactionManagement(order = 2)
+  static class LockOutside {}
+
+  @EnableSchedulerLock(defaultLockAtMostFor = "1m", order = 2)
+  @EnableTransactionManagement(order = 1)
+  static class TransactionOutside {}
+
+  private static ConfigurableApplicationContext start(Class<?>... parts) {
+    return new SpringApplicationBuilder(Application.class)
+        .sources(parts)
+        .web(WebApplicationType.NONE)
+        .properties("spring.datasource.url=" + URL, "spring.main.banner-mode=off")
+        .run();
+  }
+
+  @BeforeEach
+  void createTables() throws Exception {
+    sql(
+        """
+        drop table if exists invoice, shedlock;
+        create table invoice (id int primary key, paid_by text);
+        insert into invoice values (7, null);
+        create table shedlock (name text primary key, lock_until timestamp, locked_at timestamp,
+                               locked_by text)""");
+  }
+
+  /** Stalls one run until another one has paid. Returns the error of the first, or null. */
+  private static Throwable overrun(Billing billing) throws Exception {
+    var hasRead = new CompletableFuture<Void>();
+    var result = new CompletableFuture<String>();
+    var stalled =
+        inThread(
+            () -> {
+              billing.bill(
+                  () -> {
+                    hasRead.complete(null);
+                    return result.join();
+                  });
+              return null;
+            });
+    eventually(() -> hasRead.isDone() || stalled.isDone());
+    eventually(
+        () -> {
+          billing.bill(() -> "successor");
+          return sql("select paid_by from invoice") != null;
+        });
+    result.complete("stalled");
+    try {
+      stalled.get();
+      return null;
+    } catch (ExecutionException e) {
+      return e.getCause();
+    }
+  }
+
+  @Test
+  void withoutFencegateTheStalledRunOverwritesItsSuccessor() throws Exception {
+    try (var application = start(LockOutside.class)) {
+      assertNull(overrun(application.getBean(Billing.class)));
+    }
+    assertEquals("stalled", sql("select paid_by from invoice"));
+  }
+
+  @ParameterizedTest
+  @ValueSource(classes = {LockOutside.class, TransactionOutside.class})
+  void withFencegateItIsRefused(Class<?> order) throws Exception {
+    try (var application = start(order, Fencing.class)) {
+      Billing billing = application.getBean(Billing.class);
+      Throwable error = overrun(billing);
+      assertEquals("successor", sql("select paid_by from invoice"));
+      assertNotNull(lossIn(error), String.valueOf(error));
+      billing.bill(() -> "next");
+      assertEquals("next", sql("select paid_by from invoice"));
+      assertFalse(isHeld("billing"));
+    }
+  }
+}
