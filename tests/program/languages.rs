@@ -75,7 +75,6 @@ const EXAMPLES: &[(&str, &str)] = &[
     (POSTGRES, "psql -X -f examples/pay.sql $DATABASE_URL"),
     (POSTGRES, "ruby examples/pay.rb"),
     (POSTGRES, "pay/program"),
-    (JDBC, "java -cp .:/usr/share/java/postgresql.jar Pay"),
 ];
 
 /// Copies and compiles all programs.

@@ -14,12 +14,6 @@ use crate::{
 
 const PAGE: &str = include_str!("../../../docs/external-locks.md");
 
-/// The statement with which ShedLock acquires a lock, if it uses the time of the database.
-const SHEDLOCK_ACQUIRE: &str = "insert into shedlock (name, lock_until, locked_at, locked_by)
-    values ('billing', timezone('utc', current_timestamp) + interval '100 ms', timezone('utc', current_timestamp), 'OWNER')
-    on conflict (name) do update set lock_until = excluded.lock_until, locked_at = excluded.locked_at, locked_by = 'OWNER'
-    where shedlock.lock_until <= timezone('utc', current_timestamp) returning true";
-
 /// What the page leaves to the reader: a name, and work that lasts until there is a file.
 const PYTHON_START: &str = "
 import os, sys, time
@@ -138,51 +132,9 @@ async fn etcd_mutex_in_go() {
 }
 
 #[tokio::test]
-async fn curator() {
-    let (backend, mut session, terminal) = unpaid_invoice().await;
-    let server = ZooKeeper::start().await;
-    let example = include_str!("../../../examples/external_locks/FencedMutex.java");
-    fs::write(terminal.file("FencedMutex.java"), example).unwrap();
-    let main = include_str!("external_locks/Main.java");
-    fs::write(terminal.file("Main.java"), main).unwrap();
-    let (java, class_path) = installed_programs::java_with_curator();
-    let driver = "/usr/share/java/postgresql.jar";
-    installed_programs::require(driver.as_ref(), "libpostgresql-jdbc-java");
-    let database = backend.url.replace("postgres://postgres@", "jdbc:postgresql://");
-    terminal.run(&format!("javac -cp {class_path} *.java"));
-    let program = format!(
-        "{} -XX:TieredStopAtLevel=1 -XX:-UsePerfData -cp .:{class_path}:{driver} Main {} '{database}?user=postgres'",
-        java.display(),
-        server.endpoint()
-    );
-    assert_stalled_holder_is_refused(&program, &terminal, &mut session).await;
-}
-
-#[tokio::test]
-async fn shedlock() {
-    let (backend, mut first, _) = unpaid_invoice().await;
-    let mut second = backend.session().await;
-    let create = "create table shedlock (name varchar(64) primary key, lock_until timestamp not null,
-        locked_at timestamp not null, locked_by varchar(255) not null)";
-    first.must(create).await;
-    let take = |owner| blocks("sql")[0].replace("$1", &format!("'{owner}'"));
-
-    first.until(&SHEDLOCK_ACQUIRE.replace("OWNER", "first")).await;
-    let token = first.text(&take("first")).await.parse().unwrap();
-    second.until(&SHEDLOCK_ACQUIRE.replace("OWNER", "second")).await;
-    let next = second.text(&take("second")).await.parse().unwrap();
-    // The lock is lost, so a late call changes nothing.
-    assert_eq!(first.run(&take("first")).await, Ok(0));
-    first.begin("read committed").await;
-    assert_eq!(first.enter("billing", &token).await, Err("ZF001".into()));
-    second.begin("read committed").await;
-    assert_eq!(second.enter("billing", &next).await, Ok(true));
-}
-
-#[tokio::test]
 async fn advisory_lock() {
     let (backend, mut first, _) = unpaid_invoice().await;
-    let (lock, take) = blocks("sql")[1].split_once('\n').unwrap();
+    let (lock, take) = blocks("sql")[0].split_once('\n').unwrap();
     first.must(lock).await;
     let token = first.text(take).await.parse().unwrap();
     // The program does not notice that the connection with the lock breaks, and writes through another one.
