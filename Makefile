@@ -52,7 +52,7 @@ test-failover: ## Fail over a Patroni cluster under load, and measure the outage
 	@$(BUILD)
 	@tests/failover/failover.py target/debug/fencegate $(CASES)
 
-test-clients: test-python test-node test-behaviour ## Run the next three targets
+test-clients: test-python test-node test-java test-behaviour ## Run the next four targets
 
 test-python: program ## Run the tests and linters of the client for Python
 	@tools/install-dependencies gateways
@@ -63,9 +63,17 @@ test-node: program node-client ## Run the tests and linters of the client for No
 	@clients/servers.py npm --prefix clients/typescript test --silent
 	@npm --prefix clients/typescript run --silent lint
 
+test-java: ## Run the tests, lints and the table of situations of the client for Java
+	@tools/test-java
+
 test-behaviour: program clients ## Run one table of situations with the clients for Rust, Python and Node.js
 	@cargo build --quiet --all-features --example behaviour
 	@clients/servers.py $(PYTHON) clients/behaviour/run.py
+
+test-counter: program clients ## Let paused workers of all clients increment one counter
+	@cargo build --quiet --all-features --example behaviour
+	@tools/test-java build
+	@clients/servers.py $(PYTHON) clients/behaviour/counter.py
 
 test-gateway-clients: program clients ## Run that table through two gateways, on etcd and on ZooKeeper
 	@tools/install-dependencies gateways
