@@ -1,4 +1,6 @@
-/** Builds `dist`: an ES module, and the same in CommonJS for loaders that cannot require one, such as Jest's. */
+/**
+ * Builds `dist`: an ES module, and the same in CommonJS for loaders that cannot require one, such as Jest's.
+ */
 import { execFileSync, execSync } from 'node:child_process'
 import { chmodSync, copyFileSync, existsSync, rmSync, writeFileSync } from 'node:fs'
 

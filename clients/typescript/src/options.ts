@@ -4,7 +4,9 @@ import { basename } from 'node:path'
 import { warn } from './errors.ts'
 
 export interface ClientOptions {
-  /** The URL of a gateway, or of several. Leases then come from its lock service, such as etcd or ZooKeeper. */
+  /**
+   * The URL of a gateway, or of several. Leases then come from its lock service, such as etcd or ZooKeeper.
+   */
   gateway?: string | URL | readonly (string | URL)[] | undefined
   apiKey?: string | undefined
   /** For `https`: the authority of the gateway's certificate, and the client's own certificate, as PEM. */

@@ -1,4 +1,7 @@
-/** Leases of the `fencegate run` processes around this one. A job that locks their fence would wait for itself. */
+/**
+ * Leases of the `fencegate run` processes around this one. A job that locks their fence would wait for
+ * itself.
+ */
 import { LockHeld } from './errors.ts'
 import type { Waiter } from './line.ts'
 import { isToken, type Fence, type Grant, type LeaseProvider, type LeaseRequest } from './provider.ts'

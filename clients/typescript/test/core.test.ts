@@ -161,7 +161,7 @@ test('a second copy of the package shares errors and the guard', async () => {
   await second.close()
 })
 
-test('on an older schema released calls work, and the others name the command that upgrades it', async (t) => {
+test('on an older schema released calls work, and the others name migrate', async (t) => {
   const database = `old_${process.pid}`
   await other.query(`create database ${database}`)
   const address = url.replace(/\w+$/, database)
@@ -173,7 +173,8 @@ test('on an older schema released calls work, and the others name the command th
   const pool = new pg.Pool({ connectionString: address })
   const locks = new Client(pool)
   await pool.query(`set search_path = fencegate;
-    drop function revision, renew_many, acquire_slot, enter_session, leave_session cascade; reset search_path`)
+    drop function revision, renew_many, acquire_slot, enter_session, leave_session cascade;
+    reset search_path`)
   await locks.lock('old', { ttl: 1500 }, async (lease) => {
     await pool.query('do $$ begin create table written (); end $$')
     const isRenewed = "select from fencegate.fences where expires_at > granted_at + interval '2 s'"

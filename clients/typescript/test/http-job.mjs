@@ -1,4 +1,5 @@
-// The job that tools/test-http-client asks for: make test-http-client CLIENT='node clients/typescript/test/http-job.mjs'
+// The job that tools/test-http-client asks for: make test-http-client CLIENT='node
+// clients/typescript/test/http-job.mjs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client, LeaseLost } from 'fencegate'
 

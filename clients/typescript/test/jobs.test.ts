@@ -147,7 +147,7 @@ test('status and history show holders, outcomes and refused writes', async (t) =
 })
 
 // Last, because the restart closes the connections of this file.
-test('three candidates are paused, killed, cut off and restarted, and token numbers never fall', async (t) => {
+test('token numbers never fall among candidates that are paused, killed and cut off', async (t) => {
   await other.query('drop table if exists term; create table term (id serial, number bigint, pid int)')
   const source = `
     const stop = new AbortController()

@@ -9,8 +9,9 @@ import type { ClientOptions } from '../options.ts'
 type Lane = 'acquire' | 'renew' | 'release' | 'wait'
 
 /**
- * How many connections each kind of request has to a gateway. Further requests wait their turn. A request that
- * waits for a lock keeps its connection, so these have no limit: a waiter for one fence would delay another.
+ * How many connections each kind of request has to a gateway. Further requests wait their turn. A request
+ * that waits for a lock keeps its connection, so these have no limit: a waiter for one fence would delay
+ * another.
  */
 const LANES: Record<Lane, number> = { acquire: 16, renew: 16, release: 16, wait: Infinity }
 const CONNECT_TIMEOUT = 5000

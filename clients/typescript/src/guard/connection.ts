@@ -127,7 +127,9 @@ class GuardedConnection {
     }
   }
 
-  /** The server closes a connection that still writes under a lost lease. The program gets LeaseLost for that. */
+  /**
+   * The server closes a connection that still writes under a lost lease. The program gets LeaseLost for that.
+   */
   #explainBreak(query: Submittable, leases: readonly Lease[]): void {
     const handleError = query.handleError.bind(query)
     query.handleError = (error, connection) => {

@@ -138,7 +138,9 @@ export class Guard {
     return this.#endTransaction(outcome, 'rollback')
   }
 
-  /** @param otherwise Runs the statement behind a pooler, where the next transaction may have another session. */
+  /**
+   * @param otherwise Runs the statement behind a pooler, where the next transaction may have another session.
+   */
   async #inSession(
     statement: Statement,
     leases: readonly Lease[],
@@ -242,7 +244,7 @@ function warnOfCommit([lease]: readonly Lease[]): void {
   if (hasWarned) return
   hasWarned = true
   warn(
-    `a statement under the lock "${lease?.name}" spans several transactions, and its token was checked only at the ` +
-      'start: connect without a pooler and run `npx fencegate migrate`, or protect its tables',
+    `a statement under the lock "${lease?.name}" spans several transactions, and its token was checked ` +
+      'only at the start: connect without a pooler and run `npx fencegate migrate`, or protect its tables',
   )
 }

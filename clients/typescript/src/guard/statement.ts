@@ -82,7 +82,9 @@ export class Statement {
     )?.[1]
   }
 
-  /** Whether it can share a round trip with the guard's calls, and the server skips it if one of these fails. */
+  /**
+   * Whether it can share a round trip with the guard's calls, and the server skips it if one of these fails.
+   */
   get isPipelined(): boolean {
     if (this.#words?.length !== 1 || this.#words[0] === 'copy' || this.#query.rows) return false
     return this.isPlain || this.#isExtended

@@ -1,6 +1,6 @@
 /**
- * The messages between node-postgres and the server. The guard sends statements of its own around those of the
- * program, and the driver never sees their answers.
+ * The messages between node-postgres and the server. The guard sends statements of its own around those of
+ * the program, and the driver never sees their answers.
  *
  * The driver submits its next statement when it gets ReadyForQuery. The wire keeps that message back until
  * `finish`, so the driver's own queue keeps all statements in order.
@@ -60,7 +60,9 @@ export interface WireListener {
 }
 
 export class Wire {
-  /** I: no transaction is open. T: one is. E: one is, and has failed. Undefined until the server has said so. */
+  /**
+   * I: no transaction is open. T: one is. E: one is, and has failed. Undefined until the server has said so.
+   */
   status: string | undefined
   isBroken = false
   readonly #connection: Connection

@@ -6,9 +6,12 @@ import { arrayOf } from './connections.ts'
 
 const ENTER = `select count(*) from unnest($1::text::text[], $2::text::text[]) held(fence, token)
   where fencegate.enter(fence, token)`
-/** Outside a transaction block, the end of `enter` has given the fence up. Postgres cannot tell before that. */
+/**
+ * Outside a transaction block, the end of `enter` has given the fence up. Postgres cannot tell before that.
+ */
 const IS_ENTERED = `select case
-  when string_to_array(current_setting('fencegate.token', true), ' ') && string_to_array($1, ' ') then 'T' end`
+  when string_to_array(current_setting('fencegate.token', true), ' ') && string_to_array($1, ' ')
+  then 'T' end`
 
 /** Shows the tokens in the open transaction `tx`. */
 export async function enter(tx: Transaction, fences: readonly Fence[]): Promise<void> {

@@ -91,8 +91,8 @@ export class PostgresLeases implements LeaseProvider {
       await renew?.()
       if (number !== undefined && BigInt(number) <= BigInt(current ?? 0)) {
         throw new LeaseLost(
-          `the number ${number} of the lock "${name}" is not above that of its last token, ${current}: acquire ` +
-            'the lock again, or leave `number` out if its service has lost its count',
+          `the number ${number} of the lock "${name}" is not above that of its last token, ` +
+            `${current}: acquire the lock again, or leave number out if its service has lost its count`,
         )
       }
       const [token] = await ask('select fencegate.take($1, $2, $3, $4, $5, label => $6, nonce => $7)', [
@@ -194,7 +194,8 @@ export class PostgresLeases implements LeaseProvider {
       await release({ failed: true }).catch(() => release({}))
       const names = fences.map(({ name }) => name).join(', ')
       throw new TypeError(
-        `a transaction was still open when the lock "${names}" ended, and was rolled back: commit it inside the lock`,
+        `a transaction was still open when the lock "${names}" ended, and was rolled back: ` +
+          `commit it inside the lock`,
         { cause: error },
       )
     }
@@ -209,13 +210,14 @@ function acquisition(
   const pause = 'extract(epoch from pause)::float8 * 1000 as pause'
   const values = [`${ttl} ms`, label, nonce, String(waits)]
   if (limit !== undefined) {
-    const text = `select token, ${pause}, fence from fencegate.acquire_slot($1, $6, $2, $3, $4, $5::text::bool)`
+    const text = `select token, ${pause}, fence
+      from fencegate.acquire_slot($1, $6, $2, $3, $4, $5::text::bool)`
     return { text, values: [names[0] ?? '', ...values, String(limit)], lane: 'acquire' }
   }
   // Older schemas have no `once`.
   const reservation = once === undefined ? [] : [`${once} ms`]
-  const text = `select array_to_string(tokens, ' '), ${pause}
-    from fencegate.acquire_many($1::text::text[], $2, $3, $4, $5::text::bool${once ? ', once => $6' : ''})`
+  const text = `select array_to_string(tokens, ' '), ${pause} from fencegate.acquire_many(
+    $1::text::text[], $2, $3, $4, $5::text::bool${once ? ', once => $6' : ''})`
   return { text, values: [arrayOf(names), ...values, ...reservation], lane: 'acquire' }
 }
 
@@ -228,7 +230,8 @@ function forEach(fences: readonly Fence[], condition: string): Question {
   const [only] = fences
   // Programs can tell their driver to return booleans in another form.
   if (only && fences.length === 1) {
-    const text = `select case when ${condition} then 'yes' end from (select $1::text, $2::text) held(fence, token)`
+    const text = `select case when ${condition} then 'yes' end
+      from (select $1::text, $2::text) held(fence, token)`
     return { text, values: [only.name, only.token], lane: 'release' }
   }
   const text = `select case when bool_and(${condition}) then 'yes' end

@@ -1,4 +1,6 @@
-/** Wakes a waiter when Postgres says that its fence was released. Waiters poll as well, so a loss is harmless. */
+/**
+ * Wakes a waiter when Postgres says that its fence was released. Waiters poll as well, so a loss is harmless.
+ */
 import { createHash } from 'node:crypto'
 import { now } from '../clock.ts'
 import { ignore } from '../errors.ts'

@@ -10,7 +10,8 @@ const MAX_PENDING_TOKENS = 1000
 
 /** A lease of several fences names all of them. Those whose token is still current are left out. */
 const REPORT = `select fencegate.record_rejections('guard', array_agg($1::text), array_agg(r.fence),
-    array_agg('stale'::text), array_agg(r.presented), array_agg(f.number), array_agg(0::bigint), array_agg(r.count))
+    array_agg('stale'::text), array_agg(r.presented), array_agg(f.number),
+    array_agg(0::bigint), array_agg(r.count))
   from unnest($2::text::text[], $3::text::bigint[], $4::text::bigint[]) r(fence, presented, count)
   join fencegate.fences f on f.name = r.fence and (f.number <> r.presented or not f.held)`
 

@@ -37,8 +37,8 @@ export class Renewals {
     batch.timeout = Math.min(batch.timeout, timeout)
     const result = await renewed
     if (result?.places.has(place)) return result.sentAt
-    // The batch skips rows that are locked, so only this answer says that a lease is over. Its wait for the row
-    // must not delay other renewals.
+    // The batch skips rows that are locked, so only this answer says that a lease is over. Its wait for the
+    // row must not delay other renewals.
     const values = [fence.name, fence.token]
     const { row, sentAt } = await this.#connections.ask({
       text: RENEW,

@@ -12,7 +12,8 @@ export async function migrate(connection: Connection): Promise<void> {
   await connection.query('commit')
   // The script says by a notice that it has changed nothing.
   const unchanged = notices.find((notice) => !isWarning(notice))
-  // It renews a protection only if it gets the table's lock at once. The procedure waits, and names what is left.
+  // It renews a protection only if it gets the table's lock at once. The procedure waits, and names what is
+  // left.
   const isLeftOver = ({ message, hint }: Notice) => `${message} ${hint}`.includes('renew_protections')
   const ofScript = notices.splice(0).filter((notice) => isWarning(notice) && !isLeftOver(notice))
   try {
