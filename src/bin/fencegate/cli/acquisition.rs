@@ -190,9 +190,14 @@ impl Acquisition<'_> {
             if self.backend.is_short_of_connections() && begun.elapsed() < SILENT_WAIT_IN_SHORTAGE {
                 continue;
             }
-            // An error here may be temporary; the acquisition reports those that are not.
-            let Ok(Some(status)) = self.backend.fence(fence).await else {
-                continue;
+            let status = match self.backend.fence(fence).await {
+                Ok(Some(status)) => status,
+                Ok(None) => continue,
+                // The acquisition reports the error. More questions would add to the load of a slow server.
+                Err(_) => {
+                    tokio::time::sleep(LONGEST_OUTAGE_PAUSE).await;
+                    continue;
+                }
             };
             return match (&status.holder, status.info.reserved_for_ms) {
                 (Some(holder), _) => {
