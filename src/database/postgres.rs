@@ -39,6 +39,9 @@ pub(crate) const POOL_MAX_IDLE_WITHOUT_PING: Duration = Duration::from_secs(1);
 /// SQLSTATE of functions that need a read committed transaction.
 const NOT_READ_COMMITTED: &str = "25000";
 
+/// SQLSTATE of a conflict above read committed.
+const SERIALIZATION_FAILURE: &str = "40001";
+
 /// Begins a transaction of fencegate's own. If this process is suspended in the middle, the server ends the
 /// session, so that no other process waits for its locks.
 const BEGIN_STATEMENT: &str =
@@ -465,7 +468,12 @@ pub(super) async fn committed<'q>(
     statement: impl FnOnce() -> Statement<'q>,
 ) -> Result<Vec<PgRow>, DatabaseError> {
     match rows {
-        Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some(NOT_READ_COMMITTED) => {
+        Err(sqlx::Error::Database(error))
+            if matches!(
+                error.code().as_deref(),
+                Some(NOT_READ_COMMITTED | SERIALIZATION_FAILURE)
+            ) =>
+        {
             run_read_committed(pool, statement()).await
         }
         rows => rows.map_err(DatabaseError::at_commit),

@@ -16,7 +16,7 @@
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt, future::BoxFuture};
 use tracing::Instrument;
 
 use super::{LeaseGrant, Locks};
@@ -112,6 +112,9 @@ impl AcquireOptions {
         Ok(())
     }
 }
+
+/// Undoes a request for a lease when it is dropped.
+type Undo = background_release::UndoGuard<BoxFuture<'static, ()>>;
 
 /// What a client asks for.
 #[derive(Debug, Clone)]
@@ -234,14 +237,34 @@ impl Locks {
         // Subscribe before asking, so that no release is missed in between.
         let mut notifications = self.fences.notifications(&request.nonce);
         let (mut has_warned, mut steps_aside) = (false, false);
+        // A request without an answer may still arrive. It is undone, unless this call gets its lease.
+        let (mut unanswered, mut lost_answer) = (None, None);
         loop {
             let sent = Moment::now();
             // The last request gives the place in the queue up.
             let is_last = give_up.has_passed();
             request.waits = (!options.wait.is_zero()).then_some(!is_last && !steps_aside);
-            let acquired = self.request_lease(request.clone(), options.nonce.is_none(), place.clone());
-            let advised = match unless_writers_remain(acquired.await.map(Some), give_up) {
+            let is_undone = options.nonce.is_none();
+            let (acquired, undo) = self
+                .request_lease(request.clone(), is_undone, place.clone())
+                .await;
+            let must_repeat = undo.is_some() && !is_last;
+            // The undoing of the newest request covers the earlier ones: they have the same nonce.
+            if let Some(earlier) = undo.and_then(|undo| unanswered.replace(undo)) {
+                earlier.disarm();
+            }
+            let advised = match unless_writers_remain(acquired.map(Some), give_up) {
+                // The connection may have gone silent, and a new one may work.
+                Err(error @ Error::Database(DatabaseError::OutcomeUnknown(_)))
+                    if must_repeat && lost_answer.is_none() =>
+                {
+                    lost_answer = Some(error);
+                    continue;
+                }
                 Ok(Some(Acquisition::Granted(fence, token))) => {
+                    if let Some(undo) = unanswered {
+                        undo.disarm();
+                    }
                     self.states.set_number(&fence, token.number);
                     let term = Term::new(sent, options.ttl);
                     return Ok(LeaseGrant { fence, token, term });
@@ -263,8 +286,10 @@ impl Locks {
                     }
                     Duration::ZERO
                 }
-                Err(error) => return Err(error),
+                // The second error would say that nothing was changed.
+                Err(error) => return Err(lost_answer.unwrap_or(error)),
             };
+            lost_answer = None;
             if is_last {
                 return Err(self.held(fence).await);
             }
@@ -288,19 +313,19 @@ impl Locks {
         }
     }
 
-    /// Asks the database for a lease. If the caller goes away, or the outcome is unknown, the request is undone, unless the caller repeats it.
+    /// Asks the database for a lease. With `is_undone`, a request that may have got one comes with its
+    /// [`Undo`], which also runs if the caller goes away.
     async fn request_lease(
         &self,
         request: AcquireRequest,
         is_undone: bool,
         place: Arc<QueuePlace>,
-    ) -> Result<Acquisition, Error> {
-        let undo =
-            is_undone.then(|| background_release::UndoGuard::new(self.clone().undo_request(request.clone())));
+    ) -> (Result<Acquisition, Error>, Option<Undo>) {
+        let undo = is_undone.then(|| Undo::new(self.clone().undo_request(request.clone()).boxed()));
         let fences = self.fences.clone();
         // Also if the caller goes away: the database would execute a dropped request all the same, perhaps only when the fence is free, and
         // after it was undone.
-        let (acquired, undo) = background_release::complete(async move {
+        background_release::complete(async move {
             let acquired = fences.acquire(&request).await;
             // A caller that repeats its request waits until then. Otherwise this one could acquire again, after the caller has released.
             drop(place);
@@ -317,12 +342,7 @@ impl Locks {
             };
             (acquired, undo)
         })
-        .await;
-        let acquired = acquired?;
-        if let Some(undo) = undo {
-            undo.disarm();
-        }
-        Ok(acquired)
+        .await
     }
 
     /// Repeats a request, which returns the same lease, and releases that.
