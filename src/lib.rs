@@ -120,3 +120,7 @@ const SPAN_TARGET: &str = "fencegate::traces";
 #[cfg(all(doctest, feature = "etcd", feature = "postgres"))]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/rust.md")]
+struct RustPage;

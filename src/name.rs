@@ -119,6 +119,14 @@ macro_rules! text {
             }
         }
 
+        impl TryFrom<String> for $name {
+            type Error = NameError;
+
+            fn try_from(text: String) -> Result<Self, NameError> {
+                text.parse()
+            }
+        }
+
         impl TryFrom<&$name> for $name {
             type Error = NameError;
 

@@ -37,6 +37,7 @@ mod module_order;
 mod moved_databases;
 mod names;
 mod notifications;
+mod older_schema;
 mod postgres_restarts;
 mod protected_tables;
 mod random_schedules;
