@@ -216,7 +216,7 @@ public final class Lease implements AutoCloseable {
   Lease begin() {
     outlived =
         Context.leases().stream()
-            .filter(lease -> lease.isReleased.get() && !lease.isStale)
+            .filter(lease -> lease.client == client && lease.isReleased.get() && !lease.isStale)
             .toList();
     Context.replace(Context.without(outlived));
     Context.replace(Context.with(List.of(this)));

@@ -247,6 +247,22 @@ class GuardTest {
   }
 
   @Test
+  void lockInAnotherDatabaseDoesNotStandInForALeaseThatHasEnded() throws Exception {
+    var lease = LOCKS.lock(fence);
+    var task =
+        lease.wrap(
+            () -> {
+              try (var other = new Fencegate(URL);
+                  var own = other.lock(name())) {
+                return assertThrows(LeaseLostException.class, () -> pay(connection, table, 1));
+              }
+            });
+    lease.close();
+    task.call();
+    assertEquals(List.of(), paid(table));
+  }
+
+  @Test
   void taskThatOutlivesItsLeaseWritesUnderALockOfItsOwn() throws Exception {
     var lease = LOCKS.lock(fence);
     var task =

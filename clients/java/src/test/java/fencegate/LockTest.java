@@ -57,6 +57,31 @@ class LockTest {
   }
 
   @Test
+  void serializableDefaultWorksBehindAPooler() throws Exception {
+    String url = jdbcUrl("PGBOUNCER_URL") + "&prepareThreshold=0";
+    inAllSessions(url, "set default_transaction_isolation = serializable");
+    try (var locks = new Fencegate(url)) {
+      assertTrue(locks.lock(List.of(fence, name()), NO_WAIT).release());
+    } finally {
+      inAllSessions(url, "reset default_transaction_isolation");
+    }
+  }
+
+  /** The pooler has three sessions, and each open transaction keeps one. */
+  private static void inAllSessions(String url, String command) throws Exception {
+    try (var pool = pool(url, 3);
+        Connection first = pool.getConnection();
+        Connection second = pool.getConnection();
+        Connection third = pool.getConnection()) {
+      for (String text : List.of("begin", command, "commit")) {
+        for (Connection connection : List.of(first, second, third)) {
+          execute(connection, text);
+        }
+      }
+    }
+  }
+
+  @Test
   void manyLeasesAreRenewedInBatches() throws Exception {
     try (var locks = new Fencegate(URL)) {
       var names = new ArrayList<String>();
