@@ -96,14 +96,15 @@ class ShedLockTest {
         };
     assertTrue(lock(new FencedLockProvider(LOCKS, stalling), SHORT, Duration.ZERO).isEmpty());
     assertEquals(1L, sql("select number from fencegate.fences where name = '%s' and held", name));
-    assertTrue(lock(plain, LONG, Duration.ZERO).isEmpty(), "the successor has lost its lock");
   }
 
   @Test
-  void lateUnlockLeavesTheSuccessorItsLock() throws Exception {
-    SimpleLock overrun = lock(fenced, SHORT, Duration.ZERO).orElseThrow();
-    awaitSuccessor();
-    overrun.unlock();
-    assertTrue(lock(plain, LONG, Duration.ZERO).isEmpty());
+  void lockThatItsProviderHasKeptAliveIsUnlocked() throws Exception {
+    LockProvider keeping = configuration -> lock(plain, LONG, Duration.ZERO);
+    SimpleLock lock =
+        lock(new FencedLockProvider(LOCKS, keeping), SHORT, Duration.ZERO).orElseThrow();
+    eventually(Deadline.after(SHORT)::hasPassed);
+    lock.unlock();
+    assertTrue(lock(plain, LONG, Duration.ZERO).isPresent());
   }
 }

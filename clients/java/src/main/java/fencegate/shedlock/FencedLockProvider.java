@@ -65,10 +65,7 @@ public final class FencedLockProvider implements LockProvider {
         lock = provider.lock(configuration).orElse(null);
         return lock != null;
       }
-      return isHeld();
-    }
 
-    private boolean isHeld() {
       return lock != null && ClockProvider.now().isBefore(end);
     }
 
@@ -79,10 +76,10 @@ public final class FencedLockProvider implements LockProvider {
       return lock != null;
     }
 
-    /** Some providers would unlock the lock of the successor if this one has expired. */
+    /** Also after its time: a {@code KeepAliveLockProvider} extends the lock until this call. */
     @Override
     public void release() {
-      if (isHeld()) {
+      if (lock != null) {
         Fencegate.unguarded(lock::unlock);
       }
     }
