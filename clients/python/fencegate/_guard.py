@@ -13,6 +13,7 @@ _psycopg.py, _psycopg2.py and _asyncpg.py hook it into the drivers.
 from __future__ import annotations
 
 import functools
+import gc
 import importlib
 import weakref
 from abc import ABC, abstractmethod
@@ -77,6 +78,11 @@ def guard_connection(connection: Any, database: Database) -> None:
         raise TypeError(f"cannot guard a {type(connection).__name__}: use psycopg, psycopg2 or asyncpg")
 
 
+def instances(kind: type) -> list[Any]:
+    """Finds the objects of a class. No library lists the connections that the program has at present."""
+    return [referrer for referrer in gc.get_referrers(kind) if type(referrer) is kind]
+
+
 class Guard(ABC):
     """The guard of one statement. Each driver has a subclass."""
 
@@ -85,6 +91,7 @@ class Guard(ABC):
     def __init__(self, connection: Any, state: State) -> None:
         self.connection, self.state = connection, state
         self._leases: Sequence[Lease] = ()
+        self._preamble = ""
         # Whether the statement has a transaction of the guard's own.
         self._is_wrapped = False
         # Whether the session has adopted the tokens of an open transaction, along with its own.
@@ -149,7 +156,9 @@ class Guard(ABC):
         self._leases = await self._leases_of_database()
         if not self._leases or (statement := classify(text())).is_control:
             yield
-        elif statement.spans_transactions or (
+            return
+        self._preamble = statement.preamble
+        if statement.spans_transactions or (
             statement.is_procedure and self.is_autocommit() and await self._has_session()
         ):
             async with self._session():
@@ -179,6 +188,8 @@ class Guard(ABC):
     async def _enter(self) -> None:
         """Enters the fences in the present transaction, or raises LeaseLost."""
         was_marked = self.is_marked()
+        if self._preamble and not (was_marked or self.is_autocommit()):
+            await self.execute(self._preamble)  # Entering takes the snapshot. The script repeats it.
         for lease in self._leases:
             if lease.tokens not in self.state.entered and not await self._try_enter(lease):
                 await self._ask(_ENTER, lease)

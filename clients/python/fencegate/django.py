@@ -15,7 +15,7 @@ from django.http import HttpResponse
 from ._connection import CONNECTION_DEFAULTS, BlockingConnection, Connection
 from ._context import held
 from ._database import Database
-from ._guard import guard_connection, replace_method
+from ._guard import guard_connection, instances, replace_method
 from ._route import Refusal, Route
 
 if TYPE_CHECKING:
@@ -86,7 +86,8 @@ def guard_alias(alias: str) -> Database:
     if alias not in _databases:
         _databases[alias] = GuardedAlias(alias)
         _hook(connections[alias].__class__)
-        _guard(connections[alias])
+        for wrapper in (connections[alias], *instances(connections[alias].__class__)):  # Of all threads.
+            _guard(wrapper)
     return _databases[alias]
 
 
@@ -134,7 +135,7 @@ class GuardedAlias(Database):
 
 
 def _guard(connection: Any, **_: Any) -> None:
-    if connection.connection is not None and connection.alias in _databases:
+    if getattr(connection, "alias", None) in _databases and connection.connection is not None:
         guard_connection(connection.connection, _databases[connection.alias])
 
 

@@ -8,12 +8,13 @@ from typing import Any
 from sqlalchemy import event, exc
 from sqlalchemy.engine import Connection as EngineConnection
 from sqlalchemy.engine import Engine
+from sqlalchemy.pool.base import _ConnectionFairy
 
 from ._connection import AsyncpgConnection, AsyncPsycopgConnection, BlockingConnection, Connection, in_loop
 from ._context import held
 from ._database import Database
 from ._errors import is_database_error
-from ._guard import guard_connection, states
+from ._guard import guard_connection, instances, states
 
 
 def guard_engine(engine: Any) -> Database:
@@ -33,19 +34,18 @@ class GuardedEngine(Database):
         self._engine = engine
         event.listen(engine, "checkout", self._guard)
         event.listen(engine, "before_cursor_execute", self._guard_older)
+        # The program may have checked connections out before it made the client.
+        for checkout in instances(_ConnectionFairy):
+            if getattr(checkout, "_pool", None) is engine.pool and checkout.dbapi_connection is not None:
+                self._guard(checkout.dbapi_connection)
 
     def _guard(self, connection: Any, *_: object) -> None:
         guard_connection(self._engine.dialect.get_driver_connection(connection), self)
 
-    def _guard_older(self, connection: EngineConnection, cursor: Any, *_: object) -> None:
-        """The program may have checked the connection out before it made the client."""
-        driver = connection.connection.driver_connection
-        if (leases := held()) and driver not in states:
-            guard_connection(driver, self)
-            if self._engine.driver == "psycopg2":  # This cursor is still of its unguarded class.
-                for lease in leases:
-                    if self.is_same(lease._database):
-                        lease.enter(driver)
+    def _guard_older(self, connection: EngineConnection, *_: object) -> None:
+        """The search above misses connections after `gc.freeze`, and those of a pool that was replaced."""
+        if held() and connection.connection.driver_connection not in states:
+            self._guard(connection.connection.dbapi_connection)
 
     def _open(self) -> Connection:
         if not self._engine.dialect.is_async:

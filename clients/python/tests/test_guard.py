@@ -12,7 +12,7 @@ from typing import Any
 import psycopg
 import pytest
 import sqlalchemy as sa
-from conftest import URL
+from conftest import URL, eventually
 from support import Sql, Steal, command, make_engine, new_database, pay, python
 from test_django import Invoice
 from test_django import connection as django_connection
@@ -37,8 +37,9 @@ def engine(request: pytest.FixtureRequest) -> Iterator[Any]:
     ("text", "statement"),
     [
         ("/* a */ SET transaction read only; -- b\n lock table a;", Statement(is_control=True)),
-        ("set a = ';'; update a set b = 1", Statement()),
-        ("set a = 'b'';'; commit; update a set b = 1", Statement(spans_transactions=True)),
+        ("set a = ';'; update a set b = 1", Statement(preamble="set a = ';'; ")),
+        ("set a = %s; update a set b = 1", Statement()),
+        ("show 'b'';'; commit; update a set b = 1", Statement(spans_transactions=True)),
         (b"(select ';commit', \"; end\", $a$; end; $$ $a$, e'\\';end') ;", Statement(is_query=True)),
         ("select a$b$; commit; delete from a; select 1 c$b$", Statement(spans_transactions=True)),
         ("select 1 --'\r; commit; delete from a --'", Statement(spans_transactions=True)),
@@ -61,6 +62,22 @@ def test_set_transaction_and_lock_table_come_before_the_snapshot(engine: Any, fe
         sql("update invoice set paid = true where id = 1")
         assert connection.exec_driver_sql(PAID).scalar() == 1
         assert connection.exec_driver_sql(f"select fencegate.is_guarded('{fence}')").scalar()
+
+
+@pytest.mark.parametrize("start", ["", "set transaction isolation level serializable;"])
+def test_script_locks_its_table_before_the_snapshot(engine: Any, fence: str, sql: Sql, start: str) -> None:
+    def commit_once_awaited(writer: psycopg.Connection[Any]) -> None:
+        eventually(lambda: sql("select count(*) from pg_locks where not granted"))
+        writer.commit()
+
+    script = f"{start} lock table invoice; update invoice set paid = true where id = 1 + ({PAID})"
+    engine = engine.execution_options(isolation_level="REPEATABLE READ")
+    with ThreadPoolExecutor() as threads, psycopg.connect(URL) as writer:
+        writer.execute("update invoice set paid = true where id = 5")
+        threads.submit(commit_once_awaited, writer)
+        with Client(engine).lock(fence), engine.begin() as connection:
+            connection.exec_driver_sql(script)
+    assert sql("select array_agg(id order by id) from invoice where paid") == [2, 5]
 
 
 @pytest.mark.parametrize("url", [URL, os.environ["PGBOUNCER_URL"]], ids=["direct", "PgBouncer"])

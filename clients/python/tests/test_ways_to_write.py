@@ -21,13 +21,14 @@ import pytest
 import sqlalchemy as sa
 from conftest import URL, eventually
 from psycopg import sql as compose
+from psycopg2 import extensions
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
-from support import make_engine
+from support import make_engine, python
 from test_django import connection as django_connection
 from test_django import transaction as django_transaction
 
-from fencegate import Client, LeaseLost
+from fencegate import Client, LeaseLost, unguarded
 
 INSERT = "insert into written values (1)"
 COPY = "copy written from stdin"
@@ -42,11 +43,13 @@ OBJECTS = """
         as $$ begin commit; insert into written values (1); commit; end $$"""
 RESET = """
     delete from written; drop table if exists made; drop index if exists made_index;
-    refresh materialized view refreshed with no data"""
+    refresh materialized view refreshed with no data;
+    select lo_unlink(oid) from pg_largeobject_metadata; select lo_from_bytea(7, 'old')"""
 CHANGES = """
     select (select count(*) from written) + (to_regclass('made') is not null)::int
            + (to_regclass('made_index') is not null)::int
-           + (select relispopulated::int from pg_class where relname = 'refreshed')"""
+           + (select relispopulated::int from pg_class where relname = 'refreshed')
+           + (array(select lo_get(oid) from pg_largeobject_metadata) <> '{old}')::int"""
 
 STATEMENTS = {
     "insert": INSERT,
@@ -64,6 +67,7 @@ STATEMENTS = {
 SCRIPTS = {
     "after a query": f"select 1; {INSERT}",
     "after set": f"set local work_mem = '5MB'; {INSERT}",
+    "after lock": f"lock table written; {INSERT}",
     "after commit": f"select 1; commit; {INSERT}",
     "after a hidden commit": f"select ';--', $a$ ' $a$, e'\\''; /* ; */ commit; {INSERT}",
     "own transaction": f"begin; {INSERT}; commit",
@@ -109,6 +113,16 @@ def with_connection(connection: Any) -> None:
         cursor.execute(INSERT)
 
 
+class OwnLargeObject(extensions.lobject):
+    def own_method(self) -> None:
+        self.close()
+
+
+def opened_before_the_lock(connection: Any) -> Any:
+    with unguarded():
+        return connection.lobject(7, "w")
+
+
 PSYCOPG: dict[str, Way] = {
     "connection.execute": lambda c: c.execute(query=INSERT),
     "prepared": lambda c: c.execute(INSERT, prepare=True),
@@ -134,6 +148,20 @@ PSYCOPG2: dict[str, Way] = {
     "copy_expert": lambda c: c.cursor().copy_expert(COPY, io.StringIO("1\n")),
     "server cursor": server_cursor,
     "with connection": with_connection,
+    "plain cursor": lambda c: c.cursor(cursor_factory=extensions.cursor).execute(INSERT),
+    "constructed cursor": lambda c: extensions.cursor(c).execute(INSERT),
+    "new cursor class": lambda c: type("Cursor", (extensions.cursor,), {})(c).execute(INSERT),
+}
+# psycopg2 allows them only in a transaction.
+LARGE_OBJECTS: dict[str, Way] = {
+    "new large object": lambda c: c.lobject(),
+    "imported large object": lambda c: c.lobject(new_file=__file__),
+    "constructed large object": lambda c: extensions.lobject(c),
+    "large object of another class": lambda c: c.lobject(0, "w", 0, None, OwnLargeObject).own_method(),
+    "write to a large object": lambda c: c.lobject(7, "w").write("new"),
+    "write to an open large object": lambda c: opened_before_the_lock(c).write("new"),
+    "truncate an open large object": lambda c: opened_before_the_lock(c).truncate(),
+    "unlink an open large object": lambda c: opened_before_the_lock(c).unlink(),
 }
 
 
@@ -262,7 +290,8 @@ def test_sqlalchemy(judge: Judge, driver: str, autocommit: bool) -> None:
 
     for name, text in statements(autocommit=autocommit).items():
         judge.run(locks, name, lambda: by_engine(text))  # noqa: B023
-    for name, way in (PSYCOPG if driver == "psycopg" else PSYCOPG2).items():
+    ways = PSYCOPG if driver == "psycopg" else PSYCOPG2 | ({} if autocommit else LARGE_OBJECTS)
+    for name, way in ways.items():
         judge.run(locks, name, lambda: by_driver(way))  # noqa: B023
     judge.run(locks, "session", by_session)
     engine.dispose()
@@ -326,6 +355,33 @@ def test_django(judge: Judge, autocommit: bool) -> None:
     for name, way in ways.items():
         judge.run(locks, name, lambda: write(way))  # noqa: B023
     assert judge.faults == []
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_driver_connection_that_is_older_than_the_client(judge: Judge, driver: str) -> None:
+    engine = make_engine(driver)
+    with contextlib.closing(engine.raw_connection()) as connection:
+        cursor = connection.cursor()
+        judge.run(Client(engine), "cursor", lambda: (cursor.execute(INSERT), connection.commit()))
+    assert judge.faults == []
+
+
+def test_driver_connection_of_django_in_an_older_thread(judge: Judge) -> None:
+    program = f"""
+import concurrent.futures, django.conf, django.db, fencegate, psycopg
+options = psycopg.conninfo.conninfo_to_dict({URL!r})
+database = dict(ENGINE="django.db.backends.postgresql", NAME=options.pop("dbname"), OPTIONS=options)
+django.conf.settings.configure(DATABASES=dict(default=database))
+connection, thread = django.db.connection, concurrent.futures.ThreadPoolExecutor(1)
+thread.submit(lambda: connection.ensure_connection()).result()
+with fencegate.Client(connection).lock({judge.fence!r}) as lease:
+    lease.release()
+    write = lease.wrap(lambda: connection.connection.cursor().execute({INSERT!r}))
+    print(type(thread.submit(write).exception()).__name__)
+"""
+    judge.admin.execute(RESET)
+    assert python(program).communicate()[0] == "LeaseLost\n"
+    assert judge.admin.execute(CHANGES).fetchone() == (0,)
 
 
 def failed_commit(connection: Any) -> None:
