@@ -16,6 +16,8 @@ from ._threads import clock, in_thread
 IDLE_TIMEOUT = 2.0
 PING_INTERVAL = 10.0
 RECONNECT_PAUSE = 5.0
+# A waiter that listens polls less often. Its place in the queue outlasts the advised pause by 0.5 seconds.
+PAUSE_FACTOR, MAX_EXTRA_PAUSE = 5, 0.1
 
 
 class Listener:
@@ -26,6 +28,7 @@ class Listener:
         self._waiters: dict[str, Callable[[], None]] = {}
         self._running = threading.Lock()
         self._used = clock()
+        self._is_listening = False
 
     @contextmanager
     def subscribed(self, nonce: str, wake: Callable[[], None]) -> Iterator[None]:
@@ -43,19 +46,25 @@ class Listener:
         if self._running.acquire(blocking=False):
             in_thread(self._run, "fencegate listener")
 
+    def stretch(self, pause: float) -> float:
+        """Returns how long to pause. The server's advice is for waiters that get no notifications."""
+        return min(pause * PAUSE_FACTOR, pause + MAX_EXTRA_PAUSE) if self._is_listening else pause
+
     def _run(self) -> None:
         try:
             with closing(self._database.open()) as connection:
                 if not connection.is_direct:
                     return  # A pooler passes no notifications on. The thread is never started again.
                 connection.listen("fencegate", self._notify, REQUEST_TIMEOUT)
-                pinged = clock()
+                self._is_listening, pinged = True, clock()
                 while clock() < self._used + IDLE_TIMEOUT or self._waiters:
                     connection.receive(0.5)
                     if clock() > pinged + PING_INTERVAL:
                         connection.ask("select", None, REQUEST_TIMEOUT)
                         pinged = clock()
+                self._is_listening = False
         except Exception as error:
+            self._is_listening = False
             logger.info("waiting for locks without notifications: %s", message(error))
             time.sleep(RECONNECT_PAUSE)
         self._running.release()

@@ -76,7 +76,8 @@ class Postgres(LockService):
             if is_last:
                 raise self._lock_held(acquisition)
             listener.start()
-            acquisition.pause(pause)
+            # Two slots that are released at once notify the same waiter. The next one has to poll.
+            acquisition.pause(pause if acquisition.options.limit else listener.stretch(pause))
 
     def _ask(self, acquisition: Acquisition, *, waits: bool) -> tuple[Grant | None, float]:
         options = acquisition.options

@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 import urllib.parse
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -98,6 +99,30 @@ def test_fork_that_calls_no_hooks(fence: str) -> None:
     assert os.waitpid(child, 0)[1] == 0
     locks.lock(fence).acquire().release()
     assert len(network.connections) == 1
+
+
+@pytest.mark.parametrize("is_pooled", [False, True], ids=["direct", "PgBouncer"])
+def test_waiter_polls_less_only_while_it_listens(
+    fence: str, is_pooled: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses: list[float] = []
+    pause, advice = _acquisition.Acquisition.pause, 0.05
+    monkeypatch.setattr(_acquisition.Acquisition, "pause", lambda self, s: (pauses.append(s), pause(self, s)))
+    with Client(URL).lock(fence), ThreadPoolExecutor() as pool:
+        locks = Client(os.environ["PGBOUNCER_URL"] if is_pooled else URL)
+        assert isinstance(pool.submit(locks.lock(fence, wait=2).acquire).exception(), LockHeld)
+    assert max(pauses) <= advice if is_pooled else advice < max(pauses) <= advice + 0.1
+
+
+def test_first_waiter_gets_a_released_fence_and_leaves_the_queue(fence: str, sql: Sql) -> None:
+    ask = "select tokens[1] from fencegate.acquire_many(array[%s], nonce => %s)"
+    first, second = uuid.UUID(int=2), uuid.UUID(int=1)
+    with Client(URL).lock(fence):
+        assert [sql(ask, fence, nonce) for nonce in (first, second)] == [None, None]
+        sql("update fencegate.waiter set expires_at = now() + '1 min' where fence = %s", fence)
+    assert sql(ask, fence, second) is None
+    assert sql(ask, fence, first)
+    assert sql("select array_agg(nonce) from fencegate.waiter where fence = %s", fence) == [second]
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
