@@ -6,6 +6,7 @@
 create or replace function fencegate.release_idle(fence text, token text) returns boolean
     language plpgsql volatile security definer
     set search_path = pg_catalog, pg_temp set lock_timeout = '5s' set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan
 as $$
 declare
     hash bytea := fencegate.token_hash(token);
