@@ -22,9 +22,8 @@ from contextlib import ExitStack, closing
 
 from process import Process
 from psql import Psql
-from run import ADAPTERS, FOLDER
+from run import CLIENTS
 
-CLIENTS = {**ADAPTERS, "java": ["java", f"@{FOLDER.parent}/java/target/adapter"]}
 TTL_MS = 400
 PAUSE = 0.8
 PAUSE_CHANCE = 0.2

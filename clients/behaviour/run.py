@@ -48,6 +48,12 @@ ADAPTERS = {
     "python": [sys.executable, str(FOLDER / "adapter.py")],
     "typescript": ["node", str(FOLDER / "adapter.mjs")],
 }
+# With those that tools/test-java and tools/test-go build.
+CLIENTS = {
+    **ADAPTERS,
+    "java": ["java", f"@{FOLDER.parent}/java/target/adapter"],
+    "go": [str(FOLDER.parent.parent / "target/go/adapter")],
+}
 # Situations mostly wait.
 SIDE_BY_SIDE = 5
 
@@ -94,7 +100,7 @@ def main() -> int:
     if "DATABASE_URL" not in os.environ:
         sys.exit(parser.format_help())
     names = options.clients or list(ADAPTERS)
-    adapters = {name: ADAPTERS[name] for name in names} if set(names) <= set(ADAPTERS) else {names[0]: names}
+    adapters = {name: CLIENTS[name] for name in names} if set(names) <= set(CLIENTS) else {names[0]: names}
     tests = [
         Test(client, adapter, title, steps)
         for client, adapter in adapters.items()

@@ -1,0 +1,185 @@
+// Package fencepgx guards a pool of pgx 5: its statements run under the leases of their context.
+package fencepgx
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"fencegate.invalid/fencegate"
+	"fencegate.invalid/fencegate/internal/guard"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// Pool has the methods of *pgxpool.Pool that send statements, so it fits interfaces such as sqlc's DBTX. It
+// has no Acquire, because the guard could not see what that connection sends.
+type Pool struct {
+	pool   *pgxpool.Pool
+	policy guard.Policy
+	// With the simple protocol, a batch would have the token in its text, and so in the server's log.
+	isSimple bool
+}
+
+// Guard returns a pool that refuses statements without a lease, as [fencegate.Client.Guard] does. The caller
+// still closes the pool that it passed.
+func Guard(locks *fencegate.Client, pool *pgxpool.Pool) *Pool {
+	isSimple := pool.Config().ConnConfig.DefaultQueryExecMode == pgx.QueryExecModeSimpleProtocol
+	return &Pool{pool: pool, policy: guard.Policy{Client: locks}, isSimple: isSimple}
+}
+
+// GuardShared returns a pool that sends statements without a lease as they are.
+func GuardShared(locks *fencegate.Client, pool *pgxpool.Pool) *Pool {
+	guarded := Guard(locks, pool)
+	guarded.policy.IsShared = true
+	return guarded
+}
+
+// Exec is [pgxpool.Pool.Exec] under the guard.
+func (p *Pool) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	if results, err := p.sendWithEnter(ctx, sql, args); err != nil {
+		return pgconn.CommandTag{}, err
+	} else if results != nil {
+		tag, err := results.Exec()
+		return tag, closeBatch(results, err)
+	}
+	c, err := p.acquire(ctx)
+	if err != nil {
+		return pgconn.CommandTag{}, err
+	}
+	defer c.release()
+	return c.exec(ctx, sql, args)
+}
+
+// Query is [pgxpool.Pool.Query] under the guard. An error of the commit is in the rows' Err.
+func (p *Pool) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	if results, err := p.sendWithEnter(ctx, sql, args); err != nil {
+		return failedRows(err)
+	} else if results != nil {
+		inner, err := results.Query()
+		return newRows(inner, err, func(err error) error { return closeBatch(results, err) })
+	}
+	c, err := p.acquire(ctx)
+	if err != nil {
+		return failedRows(err)
+	}
+	return c.query(ctx, sql, args)
+}
+
+// QueryRow is [pgxpool.Pool.QueryRow] under the guard.
+func (p *Pool) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	rows, _ := p.Query(ctx, sql, args...)
+	return row{rows}
+}
+
+// SendBatch is [pgxpool.Pool.SendBatch] under the guard. An error of the commit comes from Close.
+func (p *Pool) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
+	// Only a batch with BeginTx has a transaction in its results.
+	if pgx.FailedBatchResults(batch, nil).Tx() != nil {
+		return pgx.FailedBatchResults(batch,
+			fmt.Errorf("%w: call the pool's BeginTx instead of the batch's", fencegate.ErrUnguardable))
+	}
+	c, err := p.acquire(ctx)
+	if err != nil {
+		return pgx.FailedBatchResults(batch, err)
+	}
+	return c.sendBatch(ctx, batch)
+}
+
+// CopyFrom is [pgxpool.Pool.CopyFrom] under the guard.
+func (p *Pool) CopyFrom(
+	ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource,
+) (int64, error) {
+	c, err := p.acquire(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer c.release()
+	return c.copyFrom(ctx, table, columns, source)
+}
+
+// Begin is [Pool.BeginTx] with the default options.
+func (p *Pool) Begin(ctx context.Context) (pgx.Tx, error) { return p.BeginTx(ctx, pgx.TxOptions{}) }
+
+// BeginTx begins a transaction, which keeps the leases of ctx.
+func (p *Pool) BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error) {
+	for _, sql := range []string{options.BeginQuery, options.CommitQuery} {
+		if sql != "" && !guard.Classify(sql).IsControl() {
+			return nil, fmt.Errorf("%w: BeginQuery and CommitQuery may only control the transaction",
+				fencegate.ErrUnguardable)
+		}
+	}
+	c, err := p.acquire(ctx)
+	if err != nil {
+		return nil, err
+	}
+	t := &tx{shared: &shared{ctx: ctx, release: c.release}, conn: conn{c.raw, c.session, func() {}}}
+	err = c.session.Begin(ctx, func() (err error) {
+		t.inner, err = c.raw.BeginTx(ctx, options)
+		return err
+	})
+	if err != nil {
+		c.release()
+		return nil, err
+	}
+	return t, nil
+}
+
+// Ping is [pgxpool.Pool.Ping]. It needs no lease.
+func (p *Pool) Ping(ctx context.Context) error { return p.pool.Ping(ctx) }
+
+func (p *Pool) acquire(ctx context.Context) (conn, error) {
+	pooled, err := p.pool.Acquire(ctx)
+	if err != nil {
+		return conn{}, err
+	}
+	raw := pooled.Conn()
+	return conn{raw, guard.NewSession(p.policy, bypass{raw, p.isSimple}), pooled.Release}, nil
+}
+
+// sendWithEnter sends `enter` and the statement in one round trip. They share an implicit transaction, and
+// the server skips the statement after a refusal. Without results and error, the caller takes the long way.
+func (p *Pool) sendWithEnter(ctx context.Context, sql string, args []any) (pgx.BatchResults, error) {
+	if p.isSimple || slices.ContainsFunc(args, isOption) || !guard.Classify(sql).FitsBatch() {
+		return nil, nil
+	}
+	leases, err := p.policy.Leases(ctx)
+	if err != nil || len(leases) == 0 {
+		return nil, err
+	}
+	batch := &pgx.Batch{}
+	for _, lease := range leases {
+		enter, texts := lease.Call("enter")
+		batch.Queue(enter, asArguments(texts)...)
+	}
+	batch.Queue(sql, args...)
+	results := p.pool.SendBatch(ctx, batch)
+	for range leases {
+		if _, err := results.Exec(); err != nil {
+			// The long way renews the lease after a restart of Postgres, or reports the refusal.
+			if err = closeBatch(results, err); guard.IsRefusal(err) {
+				return nil, nil
+			}
+			return nil, err
+		}
+	}
+	return results, nil
+}
+
+// isOption reports whether the argument is one that a batch does not take, or that may replace the text.
+func isOption(arg any) bool {
+	switch arg.(type) {
+	case pgx.QueryExecMode, pgx.QueryResultFormats, pgx.QueryResultFormatsByOID:
+		return true
+	}
+	return asRewriter(arg) != nil
+}
+
+// closeBatch returns the earlier error, or else that of the commit.
+func closeBatch(results pgx.BatchResults, err error) error {
+	if closeErr := results.Close(); err == nil {
+		return closeErr
+	}
+	return err
+}

@@ -1,0 +1,144 @@
+package fencepgx
+
+import (
+	"context"
+	"fmt"
+
+	"fencegate.invalid/fencegate"
+	"fencegate.invalid/fencegate/internal/guard"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// tx is a transaction or a savepoint. It embeds no pgx.Tx, so that no method that pgx adds escapes the guard.
+type tx struct {
+	*shared
+	conn  conn
+	inner pgx.Tx
+	// Nil unless this is a savepoint.
+	parent   *tx
+	isClosed bool
+}
+
+// shared is what a transaction has in common with its savepoints.
+type shared struct {
+	// For the methods that take none.
+	ctx     context.Context
+	release func()
+	// The program has the connection itself, and may end the transaction unnoticed.
+	isExposed bool
+}
+
+// check fails after the end of the transaction, when the connection may serve another one.
+func (t *tx) check() error {
+	for level := t; level != nil; level = level.parent {
+		if level.isClosed {
+			return pgx.ErrTxClosed
+		}
+	}
+	if t.isExposed {
+		t.conn.session.Forget()
+	}
+	return nil
+}
+
+func (t *tx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	if err := t.check(); err != nil {
+		return pgconn.CommandTag{}, err
+	}
+	return t.conn.exec(ctx, sql, args)
+}
+
+func (t *tx) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	if err := t.check(); err != nil {
+		return failedRows(err)
+	}
+	return t.conn.query(ctx, sql, args)
+}
+
+func (t *tx) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	rows, _ := t.Query(ctx, sql, args...)
+	return row{rows}
+}
+
+func (t *tx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
+	if err := t.check(); err != nil {
+		return pgx.FailedBatchResults(batch, err)
+	}
+	return t.conn.sendBatch(ctx, batch)
+}
+
+func (t *tx) CopyFrom(
+	ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource,
+) (int64, error) {
+	if err := t.check(); err != nil {
+		return 0, err
+	}
+	return t.conn.copyFrom(ctx, table, columns, source)
+}
+
+func (t *tx) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
+	if err := t.check(); err != nil {
+		return nil, err
+	}
+	// The guard will see only the name.
+	named, statement := guard.Classify(name), guard.Classify(sql)
+	if name != "" && named != statement && (named.IsControl() || statement.IsControl()) {
+		return nil, fmt.Errorf("%w: the name %q hides whether it controls the transaction",
+			fencegate.ErrUnguardable, name)
+	}
+	return t.inner.Prepare(ctx, name, sql)
+}
+
+// Begin enters the fences before the savepoint, because a rollback to it would give them up.
+func (t *tx) Begin(ctx context.Context) (pgx.Tx, error) {
+	if err := t.check(); err != nil {
+		return nil, err
+	}
+	if err := t.conn.session.Prepare(ctx, guard.Plain); err != nil {
+		return nil, err
+	}
+	inner, err := t.inner.Begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &tx{shared: t.shared, conn: t.conn, inner: inner, parent: t}, nil
+}
+
+func (t *tx) Commit(ctx context.Context) error   { return t.end(ctx, t.inner.Commit) }
+func (t *tx) Rollback(ctx context.Context) error { return t.end(ctx, t.inner.Rollback) }
+
+func (t *tx) end(ctx context.Context, send func(context.Context) error) error {
+	if err := t.check(); err != nil {
+		return err
+	}
+	t.isClosed = true
+	t.conn.session.Forget()
+	if t.parent == nil {
+		defer t.release()
+	}
+	return send(ctx)
+}
+
+func (t *tx) LargeObjects() pgx.LargeObjects {
+	t.expose()
+	return t.inner.LargeObjects()
+}
+
+func (t *tx) Conn() *pgx.Conn {
+	t.expose()
+	return t.inner.Conn()
+}
+
+// expose enters the fences before the program gets past the guard. Its callers return no error, so after a
+// refusal it closes the connection.
+func (t *tx) expose() {
+	if t.check() != nil {
+		return
+	}
+	t.isExposed = true
+	// The context of BeginTx may have ended by now: in pgx it only covers the `begin`.
+	if t.conn.session.Prepare(context.WithoutCancel(t.ctx), guard.Plain) != nil {
+		t.conn.session.Conn.Discard()
+	}
+}

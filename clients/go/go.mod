@@ -1,0 +1,3 @@
+module fencegate.invalid/fencegate
+
+go 1.23

@@ -1,0 +1,147 @@
+package fencegate
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"fencegate.invalid/fencegate/internal/guard"
+)
+
+const tokenHeader = "Fencing-Token"
+
+// problem is an answer in the form of the gateway's.
+type problem struct {
+	status              int
+	name, title, detail string
+}
+
+var (
+	tokenRequired = problem{http.StatusPreconditionRequired, "token-required",
+		"A fencing token is required", "send the token of the lease in the header Fencing-Token"}
+	tokenMalformed = problem{http.StatusBadRequest, "token-malformed",
+		"The fencing token is malformed", "send one Fencing-Token, exactly as it was granted"}
+	nameMalformed = problem{http.StatusBadRequest, "name-malformed",
+		"The name is malformed", "a name has 1 to 200 bytes without slashes and control characters"}
+	tokenNotRenewed = problem{http.StatusConflict, "token-not-renewed",
+		"The lease was not renewed since the database restarted", "renew the lease, then try again"}
+	tokenStale = problem{http.StatusPreconditionFailed, "token-stale",
+		"The fencing token is stale", "acquire the fence again"}
+)
+
+// RequireToken returns middleware that runs a handler under its caller's lease, from the header
+// Fencing-Token. The function names the fence of a request.
+//
+// The answer is 428 without a token, 400 for a malformed one, 412 for a stale one, and 409 if the lease has
+// to be renewed after a restart of Postgres. If a statement of the handler is refused before its response has
+// begun, 412 or 409 replaces that response. The token is no authentication.
+func (c *Client) RequireToken(fence func(*http.Request) string) func(http.Handler) http.Handler {
+	return func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			c.serve(w, r, fence(r), next)
+		})
+	}
+}
+
+func (c *Client) serve(w http.ResponseWriter, r *http.Request, fence string, next http.Handler) {
+	values := slices.Compact(slices.Concat(r.Header.Values(tokenHeader), r.Header.Values("X-"+tokenHeader)))
+	lease, err := c.adopt(adopted, fence, strings.Join(values, ","))
+	switch {
+	case err != nil && !errors.Is(err, ErrMalformedToken):
+		nameMalformed.write(w, nil)
+		return
+	case len(values) == 0:
+		tokenRequired.write(w, map[string]any{"fence": fence})
+		return
+	case err != nil:
+		tokenMalformed.write(w, map[string]any{"fence": fence})
+		return
+	}
+	writer := &refusingWriter{ResponseWriter: w, lease: lease, original: w.Header().Clone()}
+	if err := lease.Check(r.Context()); err == nil {
+		_ = lease.run(r.Context(), func(ctx context.Context) error {
+			next.ServeHTTP(writer, r.WithContext(ctx))
+			return nil
+		})
+	} else if !errors.Is(err, ErrLeaseLost) {
+		c.logger().Error("the fencing token could not be checked", "lock", fence, "error", err)
+		status := http.StatusInternalServerError
+		if isOutage(err) {
+			status = http.StatusServiceUnavailable
+		}
+		http.Error(w, http.StatusText(status), status)
+		return
+	}
+	writer.begin()
+}
+
+// refusingWriter replaces the handler's response if the token was refused before that began.
+type refusingWriter struct {
+	http.ResponseWriter
+	lease *Lease
+	// The header from before the handler ran.
+	original             http.Header
+	hasBegun, isReplaced bool
+}
+
+// begin reports whether the handler's response is sent.
+func (w *refusingWriter) begin() bool {
+	if loss := w.lease.loss(); !w.hasBegun && guard.IsRefusal(loss) {
+		w.isReplaced = true
+		clear(w.Header())
+		maps.Copy(w.Header(), w.original)
+		fields := map[string]any{"fence": w.lease.Name()}
+		if !strings.Contains(w.lease.Token(), " ") {
+			fields["presented"] = strconv.FormatInt(w.lease.Number(), 10)
+		}
+		if guard.SQLState(loss) == "ZF002" {
+			tokenNotRenewed.write(w.ResponseWriter, fields)
+		} else {
+			tokenStale.write(w.ResponseWriter, fields)
+		}
+	}
+	w.hasBegun = true
+	return !w.isReplaced
+}
+
+func (w *refusingWriter) WriteHeader(status int) {
+	if status < http.StatusOK || w.begin() {
+		w.ResponseWriter.WriteHeader(status)
+	}
+}
+
+func (w *refusingWriter) Write(body []byte) (int, error) {
+	if !w.begin() {
+		return len(body), nil
+	}
+	return w.ResponseWriter.Write(body)
+}
+
+func (w *refusingWriter) Flush() {
+	w.begin()
+	_ = http.NewResponseController(w.ResponseWriter).Flush()
+}
+
+// Unwrap is for http.ResponseController.
+func (w *refusingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (p problem) write(w http.ResponseWriter, fields map[string]any) {
+	isRetryable := p == tokenNotRenewed
+	body := map[string]any{
+		"type": "urn:fencegate:problem:" + p.name, "title": p.title, "status": p.status, "detail": p.detail,
+		"retryable": isRetryable,
+	}
+	maps.Copy(body, fields)
+	w.Header().Set("Content-Type", "application/problem+json")
+	w.Header().Set("Cache-Control", "no-store")
+	if isRetryable {
+		w.Header().Set("Retry-After", "1")
+	}
+	w.WriteHeader(p.status)
+	_ = json.NewEncoder(w).Encode(body)
+}

@@ -1,0 +1,184 @@
+// The Go client for clients/behaviour/run.py.
+package main
+
+import (
+	"bufio"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log"
+	"maps"
+	"os"
+	"os/signal"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"fencegate.invalid/fencegate"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
+)
+
+var errWorkFailed = errors.New("the work failed")
+
+type adapter struct {
+	locks *fencegate.Client
+	db    *sql.DB
+	// The context of the latest work.
+	held atomic.Pointer[context.Context]
+	// Ends that work with an error, and returns the result of the call that ran it.
+	release    func(error) error
+	isLeading  atomic.Bool
+	interrupts chan os.Signal
+}
+
+func main() {
+	// PgBouncer may be in between.
+	url := os.Getenv("DATABASE_URL") + "?sslmode=disable&default_query_exec_mode=exec"
+	config, err := pgx.ParseConfig(url)
+	if err != nil {
+		log.Fatal(err)
+	}
+	connector := stdlib.GetConnector(*config)
+	a := &adapter{locks: fencegate.New(connector), interrupts: make(chan os.Signal, 1)}
+	defer a.locks.Close()
+	a.db = sql.OpenDB(a.locks.Guard(connector))
+	a.db.SetMaxIdleConns(0) // The table tests the client's connections, not the program's.
+	signal.Notify(a.interrupts, syscall.SIGUSR2)
+
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		words := strings.Fields(lines.Text())
+		switch answer, err := a.run(words[0], words[1:]); {
+		case err == nil:
+			fmt.Println(answer)
+		case errors.Is(err, fencegate.ErrLeaseLost):
+			fmt.Println("LeaseLost")
+		case errors.Is(err, fencegate.ErrLockHeld):
+			fmt.Println("LockHeld")
+		case errors.Is(err, context.Canceled):
+			fmt.Println("interrupted")
+		case errors.Is(err, errWorkFailed):
+			fmt.Println("failed")
+		default:
+			fmt.Println("error", strings.ReplaceAll(err.Error(), "\n", " "))
+		}
+	}
+}
+
+func (a *adapter) run(command string, args []string) (string, error) {
+	switch command {
+	case "lock":
+		names, options := parseLock(args)
+		return "held", a.hold(func(ctx context.Context, work fencegate.Work) error {
+			return a.locks.DoAll(ctx, names, work, options...)
+		})
+	case "take":
+		confirm := lockInRedis(args[2], args[0])
+		return "held", a.hold(func(ctx context.Context, work fencegate.Work) error {
+			return a.locks.Take(ctx, args[2], confirm, work)
+		})
+	case "adopt":
+		return "adopted", a.hold(func(ctx context.Context, work fencegate.Work) error {
+			return a.locks.Adopt(ctx, args[0], strings.Join(args[1:], " "), work)
+		})
+	case "token":
+		return fencegate.FromContext(*a.held.Load()).Token(), nil
+	case "write":
+		// A context that has ended would keep the write from the guard.
+		return "written", a.write(context.WithoutCancel(*a.held.Load()), args[0])
+	case "release":
+		var result error
+		if len(args) > 0 {
+			result = errWorkFailed
+		}
+		if err := a.release(result); err != result {
+			return "", err
+		}
+		return "released", nil
+	case "once":
+		period := milliseconds(args[0])
+		ran, err := a.locks.Once(context.Background(), args[1], period, func(ctx context.Context) error {
+			if args[2] == "fail" {
+				return errWorkFailed
+			}
+			return a.write(ctx, args[2])
+		})
+		return map[bool]string{true: "ran", false: "skipped"}[ran], err
+	case "lead":
+		ttl := fencegate.TTL(milliseconds(args[0]))
+		go func() { log.Print(a.locks.Lead(context.Background(), args[1], a.lead, ttl)) }()
+		return "started", nil
+	case "work":
+		return map[bool]string{true: "running", false: "stopped"}[a.isLeading.Load()], nil
+	}
+	return "", fmt.Errorf("unknown command %q", command)
+}
+
+// hold returns once the work has begun. That work lasts until the command `release`.
+func (a *adapter) hold(call func(context.Context, fencegate.Work) error) error {
+	ctx, cancel := context.WithCancel(context.Background())
+	begun, end, result := make(chan struct{}), make(chan error), make(chan error)
+	go func() {
+		defer cancel()
+		result <- call(ctx, func(ctx context.Context) error {
+			a.held.Store(&ctx)
+			close(begun)
+			return <-end
+		})
+	}()
+	for {
+		select {
+		case <-a.interrupts:
+			cancel()
+		case err := <-result:
+			return err
+		case <-begun:
+			a.release = func(err error) error {
+				end <- err
+				return <-result
+			}
+			return nil
+		}
+	}
+}
+
+func (a *adapter) lead(ctx context.Context) error {
+	a.held.Store(&ctx)
+	a.isLeading.Store(true)
+	defer a.isLeading.Store(false)
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func (a *adapter) write(ctx context.Context, value string) error {
+	fences := slices.Collect(maps.Keys(fencegate.FromContext(ctx).Tokens()))
+	_, err := a.db.ExecContext(ctx, "update behaviour set value = $1 where fence = any ($2)", value, fences)
+	return err
+}
+
+func parseLock(args []string) (names []string, options []fencegate.Option) {
+	options = append(options, fencegate.TTL(milliseconds(args[0])), fencegate.Wait(milliseconds(args[1])))
+	for _, word := range args[2:] {
+		switch option, value, _ := strings.Cut(word, "="); option {
+		case "label":
+			options = append(options, fencegate.Label(value))
+		case "limit":
+			limit, _ := strconv.Atoi(value)
+			options = append(options, fencegate.Limit(limit))
+		case "max_hold":
+			options = append(options, fencegate.MaxHold(milliseconds(value)))
+		default:
+			names = append(names, word)
+		}
+	}
+	return names, options
+}
+
+func milliseconds(text string) time.Duration {
+	duration, _ := time.ParseDuration(text + "ms")
+	return duration
+}

@@ -1,0 +1,200 @@
+package tests
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"fencegate.invalid/fencegate"
+	"fencegate.invalid/fencegate/fencepgx"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/lib/pq"
+)
+
+func guardedPool(t *testing.T, f *fixture) *fencepgx.Pool {
+	pool := must(pgxpool.New(t.Context(), directURL))
+	t.Cleanup(pool.Close)
+	return fencepgx.Guard(f.locks, pool)
+}
+
+func TestSharedPoolPassesStatementsWithoutALease(t *testing.T) {
+	f := parallel(t)
+	f.db = sql.OpenDB(f.locks.GuardShared(pgxConnector(directURL)))
+	expect(t, f.write(t.Context()), nil)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		f.lose()
+		return f.write(ctx)
+	}), fencegate.ErrLeaseLost)
+	equal(t, f.written(), 1)
+}
+
+func TestLeaseGuardsItsOwnDatabaseThroughAnyClient(t *testing.T) {
+	f := parallel(t)
+	must(admin.Exec("create database " + f.name))
+	elsewhere := pgxConnector(strings.Replace(directURL, "/postgres?", "/"+f.name+"?", 1))
+	second, foreign := fencegate.New(pgxConnector(directURL)), fencegate.New(elsewhere)
+	defer second.Close()
+	defer foreign.Close()
+	f.db = sql.OpenDB(second.GuardShared(pgxConnector(directURL)))
+	other := sql.OpenDB(foreign.GuardShared(elsewhere))
+	defer other.Close()
+
+	err := foreign.Do(t.Context(), f.name, nothing)
+	equal(t, strings.Contains(err.Error(), "Migrate"), true)
+	expect(t, errors.Join(foreign.Migrate(t.Context()), foreign.Migrate(t.Context())), nil)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		expect(t, foreign.Do(ctx, f.name, func(ctx context.Context) error {
+			return only(other.ExecContext(ctx, "create table made ()"))
+		}), nil)
+		f.lose()
+		return f.write(ctx)
+	}), fencegate.ErrLeaseLost)
+	equal(t, f.written(), 0)
+}
+
+func TestTakeoverEndsAStatementThatSpansTransactions(t *testing.T) {
+	f := parallel(t)
+	text := f.sql("do $$ begin commit; perform pg_sleep(20); " + insert + "; end $$")
+	result := make(chan error)
+	go func() {
+		result <- f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+			return only(f.db.ExecContext(context.WithoutCancel(ctx), text))
+		})
+	}()
+	eventually(t, "sleeping", func() bool {
+		return ask[bool](`select count(*) > 0 from pg_stat_activity
+			where wait_event = 'PgSleep' and query = $1`, text)
+	})
+	f.lose()
+	expect(t, <-result, fencegate.ErrLeaseLost)
+	equal(t, f.written(), 0)
+}
+
+func TestScriptThatLeavesATransactionOpenIsRolledBack(t *testing.T) {
+	f := parallel(t)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		expect(t, only(f.db.ExecContext(ctx, f.sql("begin; "+insert))), fencegate.ErrUnguardable)
+		return f.write(ctx)
+	}), nil)
+	equal(t, f.written(), 1)
+}
+
+func TestTransactionThatOutlivesTheWorkIsDisconnected(t *testing.T) {
+	f := parallel(t)
+	tx := must(f.db.BeginTx(fencegate.Unguarded(t.Context()), nil))
+	err := f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		return only(tx.ExecContext(ctx, f.sql(insert)))
+	})
+	equal(t, strings.Contains(fmt.Sprint(err), "commit before"), true)
+	equal(t, tx.Commit() != nil, true)
+	equal(t, f.written(), 0)
+	equal(t, f.isHeld(), false)
+}
+
+func TestErrorOfTheCommitReachesTheCaller(t *testing.T) {
+	f := parallel(t)
+	pool := guardedPool(t, f)
+	must(admin.Exec(f.sql("alter table @.written add unique (n) deferrable initially deferred")))
+	text := f.sql("insert into @.written values (1), (1) returning n")
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		batch := &pgx.Batch{}
+		batch.Queue(text)
+		for i, err := range []error{
+			f.db.QueryRowContext(ctx, text).Scan(new(int)),
+			pool.QueryRow(ctx, text).Scan(new(int)),
+			pool.QueryRow(ctx, text, pgx.QueryExecModeExec).Scan(new(int)),
+			only(pool.Exec(ctx, text)),
+			pool.SendBatch(ctx, batch).Close(),
+		} {
+			if !strings.Contains(fmt.Sprint(err), "23505") {
+				t.Errorf("way %d: %v", i, err)
+			}
+		}
+		return nil
+	}), nil)
+}
+
+// lossyNetwork breaks a connection instead of delivering the answer to the first commit.
+type lossyNetwork struct{ hasBroken atomic.Bool }
+
+type lossyConn struct {
+	net.Conn
+	network *lossyNetwork
+}
+
+func (n *lossyNetwork) Dial(network, address string) (net.Conn, error) {
+	return n.DialTimeout(network, address, 0)
+}
+
+func (n *lossyNetwork) DialTimeout(network, address string, timeout time.Duration) (net.Conn, error) {
+	conn, err := net.DialTimeout(network, address, timeout)
+	return lossyConn{conn, n}, err
+}
+
+func (c lossyConn) Read(buffer []byte) (int, error) {
+	count, err := c.Conn.Read(buffer)
+	if strings.Contains(string(buffer[:count]), "COMMIT") && !c.network.hasBroken.Swap(true) {
+		return 0, io.EOF
+	}
+	return count, err
+}
+
+// lib/pq calls this driver.ErrBadConn, after which database/sql repeats a statement.
+func TestLostAnswerToTheCommitWritesOnce(t *testing.T) {
+	f := parallel(t)
+	connector := must(pq.NewConnector(directURL))
+	connector.Dialer(&lossyNetwork{})
+	f.db = sql.OpenDB(f.locks.Guard(connector))
+	expect(t, f.locks.Do(t.Context(), f.name, f.write), fencegate.ErrOutcomeUnknown)
+	equal(t, f.written(), 1)
+}
+
+func TestBufferedRowsAreThoseOfTheDriver(t *testing.T) {
+	t.Parallel()
+	const query = `select n, n::numeric(5, 2), 'a'::varchar(3), int4send(n), null
+		from generate_series(1, 3) n`
+	describe := func(ctx context.Context, db *sql.DB, text string) (description string) {
+		rows := must(db.QueryContext(ctx, text))
+		defer rows.Close()
+		for more := true; more; more = rows.NextResultSet() {
+			for _, column := range must(rows.ColumnTypes()) {
+				description += fmt.Sprintln(column.Name(), column.DatabaseTypeName(), column.ScanType()) +
+					fmt.Sprintln(column.Length()) + fmt.Sprintln(column.DecimalSize())
+			}
+			for row := make([]any, 5); rows.Next(); description += fmt.Sprintln(row...) {
+				expect(t, rows.Scan(&row[0], &row[1], &row[2], &row[3], &row[4]), nil)
+			}
+		}
+		expect(t, rows.Err(), nil)
+		return description
+	}
+	for text, connector := range map[string]driver.Connector{
+		query: pgxConnector(directURL), query + ";" + query: pqConnector(directURL),
+	} {
+		f := newFixture(t, connector)
+		expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+			equal(t, describe(ctx, f.db, text), describe(fencegate.Unguarded(ctx), f.db, text))
+			return nil
+		}), nil)
+	}
+}
+
+func TestPgxPoolWritesToAProtectedTableThroughARestart(t *testing.T) {
+	f := newFixture(t, pgxConnector(directURL))
+	must(admin.Exec(f.sql("select fencegate.protect('@.written', fence => '@')")))
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		must(guardedPool(t, f).Exec(ctx, f.sql(insertValue), 1))
+		restartPostgres(t)
+		return only(guardedPool(t, f).Exec(ctx, f.sql(insertValue), 2))
+	}, fencegate.TTL(10*conditionTimeout)), nil)
+	equal(t, f.written(), 2)
+}

@@ -1,0 +1,188 @@
+package tests
+
+import (
+	"context"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"fencegate.invalid/fencegate"
+)
+
+func TestContextEndsAtALoss(t *testing.T) {
+	f := parallel(t)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		f.lose()
+		err := untilDone(ctx)
+		expect(t, context.Cause(ctx), fencegate.ErrLeaseLost)
+		return err
+	}, fencegate.TTL(3*time.Second)), fencegate.ErrLeaseLost)
+}
+
+func TestContextEndsWhileRenewalsHang(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, pqConnector(directURL))
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		tx := must(admin.Begin())
+		defer tx.Rollback()
+		must(tx.Exec("select from fencegate.current_token where name = $1 for update", f.name))
+		return untilDone(ctx)
+	}, fencegate.TTL(time.Second)), fencegate.ErrLeaseLost)
+}
+
+func TestPanicReleasesTheLock(t *testing.T) {
+	f := parallel(t)
+	defer func() {
+		equal(t, recover(), any("broken"))
+		equal(t, ask[string]("select outcome from fencegate.history where fence = $1", f.name), "failed")
+	}()
+	_ = f.locks.Do(t.Context(), f.name, func(context.Context) error { panic("broken") })
+}
+
+func TestLockDoesNotWaitForItself(t *testing.T) {
+	f := parallel(t)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		return f.locks.Do(ctx, f.name, nothing)
+	}), fencegate.ErrLockHeld)
+}
+
+func TestContextThatOutlivesItsLockWritesOnlyUnderANewOne(t *testing.T) {
+	f := parallel(t)
+	var late context.Context
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		late = context.WithoutCancel(ctx)
+		return nil
+	}), nil)
+	expect(t, f.write(late), fencegate.ErrLeaseLost)
+	expect(t, f.locks.Do(late, f.name, f.write), nil)
+	equal(t, f.written(), 1)
+}
+
+func TestNestedWorkNeedsBothLocks(t *testing.T) {
+	f := parallel(t)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		return f.locks.Do(ctx, f.name+"-inner", func(ctx context.Context) error {
+			expect(t, f.write(ctx), nil)
+			f.lose()
+			return f.write(ctx)
+		})
+	}), fencegate.ErrLeaseLost)
+	equal(t, f.written(), 1)
+}
+
+func TestJobOfRunUsesItsLease(t *testing.T) {
+	f := newFixture(t, pgxConnector(directURL))
+	t.Setenv("FENCEGATE_LEASES", f.name+"/"+ask[string]("select fencegate.acquire($1)", f.name))
+	expect(t, f.locks.Do(t.Context(), f.name, f.write, fencegate.Wait(0)), nil)
+	equal(t, f.isHeld(), true)
+	f.lose()
+	expect(t, f.locks.Do(t.Context(), f.name, f.write, fencegate.Wait(0)), nil)
+	equal(t, f.written(), 2)
+}
+
+func TestTokenIsNeverPrinted(t *testing.T) {
+	f := parallel(t)
+	var printed, secret string
+	err := f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		lease := fencegate.FromContext(ctx)
+		_, secret, _ = strings.Cut(lease.Token(), "-")
+		printed = fmt.Sprintf("%v %+v %#v %v", lease, lease, lease, ctx)
+		printed += fmt.Sprint(f.locks.Adopt(ctx, f.name, lease.Token()+"x", nothing))
+		f.lose()
+		return f.write(ctx)
+	})
+	expect(t, err, fencegate.ErrLeaseLost)
+	equal(t, strings.Contains(printed+err.Error(), secret), false)
+}
+
+func TestNamesStayText(t *testing.T) {
+	f := parallel(t)
+	names := []string{f.name + ` "a", {b}\`, "NULL", f.name + " ü'"}
+	expect(t, f.locks.DoAll(t.Context(), names, func(ctx context.Context) error {
+		for name, token := range fencegate.FromContext(ctx).Tokens() {
+			equal(t, ask[bool]("select fencegate.try_enter($1, $2)", name, token), true)
+		}
+		return f.write(ctx)
+	}), nil)
+	for _, name := range []string{"", "a/b", "a\n", "\xff", strings.Repeat("x", 201)} {
+		err := f.locks.Do(t.Context(), name, nothing)
+		equal(t, strings.Contains(fmt.Sprint(err), "the name of a lock"), true)
+	}
+}
+
+type countingConnector struct {
+	driver.Connector
+	count atomic.Int32
+}
+
+func (c *countingConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	c.count.Add(1)
+	return c.Connector.Connect(ctx)
+}
+
+func TestBurstOfLeasesIsRenewedOverFiveConnections(t *testing.T) {
+	const count = 1200
+	connector := &countingConnector{Connector: pgxConnector(directURL)}
+	f := newFixture(t, connector)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	results := make(chan error, count)
+	for i := range count {
+		go func() {
+			results <- f.locks.Do(ctx, fmt.Sprint(f.name, i), func(ctx context.Context) error {
+				<-ctx.Done()
+				return nil
+			}, fencegate.TTL(9*time.Second))
+		}()
+	}
+	eventually(t, "all are renewed", func() bool {
+		time.Sleep(200 * time.Millisecond)
+		return count == ask[int](`select count(*) from fencegate.fences
+			where starts_with(name, $1) and held and expires_at > granted_at + '11 s'`, f.name)
+	})
+	cancel()
+	for range count {
+		expect(t, <-results, nil)
+	}
+	equal(t, connector.count.Load() <= 5, true)
+}
+
+func TestGoroutinesTakeTurns(t *testing.T) {
+	f := parallel(t)
+	var group sync.WaitGroup
+	var holders atomic.Int32
+	for range 50 {
+		group.Go(func() {
+			if err := f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+				defer holders.Add(-1)
+				if holders.Add(1) > 1 {
+					return errors.New("two holders")
+				}
+				return f.write(ctx)
+			}); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	group.Wait()
+	equal(t, f.written(), 50)
+}
+
+func TestCloseEndsWorkAndWaits(t *testing.T) {
+	f := parallel(t)
+	results := make(chan error)
+	for range 2 {
+		go func() { results <- f.locks.Lead(t.Context(), f.name, untilDone) }()
+	}
+	eventually(t, "a leader", f.isHeld)
+	expect(t, f.locks.Close(), nil)
+	equal(t, f.isHeld(), false)
+	expect(t, <-results, fencegate.ErrClosed)
+	expect(t, <-results, fencegate.ErrClosed)
+	expect(t, f.locks.Do(t.Context(), f.name, nothing), fencegate.ErrClosed)
+}

@@ -1,0 +1,68 @@
+package tests
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"fencegate.invalid/fencegate"
+)
+
+func TestMiddlewareGivesTheGatewaysAnswers(t *testing.T) {
+	f := newFixture(t, pgxConnector(directURL))
+	f.db.SetMaxIdleConns(0)
+	requireToken := f.locks.RequireToken(func(r *http.Request) string { return r.PathValue("fence") })
+	pay := func(w http.ResponseWriter, r *http.Request) {
+		if r.PathValue("action") == "stall" {
+			f.lose()
+		}
+		if err := f.write(r.Context()); err != nil {
+			http.Error(w, "failed", http.StatusInternalServerError)
+		}
+	}
+	mux := http.NewServeMux()
+	mux.Handle("/{fence}/{action}", requireToken(http.HandlerFunc(pay)))
+	server := httptest.NewServer(mux)
+	defer server.Close()
+
+	send := func(path string, status int, problem string, tokens ...string) {
+		t.Helper()
+		request := must(http.NewRequest(http.MethodPost, server.URL+f.sql(path), nil))
+		request.Header["Fencing-Token"] = tokens
+		response := must(server.Client().Do(request))
+		defer response.Body.Close()
+		body := must(io.ReadAll(response.Body))
+		equal(t, response.StatusCode, status)
+		if problem != "" {
+			var answer struct{ Type string }
+			expect(t, json.Unmarshal(body, &answer), nil)
+			equal(t, answer.Type, "urn:fencegate:problem:"+problem)
+			equal(t, response.Header.Get("Content-Type"), "application/problem+json")
+			equal(t, len(tokens) > 0 && strings.Contains(string(body), tokens[0]), false)
+		}
+	}
+	names := []string{f.name + "-other", f.name}
+	expect(t, f.locks.DoAll(t.Context(), names, func(ctx context.Context) error {
+		header := http.Header{}
+		fencegate.FromContext(ctx).SetHeader(header)
+		token := header.Get("Fencing-Token")
+		send("/@/pay", 200, "", token)
+		send("/@/pay", 428, "token-required")
+		send("/@/pay", 400, "token-malformed", "7-abc")
+		send("/@/pay", 400, "token-malformed", strings.Fields(token)...)
+		send("/a%2Fb/pay", 400, "name-malformed", token)
+		send("/@-never-held/pay", 412, "token-stale", token)
+		restartPostgres(t)
+		send("/@/pay", 409, "token-not-renewed", token)
+		expect(t, f.write(ctx), nil) // It renews the lease.
+		send("/@/pay", 200, "", token)
+		send("/@/stall", 412, "token-stale", token)
+		send("/@/pay", 412, "token-stale", token)
+		return nil
+	}, fencegate.TTL(10*conditionTimeout)), fencegate.ErrLeaseLost)
+	equal(t, f.written(), 3)
+}
