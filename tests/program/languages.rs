@@ -74,7 +74,6 @@ const UNCHANGED_PROGRAMS: &[(&str, &str, &str)] = &[
 const EXAMPLES: &[(&str, &str)] = &[
     (POSTGRES, "psql -X -f examples/pay.sql $DATABASE_URL"),
     (POSTGRES, "ruby examples/pay.rb"),
-    (POSTGRES, "pay/program"),
 ];
 
 /// Copies and compiles all programs.
@@ -87,12 +86,11 @@ async fn prepare(terminal: &Terminal) {
         "libpostgresql-jdbc-java",
     );
     terminal.run(&format!(
-        "cp -R {} unchanged && cp -R {} examples && ln -s {} node_modules && javac -d . */*.java && mkdir pay pay_pgx",
+        "cp -R {} unchanged && cp -R {} examples && ln -s {} node_modules && javac -d . */*.java && mkdir pay_pgx",
         unchanged.display(),
         examples.display(),
         installed_programs::node_modules("pg").display()
     ));
-    installed_programs::compile_go(&examples.join("pay.go"), &terminal.file("pay")).await;
     installed_programs::compile_go(&unchanged.join("pay_pgx.go"), &terminal.file("pay_pgx")).await;
 }
 

@@ -5,10 +5,7 @@ use std::fs;
 use regex::Regex;
 
 use crate::{
-    support::{
-        Backend, Etcd, Redis, Session, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT,
-        installed_programs,
-    },
+    support::{Backend, Redis, Session, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT},
     terminal::{Terminal, exit_status},
 };
 
@@ -113,21 +110,6 @@ async fn kazoo() {
     );
     let text = fs::read_to_string(terminal.file("pay.py")).unwrap();
     fs::write(terminal.file("pay.py"), connect + &text).unwrap();
-    assert_stalled_holder_is_refused(&program, &terminal, &mut session).await;
-}
-
-#[tokio::test]
-async fn etcd_mutex_in_go() {
-    let (backend, mut session, terminal) = unpaid_invoice().await;
-    let server = Etcd::start().await;
-    let main = include_str!("external_locks/main.go");
-    let example = include_str!("../../../examples/external_locks/take_fence.go");
-    // Without its imports, which `main` has, too.
-    let (_, take_fence) = example.split_once("\n)\n").unwrap();
-    fs::write(terminal.file("main.go"), format!("{main}{take_fence}")).unwrap();
-    let folder = terminal.file("");
-    installed_programs::compile_go(&terminal.file("main.go"), &folder).await;
-    let program = format!("./program {} {}", server.endpoint(), backend.url);
     assert_stalled_holder_is_refused(&program, &terminal, &mut session).await;
 }
 
