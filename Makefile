@@ -52,7 +52,7 @@ test-failover: ## Fail over a Patroni cluster under load, and measure the outage
 	@$(BUILD)
 	@tests/failover/failover.py target/debug/fencegate $(CASES)
 
-test-clients: test-python test-node test-java test-behaviour ## Run the next four targets
+test-clients: test-python test-node test-java test-go test-behaviour ## Run the next five targets
 
 test-python: program ## Run the tests and linters of the client for Python
 	@tools/install-dependencies gateways
@@ -66,6 +66,9 @@ test-node: program node-client ## Run the tests and linters of the client for No
 test-java: ## Run the tests, lints and the table of situations of the client for Java
 	@tools/test-java
 
+test-go: ## Run the tests, lints and the table of situations of the client for Go
+	@tools/test-go
+
 test-behaviour: program clients ## Run one table of situations with the clients for Rust, Python and Node.js
 	@cargo build --quiet --all-features --example behaviour
 	@clients/servers.py $(PYTHON) clients/behaviour/run.py
@@ -73,6 +76,7 @@ test-behaviour: program clients ## Run one table of situations with the clients 
 test-counter: program clients ## Let paused workers of all clients increment one counter
 	@cargo build --quiet --all-features --example behaviour
 	@tools/test-java build
+	@tools/test-go build
 	@clients/servers.py $(PYTHON) clients/behaviour/counter.py
 
 test-gateway-clients: program clients ## Run that table through two gateways, on etcd and on ZooKeeper

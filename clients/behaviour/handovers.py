@@ -14,7 +14,7 @@ import sys
 import time
 
 from process import TIMEOUT
-from run import ADAPTERS
+from run import ADAPTERS, CLIENTS
 
 HOLD = 0.1
 
@@ -55,7 +55,7 @@ def measure(adapter: list[str], clients: int, handovers: int) -> tuple[list[floa
 
 
 for name in sys.argv[1:] or ADAPTERS:
-    gaps, _ = measure(ADAPTERS[name], clients=10, handovers=100)
+    gaps, _ = measure(CLIENTS[name], clients=10, handovers=100)
     print(f"{name}: of ten waiters, the next one has it {statistics.median(gaps):.0f} ms after its release, at most {max(gaps):.0f} ms")
-    _, waits = measure(ADAPTERS[name], clients=2, handovers=100)
+    _, waits = measure(CLIENTS[name], clients=2, handovers=100)
     print(f"{name}: of two that always want it, each waits for {statistics.median(waits):.0f} ms, at most {max(waits):.0f} ms")
