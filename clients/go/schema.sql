@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 6;
+    revision constant int := 7;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -441,7 +441,7 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 6$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 7$$;
 
 
 -- sql/leases/lease_end.sql
@@ -808,8 +808,8 @@ $file$;
 -- sql/leases/acquire_free.sql
 execute $file$
 -- The fast path of fencegate.acquire and fencegate.acquire_many: a fence that was released in this run of the
--- server, and is not reserved. With `takes_turns` it must have no waiters either. In all other cases, bad
--- arguments included, it returns null, and the caller takes the general path.
+-- server, and is not reserved. With `takes_turns`, its queue has to be empty, or begin with this client. In
+-- all other cases, bad arguments included, it returns null, and the caller takes the general path.
 --
 -- The steps are those of fencegate.replace_token. A fence without a holder has no writers to wait for.
 create or replace function fencegate.acquire_free(
@@ -817,16 +817,19 @@ create or replace function fencegate.acquire_free(
 ) returns text
     language plpgsql volatile security definer
     set search_path = pg_catalog, pg_temp set lock_timeout = '5s' set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan
 as $$
 declare
     run text := fencegate.server_run();
+    first_waiter uuid;
     free record;
 begin
     if (nonce is not null and fencegate.is_ttl(ttl)) is not true then
         return null;
     elsif takes_turns then
-        perform from fencegate.waiter w where w.fence = acquire_free.fence collate "C" limit 1;
-        if found then
+        select w.nonce into first_waiter from fencegate.waiter w
+         where w.fence = acquire_free.fence collate "C" order by w.since, w.nonce limit 1;
+        if first_waiter <> nonce then
             return null;
         end if;
     end if;
@@ -844,6 +847,9 @@ begin
            expires_at = clock_timestamp() + acquire_free.ttl, service = 'postgres',
            label = left(acquire_free.label, 200), granted_at = clock_timestamp()
      where t.name = fence collate "C";
+    if first_waiter = nonce then
+        perform fencegate.leave_queues(array[fence], nonce);
+    end if;
     return free.token;
 end;
 $$;
@@ -1607,6 +1613,7 @@ execute $file$
 create or replace function fencegate.release_idle(fence text, token text) returns boolean
     language plpgsql volatile security definer
     set search_path = pg_catalog, pg_temp set lock_timeout = '5s' set enable_seqscan = off
+    set plan_cache_mode = force_generic_plan
 as $$
 declare
     hash bytea := fencegate.token_hash(token);
