@@ -116,11 +116,7 @@ pub mod internal {
 /// The target of every span. A filter can select spans by it, independently of the log level.
 const SPAN_TARGET: &str = "fencegate::traces";
 
-/// The README's Rust is compiled with the documentation's.
-#[cfg(all(doctest, feature = "etcd", feature = "postgres"))]
-#[doc = include_str!("../README.md")]
-struct Readme;
-
+/// The page about Rust is compiled with the documentation's examples.
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/rust.md")]
 struct RustPage;

@@ -36,7 +36,7 @@ begin
         code := 'ZF002';
         cause := format('fence "%s": the database server was restarted, or `vacuum full` ran, and the lease of token %s has not been renewed since',
                         fence, number);
-        advice := 'Roll back, renew the lease, and try again.';
+        advice := 'Roll back, renew the lease, and try again. If it cannot be renewed, acquire the fence again.';
     when 'missing' then
         code := 'ZF003';
         cause := format('fence "%s": this transaction has no token', fence)

@@ -1,4 +1,4 @@
-//! README.md: its commands in the shell. Its Rust is compiled with the documentation's.
+//! README.md: its commands in the shell.
 
 use crate::{
     support::{Postgres, Session},
@@ -17,15 +17,16 @@ fn block(language: &str, part: &str) -> &'static str {
     found.unwrap_or_else(|| panic!("no {language} block has {part}"))
 }
 
-#[test]
-fn demo_prints_the_lines_on_the_page() {
-    let output = Terminal::new().run("fencegate demo");
-    let lines: Vec<_> = output
-        .lines()
-        .map(|line| line.split_once(" s  ").map_or(line, |(_, step)| step))
-        .collect();
-    let shown: Vec<_> = block("text", "REFUSED").lines().collect();
-    assert!(lines.windows(shown.len()).any(|lines| lines == shown), "{output}");
+#[tokio::test]
+async fn late_write_over_http_is_refused() {
+    let terminal = Terminal::with_gateway(&[]).await;
+    let gateway = terminal.variable("FENCEGATE_GATEWAY");
+    super::run(
+        include_str!("../../../README.md"),
+        &terminal,
+        "http://127.0.0.1:7411",
+        gateway,
+    );
 }
 
 #[tokio::test]
