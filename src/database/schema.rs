@@ -78,7 +78,8 @@ pub async fn replaced_functions(pool: &PrimaryPool) -> Result<Vec<String>, Datab
         sqlx::query(
             "select array(select distinct p.proname::text from pg_proc p
                            where p.pronamespace = 'fencegate'::regnamespace and fencegate.revision() = $1
-                             and strpos($2, p.prosrc) = 0 order by 1)",
+                             and strpos($2, 'fencegate.' || p.proname || '(') > 0 and strpos($2, p.prosrc) = 0
+                           order by 1)",
         )
         .bind(*REVISION)
         .bind(SCRIPT)

@@ -33,6 +33,11 @@ async fn script_makes_the_same_schema_from_every_release_as_from_nothing() {
         let fresh = server.create_database().await;
         Session::open(&fresh).await.must(SCRIPT).await;
         session.must(SCRIPT).await;
+        // An upgrade keeps these for calls that are under way, and for the user's views.
+        let drop_renamed = "select 'drop function ' || string_agg(oid::regprocedure::text, ', ') from pg_proc
+                             where pronamespace = 'fencegate'::regnamespace and proname like '%\\_v1'";
+        let drop_renamed = session.text(drop_renamed).await;
+        session.must(&drop_renamed).await;
         let (upgraded, installed) = (definitions(&server.url()), definitions(&fresh));
         let difference = upgraded
             .lines()
