@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 7;
+    revision constant int := 8;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -441,7 +441,7 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 7$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 8$$;
 
 
 -- sql/leases/lease_end.sql
@@ -3595,7 +3595,7 @@ begin
         code := 'ZF002';
         cause := format('fence "%s": the database server was restarted, or `vacuum full` ran, and the lease of token %s has not been renewed since',
                         fence, number);
-        advice := 'Roll back, renew the lease, and try again.';
+        advice := 'Roll back, renew the lease, and try again. If it cannot be renewed, acquire the fence again.';
     when 'missing' then
         code := 'ZF003';
         cause := format('fence "%s": this transaction has no token', fence)

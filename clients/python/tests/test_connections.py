@@ -88,8 +88,12 @@ def test_lock_works_after_a_time_limit(fence: str, sql: Sql) -> None:
     assert locks.lock(fence, wait=0).acquire().release()
 
 
-def test_fork_that_calls_no_hooks(fence: str) -> None:
+def test_fork_that_calls_no_hooks(fence: str, request: pytest.FixtureRequest) -> None:
     """uWSGI forks in C."""
+    # If a thread of the proxy asked for the GIL at the fork, the child would wait for that thread forever.
+    interval = sys.getswitchinterval()
+    request.addfinalizer(lambda: sys.setswitchinterval(interval))
+    sys.setswitchinterval(100)
     network = Network()
     locks = Client(network.url)
     locks.lock(fence).acquire().release()
