@@ -126,6 +126,12 @@ func (f *fixture) isHeld() bool {
 	return ask[bool]("select exists (select from fencegate.fences where name = $1 and held)", f.name)
 }
 
+// newDatabase creates an empty database with the fixture's name.
+func (f *fixture) newDatabase() driver.Connector {
+	must(admin.Exec("create database " + f.name))
+	return pgxConnector(strings.Replace(directURL, "/postgres?", "/"+f.name+"?", 1))
+}
+
 // restartPostgres is only for tests that are not parallel.
 func restartPostgres(t *testing.T) {
 	command := exec.Command("sh", "-c", os.Getenv("RESTART_POSTGRES"))

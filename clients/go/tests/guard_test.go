@@ -39,8 +39,7 @@ func TestSharedPoolPassesStatementsWithoutALease(t *testing.T) {
 
 func TestLeaseGuardsItsOwnDatabaseThroughAnyClient(t *testing.T) {
 	f := parallel(t)
-	must(admin.Exec("create database " + f.name))
-	elsewhere := pgxConnector(strings.Replace(directURL, "/postgres?", "/"+f.name+"?", 1))
+	elsewhere := f.newDatabase()
 	second, foreign := fencegate.New(pgxConnector(directURL)), fencegate.New(elsewhere)
 	defer second.Close()
 	defer foreign.Close()

@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"fmt"
@@ -171,6 +172,32 @@ func TestGoroutinesTakeTurns(t *testing.T) {
 	}
 	group.Wait()
 	equal(t, f.written(), 50)
+}
+
+// In this database every pause lasts for an hour, so only a notification can end the wait.
+func TestReleaseWakesTheWaiter(t *testing.T) {
+	f := parallel(t)
+	connector := f.newDatabase()
+	locks, db := fencegate.New(connector), sql.OpenDB(connector)
+	defer db.Close()
+	defer locks.Close()
+	expect(t, locks.Migrate(t.Context()), nil)
+	must(db.Exec(`alter function fencegate.acquire_many set schema public;
+		create function fencegate.acquire_many(text[], interval, text, uuid, boolean, once interval)
+			returns table (tokens text[], pause interval) language sql
+			as $$ select tokens, interval '1 hour' from public.acquire_many($1, $2, $3, $4, $5) $$`))
+
+	result := make(chan error, 1)
+	expect(t, locks.Do(t.Context(), f.name, func(context.Context) error {
+		go func() { result <- locks.Do(t.Context(), f.name, nothing) }()
+		eventually(t, "a listener", func() bool {
+			return ask[bool](`select count(*) > 0 from pg_stat_activity
+				where datname = $1 and query = 'listen fencegate' and state = 'idle'`, f.name)
+		})
+		return only(db.Exec("update fencegate.waiter set expires_at = now() + '1 hour'"))
+	}), nil)
+	eventually(t, "the waiter has had the lock", func() bool { return len(result) > 0 })
+	expect(t, <-result, nil)
 }
 
 func TestCloseEndsWorkAndWaits(t *testing.T) {
