@@ -122,7 +122,8 @@ async fn dashboard_loads_nothing_from_elsewhere() {
         assert!(policy.contains(part), "{policy}");
     }
     assert!(!policy.contains("unsafe"), "{policy}");
-    let page = response.text();
+    // The name of a namespace, which no browser fetches.
+    let page = response.text().replace("'http://www.w3.org/2000/svg'", "");
     let lines = page
         .lines()
         .map(str::trim_start)

@@ -125,7 +125,8 @@ engine = sqlalchemy.create_engine(os.environ["ADDRESS"].replace("postgres:", "po
 def work(lease):
     while not lease.wait(0.02):
         with engine.begin() as connection:
-            connection.exec_driver_sql("lock table led")  # So the places are in the order of the commits.
+            # So the places are in the order of the commits.
+            connection.exec_driver_sql("select pg_advisory_xact_lock(1)")
             connection.exec_driver_sql(f"insert into led values ({{lease.token.number}}, {{os.getpid()}})")
 fencegate.Client(engine).lead({fence!r}, work, ttl=1)
 """
