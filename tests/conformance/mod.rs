@@ -184,6 +184,14 @@ mod start {
             support::Redis::start(),
             support::Redis::start()
         );
+        // As servers that have run for long. New ones begin to count a TTL after their first request, each at
+        // its own moment, and in between there is no majority.
+        for server in [&a, &b, &c] {
+            let client = ::redis::Client::open(server.url()).unwrap();
+            let mut set = ::redis::cmd("set");
+            set.arg("fencegate/locks//first-use").arg(0);
+            set.exec(&mut client.get_connection().unwrap()).unwrap();
+        }
         let url = format!("redlock://{},{},{}", a.endpoint(), b.endpoint(), c.endpoint());
         with_service(&url, SHORT_TTL, [a, b, c]).await
     }

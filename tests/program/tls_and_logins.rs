@@ -29,8 +29,10 @@ async fn doctor_and_demo_log_in_over_tls() {
         format!("zookeepers://root:hunter2@{}", zookeeper.secure_endpoint()),
     ] {
         let doctor = |url: &str| format!("fencegate doctor --store sqlite:store.db --locks '{url}'");
-        // A warning: the service has one server.
-        terminal.fail(3, &doctor(&format!("{server}{certificates}")));
+        // A warning: the service has one server. The first handshake of a JVM can outlast the timeout.
+        let healthy = doctor(&format!("{server}{certificates}"));
+        terminal.run(&format!("{healthy} || true"));
+        terminal.fail(3, &healthy);
         terminal.fail(69, &doctor(&format!("{server}?ca={files}/ca.pem")));
         play(&format!("--locks '{server}{certificates}'"));
     }

@@ -104,7 +104,7 @@ async fn majority_of_a_redlock_loses_its_data() {
     scenario.end(SecondLease::IsOver).await;
 }
 
-/// Two services that know nothing of each other, one after the other.
+/// Redis, Postgres, etcd and Redis again, one after the other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_lock_service_is_configured() {
     let (redis, etcd) = tokio::join!(Redis::start(), Etcd::builder().quick().start());
@@ -115,9 +115,13 @@ async fn another_lock_service_is_configured() {
         scenario.go_on().await;
         tokens.append(&mut scenario.tokens);
         let locks: Locks = fencegate::connect(&backend.url, url.as_deref()).await.unwrap();
-        // The holder learns of the change when it renews its lease. Then the next one can acquire.
+        // A lease of the database goes on under any lock service. The holder of another one learns of the
+        // change when it renews its lease. The next holder gets the fence when the lease is over.
         let renewed = locks.renew(&name("f"), tokens.last().unwrap()).await;
-        assert!(matches!(renewed, Err(Error::LeaseLost)), "{renewed:?}");
+        match url == Some(etcd_url(&etcd)) {
+            true => assert!(renewed.is_ok(), "{renewed:?}"),
+            false => assert!(matches!(renewed, Err(Error::LeaseLost)), "{renewed:?}"),
+        }
         backend.locks = locks;
     }
     let mut scenario = RecoveryScenario::begin(&backend, SHORT_TTL).await;

@@ -34,7 +34,7 @@ async fn every_statement_succeeds() {
     assert!(statements.len() > 5, "{statements:?}");
     let mut token = session.text("select fencegate.take('billing')").await;
     for statement in statements {
-        if statement.contains("fencegate.acquire") {
+        if statement.contains("fencegate.acquire(") {
             session.must("select fencegate.force_release('billing')").await;
             token = session.text(&statement).await;
         } else {
