@@ -21,6 +21,8 @@ const locks = new Client(pool, { gateway: GATEWAY_URL, apiKey: GATEWAY_API_KEY, 
 /** @type {Lease} */
 let lease
 let isWorking = false
+// A leader keeps the process alive until it is told to stop.
+const shutdown = new AbortController()
 let interruption = new AbortController()
 process.on('SIGUSR2', () => interruption.abort())
 
@@ -98,7 +100,7 @@ const commands = {
   },
 
   async lead(ttl, name) {
-    void locks.lead(name, { ttl: Number(ttl) }, async (own) => {
+    void locks.lead(name, { ttl: Number(ttl), signal: shutdown.signal }, async (own) => {
       lease = own
       isWorking = true
       await once(own.signal, 'abort')
@@ -125,3 +127,4 @@ for await (const line of createInterface({ input: process.stdin })) {
   interruption = new AbortController()
   console.log(await commands[command](...words).catch(answerTo))
 }
+shutdown.abort()
