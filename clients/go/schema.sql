@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 8;
+    revision constant int := 9;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -441,7 +441,7 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 8$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 9$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1476,6 +1476,9 @@ execute $file$
 create or replace function fencegate.prepare_handover() returns void
     language plpgsql volatile
 as $$
+declare
+    -- An assignment starts no executor, as `perform` would.
+    is_done boolean;
 begin
     if current_setting('transaction_isolation') not like 'read %' then
         raise exception 'a fence is acquired and released at read committed only'
@@ -1490,7 +1493,7 @@ begin
         perform set_config('client_min_messages', 'warning', true);
     end if;
     -- Until this transaction commits, no other client gets the fence: the server disconnects a client that never does.
-    perform fencegate.limit_idle_time('3s');
+    is_done := fencegate.limit_idle_time('3s') is null;
 end;
 $$;
 $file$;

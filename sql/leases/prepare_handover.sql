@@ -2,6 +2,9 @@
 create or replace function fencegate.prepare_handover() returns void
     language plpgsql volatile
 as $$
+declare
+    -- An assignment starts no executor, as `perform` would.
+    is_done boolean;
 begin
     if current_setting('transaction_isolation') not like 'read %' then
         raise exception 'a fence is acquired and released at read committed only'
@@ -16,6 +19,6 @@ begin
         perform set_config('client_min_messages', 'warning', true);
     end if;
     -- Until this transaction commits, no other client gets the fence: the server disconnects a client that never does.
-    perform fencegate.limit_idle_time('3s');
+    is_done := fencegate.limit_idle_time('3s') is null;
 end;
 $$;
