@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 9;
+    revision constant int := 13;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -441,7 +441,7 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 9$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 13$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1201,6 +1201,8 @@ begin
             transactions := transactions || transaction;
             continue when transaction <> all (earlier_transactions) and clock_timestamp() < end_all;
             begin
+                -- The holder answers the lost connection with a release, which has to come after this call.
+                perform pg_try_advisory_xact_lock_shared(fencegate.takeover_lock(holder));
                 if pg_terminate_backend(writer) then
                     raise log 'fencegate: ended session %, which still wrote under a lease that is over', writer;
                 end if;
@@ -1390,8 +1392,9 @@ execute $file$
 -- Gives a client a place in a queue, or keeps its place. Returns the pause before its next call, after which
 -- the place lasts for another second. `held_since`: when the present holder acquired the fence.
 --
--- The pause follows the pace of the queue, so that a waiter asks shortly before its turn. It is at most 10 to
--- 50 ms for each place. That limit grows after ten seconds of waiting, up to two seconds.
+-- The pause is a fifth of the time until the client's turn, at the pace of the queue. With more, a waiter that
+-- oversleeps would lower the pace, and the others would oversleep in turn. It is at most 10 to 50 ms for each
+-- place. That limit grows after ten seconds of waiting, up to two seconds.
 create or replace function fencegate.join_queue(
     queue text, nonce uuid, ahead int, held_since timestamptz, slots int default null
 ) returns interval
@@ -1412,7 +1415,7 @@ begin
     longest := (0.01 + 0.04 * random()) * (ahead + 1)
                * greatest(1, date_part('epoch', now - place.since) / 10);
     pause := make_interval(
-        secs => least(greatest(pace * (0.2 + 0.6 * ahead), 0.001 * (ahead + 1)), longest, 2));
+        secs => least(greatest(pace * (0.05 + 0.2 * ahead), 0.001 * (ahead + 1)), longest, 2));
     -- Most calls write nothing.
     if place.expires_at is null or place.expires_at < now + pause + interval '0.5 s' then
         insert into fencegate.waiter (fence, nonce, expires_at, first_ahead, held_since, slots)
@@ -1544,6 +1547,7 @@ declare
     next fencegate.current_token;
 begin
     perform fencegate.require_token(fence, token);
+    perform pg_advisory_xact_lock(fencegate.takeover_lock(hash));
     if not end_writers then
         perform fencegate.wait_for_writers(fence, token);
     end if;
@@ -2032,6 +2036,24 @@ exception when lock_not_available then
                                    service, label, nonce, once, ttl);
 end;
 $$;
+$file$;
+
+-- sql/tokens/token_lock.sql
+execute $file$
+-- Key of the advisory lock that belongs to one token. Writers share it until their transaction ends; fencegate.end_writers takes it
+-- exclusively. It has 64 bits of a hash, so it does not meet an application's own advisory locks.
+create or replace function fencegate.token_lock(holder bytea) returns bigint
+    language sql immutable parallel safe
+    return ('x' || encode(substr(holder, 1, 8), 'hex'))::bit(64)::bigint;
+$file$;
+
+-- sql/leases/takeover_lock.sql
+execute $file$
+-- Key of the advisory lock that a client shares once it has disconnected a writer of this token. A release
+-- waits for it, and so reports the lease as lost: that tells the holder why its connection broke.
+create or replace function fencegate.takeover_lock(holder bytea) returns bigint
+    language sql immutable parallel safe
+    return ~fencegate.token_lock(holder);
 $file$;
 
 -- sql/leases/wait.sql
@@ -3155,7 +3177,8 @@ begin
     perform fencegate.remember_protection(target, fence, fence_column, mode, guarded);
 
     if fencegate.missing_grant() is not null and not exists (select from pg_inherits i where i.inhrelid = target) then
-        raise warning 'a writer of % that stalls keeps jobs of other roles waiting', target using hint = fencegate.missing_grant();
+        raise warning 'a writer of % that stalls keeps jobs of other roles waiting', target
+            using hint = 'If jobs use several roles, have an administrator run: ' || fencegate.missing_grant();
     end if;
     for role in
         select distinct a.grantee from aclexplode(relation.relacl) a
@@ -3458,15 +3481,6 @@ create or replace function fencegate.is_fence_name(name text) returns boolean
     language sql immutable parallel safe
     return name is not null and octet_length(name) between 1 and 200
         and name not in ('.', '..') and name collate "C" !~ '[/\x01-\x1f\x7f]' and name !~ '[\u0080-\u009f]';
-$file$;
-
--- sql/tokens/token_lock.sql
-execute $file$
--- Key of the advisory lock that belongs to one token. Writers share it until their transaction ends; fencegate.end_writers takes it
--- exclusively. It has 64 bits of a hash, so it does not meet an application's own advisory locks.
-create or replace function fencegate.token_lock(holder bytea) returns bigint
-    language sql immutable parallel safe
-    return ('x' || encode(substr(holder, 1, 8), 'hex'))::bit(64)::bigint;
 $file$;
 
 -- sql/tokens/is_guarded.sql
@@ -3937,8 +3951,9 @@ execute $file$
 do $$
 begin
     if fencegate.missing_grant() is not null then
-        raise warning 'a job that stalls in a transaction keeps jobs of other roles waiting, because % may not end its session',
-            (select n.nspowner::regrole from pg_namespace n where n.nspname = 'fencegate') using hint = fencegate.missing_grant();
+        raise warning '% may not disconnect a stalled job of another role, so the next holder has to wait',
+            (select n.nspowner::regrole from pg_namespace n where n.nspname = 'fencegate')
+            using hint = 'If jobs use several roles, have an administrator run: ' || fencegate.missing_grant();
     end if;
 end;
 $$;

@@ -2,8 +2,9 @@
 do $$
 begin
     if fencegate.missing_grant() is not null then
-        raise warning 'a job that stalls in a transaction keeps jobs of other roles waiting, because % may not end its session',
-            (select n.nspowner::regrole from pg_namespace n where n.nspname = 'fencegate') using hint = fencegate.missing_grant();
+        raise warning '% may not disconnect a stalled job of another role, so the next holder has to wait',
+            (select n.nspowner::regrole from pg_namespace n where n.nspname = 'fencegate')
+            using hint = 'If jobs use several roles, have an administrator run: ' || fencegate.missing_grant();
     end if;
 end;
 $$;

@@ -35,6 +35,8 @@ begin
             transactions := transactions || transaction;
             continue when transaction <> all (earlier_transactions) and clock_timestamp() < end_all;
             begin
+                -- The holder answers the lost connection with a release, which has to come after this call.
+                perform pg_try_advisory_xact_lock_shared(fencegate.takeover_lock(holder));
                 if pg_terminate_backend(writer) then
                     raise log 'fencegate: ended session %, which still wrote under a lease that is over', writer;
                 end if;

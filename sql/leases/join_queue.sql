@@ -1,8 +1,9 @@
 -- Gives a client a place in a queue, or keeps its place. Returns the pause before its next call, after which
 -- the place lasts for another second. `held_since`: when the present holder acquired the fence.
 --
--- The pause follows the pace of the queue, so that a waiter asks shortly before its turn. It is at most 10 to
--- 50 ms for each place. That limit grows after ten seconds of waiting, up to two seconds.
+-- The pause is a fifth of the time until the client's turn, at the pace of the queue. With more, a waiter that
+-- oversleeps would lower the pace, and the others would oversleep in turn. It is at most 10 to 50 ms for each
+-- place. That limit grows after ten seconds of waiting, up to two seconds.
 create or replace function fencegate.join_queue(
     queue text, nonce uuid, ahead int, held_since timestamptz, slots int default null
 ) returns interval
@@ -23,7 +24,7 @@ begin
     longest := (0.01 + 0.04 * random()) * (ahead + 1)
                * greatest(1, date_part('epoch', now - place.since) / 10);
     pause := make_interval(
-        secs => least(greatest(pace * (0.2 + 0.6 * ahead), 0.001 * (ahead + 1)), longest, 2));
+        secs => least(greatest(pace * (0.05 + 0.2 * ahead), 0.001 * (ahead + 1)), longest, 2));
     -- Most calls write nothing.
     if place.expires_at is null or place.expires_at < now + pause + interval '0.5 s' then
         insert into fencegate.waiter (fence, nonce, expires_at, first_ahead, held_since, slots)

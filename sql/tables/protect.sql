@@ -62,7 +62,8 @@ begin
     perform fencegate.remember_protection(target, fence, fence_column, mode, guarded);
 
     if fencegate.missing_grant() is not null and not exists (select from pg_inherits i where i.inhrelid = target) then
-        raise warning 'a writer of % that stalls keeps jobs of other roles waiting', target using hint = fencegate.missing_grant();
+        raise warning 'a writer of % that stalls keeps jobs of other roles waiting', target
+            using hint = 'If jobs use several roles, have an administrator run: ' || fencegate.missing_grant();
     end if;
     for role in
         select distinct a.grantee from aclexplode(relation.relacl) a

@@ -25,6 +25,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// After this time the connection is replaced: it sends nothing, so it may have gone silent unnoticed.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
+/// A waiter that listens polls less often. Its place in the queue outlasts the advised pause by 0.5 seconds.
+const PAUSE_FACTOR: u32 = 5;
+const MAX_EXTRA_PAUSE: Duration = Duration::from_millis(100);
+
 /// Delivers the notifications of one database to the waiters of this process. Clones share the connection.
 #[derive(Clone)]
 pub(super) struct Notifications {
@@ -36,6 +40,8 @@ pub(super) struct Notifications {
 struct Waiters {
     by_key: HashMap<String, Arc<Notify>>,
     has_listener: bool,
+    /// Whether the listener has a connection.
+    is_listening: bool,
 }
 
 /// A waiter's entry in [`Waiters`], until it is dropped.
@@ -71,6 +77,14 @@ impl Notifications {
         stream::unfold(subscription, next).boxed()
     }
 
+    /// Returns how long to pause. The server's advice is for waiters that get no notifications.
+    pub(super) fn stretch(&self, pause: Duration) -> Duration {
+        match self.waiters.lock().is_listening {
+            true => (pause * PAUSE_FACTOR).min(pause + MAX_EXTRA_PAUSE),
+            false => pause,
+        }
+    }
+
     fn start_listener(&self) {
         if self.pool.can_listen() && !std::mem::replace(&mut self.waiters.lock().has_listener, true) {
             tokio::spawn(self.clone().listen_while_needed());
@@ -84,6 +98,7 @@ impl Notifications {
                 () = self.until_outdated() => {}
             }
             let mut waiters = self.waiters.lock();
+            waiters.is_listening = false;
             if waiters.by_key.is_empty() {
                 waiters.has_listener = false;
                 return;
@@ -94,11 +109,13 @@ impl Notifications {
     /// Delivers notifications until the connection fails, and pauses then.
     async fn listen(&self) {
         if let Some(mut listener) = self.pool.listen(CHANNEL).await {
+            self.waiters.lock().is_listening = true;
             while let Ok(Some(notification)) = listener.try_recv().await {
                 if let Some(woken) = self.waiters.lock().by_key.get(notification.payload()) {
                     woken.notify_one();
                 }
             }
+            self.waiters.lock().is_listening = false;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }

@@ -187,7 +187,7 @@ impl Fences for PostgresFences {
             Some(token) => Acquisition::Granted(request.fence.clone(), token),
             None => Acquisition::NotGranted {
                 number: row.try_get("number")?,
-                pause: read_pause(&row)?,
+                pause: self.notifications.stretch(read_pause(&row)?),
             },
         })
     }

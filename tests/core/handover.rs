@@ -152,6 +152,34 @@ async fn stalled_writer_is_disconnected() {
     }
 }
 
+/// The holder's release arrives after its writer was disconnected, and before the next client has the fence.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holder_that_was_disconnected_learns_of_its_loss() {
+    let (backend, mut holder) = backend().await;
+    let definition = "select pg_get_functiondef('fencegate.end_writers'::regproc)";
+    let definition = holder.text(definition).await;
+    let slowed = definition.replace("raise log 'fencegate: ended", "perform pg_sleep(2); raise log '");
+    assert_ne!(slowed, definition);
+    holder.must(&slowed).await;
+    for takeover in ["force_release", "take"] {
+        let token = holder.take("f").await;
+        let old = writer(&backend, "read committed", &token).await;
+        let mut next = backend.session().await;
+        let next = tokio::spawn(async move { next.must(&format!("select fencegate.{takeover}('f')")).await });
+        let is_gone = format!(
+            "select count(*) = 0 from pg_stat_activity where pid = {}",
+            old.pid
+        );
+        holder.until(&is_gone).await;
+        let release = format!(
+            "select fencegate.release('f', '{}', false, failed => true)",
+            token.expose()
+        );
+        assert_eq!(holder.text(&release).await, "f", "the lease outlived {takeover}");
+        next.await.unwrap();
+    }
+}
+
 /// No session can be disconnected, so the error names the place where an operator finds the transaction.
 #[tokio::test]
 async fn prepared_transaction_keeps_the_next_holder_out() {

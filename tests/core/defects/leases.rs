@@ -21,6 +21,9 @@ defects! {
     "stalled writers are not disconnected" end_writers:
         "if pg_terminate_backend(writer) then" => "if false then",
         "handover::stalled_writer_is_disconnected" fails "started.elapsed() < MAX_HANDOVER";
+    "release overtakes a takeover" release:
+        "perform pg_advisory_xact_lock(fencegate.takeover_lock(hash));" => "",
+        "handover::holder_that_was_disconnected_learns_of_its_loss" fails "the lease outlived force_release";
     "uncommitted acquisition has no time limit" limit_idle_time:
         "present = '0' or present::interval > longest::interval" => "false",
         "handover::client_that_does_not_commit_its_acquisition_is_disconnected"

@@ -88,7 +88,7 @@ async fn pause_follows_the_pace_of_the_queue() {
     for (held_for, places_gained, waited, shortest, longest) in [
         ("1 h", 0, "0 s", "10 ms", "50 ms"),
         ("1 min", 60_000, "0 s", "1 ms", "1 ms"),
-        ("1 min", 3_000, "0 s", "3 ms", "6 ms"),
+        ("1 min", 750, "0 s", "3 ms", "6 ms"),
         ("2 h", 0, "1 h", "2 s", "2 s"),
     ] {
         let pause = format!(

@@ -68,7 +68,9 @@ export class PostgresLeases implements LeaseProvider {
           warn(`waiting, because ${lockHeld(request, answer.service).message}`)
         }
         unsubscribe ??= this.#listener.subscribe(nonce, waiter)
-        await waiter.pause(answer?.pause ?? DEFAULT_PAUSE)
+        const pause = answer?.pause ?? DEFAULT_PAUSE
+        // Two slots that are released at once notify the same waiter. The next one has to poll.
+        await waiter.pause(request.limit ? pause : this.#listener.stretch(pause))
       }
     } catch (error) {
       if (!(error instanceof LockHeld))

@@ -9,12 +9,16 @@ import { discard, REQUEST_TIMEOUT, type Connections, type OwnConnection } from '
 
 /** How long the connection stays open without waiters, and how long the listener rests after a failure. */
 const LINGER = 10_000
+/** A waiter that listens polls less often. Its place in the queue outlasts the advised pause by 500 ms. */
+const PAUSE_FACTOR = 5
+const MAX_EXTRA_PAUSE = 100
 
 export class Listener {
   readonly #connections: Connections
   /** By the payload of their notification. */
   readonly #waiters = new Map<string, Waiter>()
   #connection: Promise<OwnConnection | undefined> | undefined
+  #isListening = false
   #nextTry = 0
   #closing: NodeJS.Timeout | undefined
 
@@ -31,7 +35,11 @@ export class Listener {
       this.#nextTry = now() + LINGER
       const connection = (this.#connection = this.#listen().catch(ignore))
       const forget = () => void (this.#connection === connection && this.close())
-      void connection.then((open) => (open ? open.once('end', forget) : forget()))
+      void connection.then((open) => {
+        if (!open) return forget()
+        this.#isListening = this.#connection === connection
+        open.once('end', forget)
+      })
     }
     return () => {
       this.#waiters.delete(payload)
@@ -39,8 +47,14 @@ export class Listener {
     }
   }
 
+  /** Returns how long to pause. The server's advice is for waiters that get no notifications. */
+  stretch(pause: number): number {
+    return this.#isListening ? Math.min(pause * PAUSE_FACTOR, pause + MAX_EXTRA_PAUSE) : pause
+  }
+
   async close(): Promise<void> {
     const closing = this.#connection
+    this.#isListening = false
     this.#connection = undefined
     const connection = await closing
     if (connection) discard(connection)
