@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::http::HeaderName;
+use tokio::task::JoinHandle;
 use tracing::Instrument;
 
 use super::{
@@ -267,13 +268,19 @@ impl Gateway {
     /// Runs a future to its end, even if the client disconnects. After
     /// [`Config::write_timeout`](super::Config) the client is told that the outcome is unknown,
     /// with this advice.
-    pub(super) async fn run_to_completion<T: Send + 'static>(
+    ///
+    /// The future starts at once. So the caller's own future, which axum copies, needs no room for it.
+    pub(super) fn run_to_completion<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
-        advice: &str,
-    ) -> Result<T, ApiError> {
+        advice: &'static str,
+    ) -> impl Future<Output = Result<T, ApiError>> {
+        self.await_task(self.tasks.spawn(work.in_current_span()), advice)
+    }
+
+    async fn await_task<T>(&self, task: JoinHandle<T>, advice: &str) -> Result<T, ApiError> {
         let timeout = self.config.write_timeout;
-        match tokio::time::timeout(timeout, self.tasks.spawn(work.in_current_span())).await {
+        match tokio::time::timeout(timeout, task).await {
             Ok(Ok(output)) => Ok(output),
             Ok(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Ok(Err(_)) | Err(_) => Err(ApiError::new(

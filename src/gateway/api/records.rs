@@ -105,6 +105,23 @@ impl RecordWrite {
     }
 }
 
+/// The media type of a whole value. A copy of the headers would keep the connection's read buffer in use.
+pub(super) struct ValueType(String);
+
+impl<S: Sync> FromRequestParts<S> for ValueType {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        // A part would be stored as the whole.
+        refuse(
+            &parts.headers,
+            &[header::CONTENT_RANGE],
+            "send the whole value without it",
+        )?;
+        content_type(&parts.headers).map(Self)
+    }
+}
+
 /// Write a record
 #[utoipa::path(
     put, path = "/v1/fences/{fence}/records/{*key}", operation_id = "putRecord", tag = "records",
@@ -122,16 +139,9 @@ impl RecordWrite {
 pub(super) async fn put(
     State(gateway): State<Arc<Gateway>>,
     write: RecordWrite,
-    headers: HeaderMap,
+    ValueType(content_type): ValueType,
     PlainBody(body): PlainBody,
 ) -> Result<Response, ApiError> {
-    // A part would be stored as the whole.
-    refuse(
-        &headers,
-        &[header::CONTENT_RANGE],
-        "send the whole value without it",
-    )?;
-    let content_type = content_type(&headers)?;
     let (bytes, permit) = read_body(&gateway, body, gateway.config.max_value).await?;
     let change = Change::Put(Value { bytes, content_type });
     write.execute(&gateway, change, permit).await

@@ -157,7 +157,6 @@ impl Store for PostgresStore {
             // Boxed, because otherwise every write would allocate memory for it.
             return Box::pin(self.transactions.run(transaction, key)).await;
         };
-        let (fence, key) = (write.fence.clone(), write.key.clone());
         match self.group_commit.write(write).await {
             Ok(written) => Ok(TransactionOutcome {
                 written: vec![written],
@@ -165,8 +164,8 @@ impl Store for PostgresStore {
             }),
             Err(error @ StoreError::Condition { .. }) => Err(StoreError::Operation {
                 index: 0,
-                fence,
-                key,
+                fence: transaction.operations[0].fence.clone(),
+                key: transaction.operations[0].key.clone(),
                 error: Box::new(error),
             }),
             Err(error) => Err(error),
