@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from ._connection import Connection, array
 from ._errors import logger, message
 from ._pool import open_connection
-from ._threads import Worker
+from ._threads import Worker, native_lock
 
 # More refusals in one interval are not reported.
 MAX_PENDING = 10_000
@@ -40,6 +40,7 @@ class Refusals:
         self._connect, self._process = connect, os.getpid()
         self._pending: deque[tuple[str, str, int]] = deque(maxlen=MAX_PENDING)
         self._worker = Worker(self.report, lambda: self._pending)
+        self._reporting = native_lock()
         _all.add(self)
 
     def add(self, fence: str, reason: str, number: int) -> None:
@@ -48,11 +49,17 @@ class Refusals:
             self._worker.start()
 
     def report(self) -> float | None:
+        if self._process != os.getpid():
+            return None
+        with self._reporting:  # The exit waits here for a report that the worker is sending.
+            return self._send()
+
+    def _send(self) -> float | None:
         counts: Counter[tuple[str, str, int]] = Counter()
         with suppress(IndexError):
             for _ in range(len(self._pending)):
                 counts[self._pending.popleft()] += 1
-        if not counts or self._process != os.getpid():
+        if not counts:
             return None
         columns = zip(*((*refusal, count) for refusal, count in counts.items()), strict=True)
         names = ("fences", "reasons", "numbers", "counts")

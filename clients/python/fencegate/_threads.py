@@ -71,8 +71,8 @@ class Worker:
 
     def __init__(self, step: Callable[[], float | None], has_work: Callable[[], object]) -> None:
         self._step, self._has_work = step, has_work
-        self._running = _unpatched("allocate_lock")()
-        self._alarm = _unpatched("allocate_lock")()
+        self._running = native_lock()
+        self._alarm = native_lock()
         self._used = clock()
 
     def start(self) -> None:
@@ -103,6 +103,11 @@ class Worker:
                 if not (self._has_work() and self._running.acquire(False)):
                     return
             self._alarm.acquire(True, 0.25 if pause is None else max(pause, 0))
+
+
+def native_lock() -> _thread.LockType:
+    """A lock that a Worker can share with other threads, also under gevent."""
+    return cast(_thread.LockType, _unpatched("allocate_lock")())
 
 
 def _unpatched(name: str) -> Any:

@@ -269,3 +269,23 @@ def test_refused_writes_are_reported(fence: str, sql: Sql) -> None:
         "select sum(count) from fencegate.rejections where fence = %s and presented = 1 and reason = 'stale'"
     )
     eventually(lambda: sql(count, fence) == 3)
+
+
+def test_exit_waits_for_a_report_that_is_under_way(fence: str, sql: Sql) -> None:
+    program = f"""
+import threading, time, fencegate, psycopg
+is_reporting = threading.Event()
+def connect():
+    if threading.get_ident() != threading.main_thread().ident:
+        is_reporting.set()
+        time.sleep(0.5)
+    return psycopg.connect({URL!r})
+with fencegate.Client(connect).lock({fence!r}) as lease:
+    is_reporting.clear()
+try:
+    lease.enter(psycopg.connect({URL!r}))
+except fencegate.LeaseLost:
+    print(is_reporting.wait(30))
+"""
+    assert python(program).communicate()[0] == "True\n"
+    assert sql("select sum(count) from fencegate.rejections where fence = %s", fence) == 1

@@ -47,7 +47,8 @@ final class Refusals {
     report();
   }
 
-  void report() {
+  /** The exit waits here for a report that is under way. */
+  synchronized void report() {
     try {
       for (Refusal next : pending.keySet()) {
         Long count = pending.remove(next);
