@@ -41,7 +41,7 @@ func (c *Client) Migrate(ctx context.Context) error {
 			"tables", tables, "remedy", "as their owner: call fencegate.renew_protections()")
 	}
 	if grant := row[1]; grant != "" {
-		c.logger().Warn("a writer that stalls keeps jobs of other roles waiting", "remedy", grant)
+		c.logger().Warn("a stalled job of another role cannot be disconnected", "remedy", grant)
 	}
 	return nil
 }

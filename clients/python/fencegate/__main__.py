@@ -18,6 +18,7 @@ from ._errors import sqlstate
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 _REMEDIES = {
     "migrate": "Run this as the owner of the database. Other roles need only usage on the schema fencegate.",
+    "once": "The history leaves out locks of less than a second. To have each run count, use `once`.",
     "grant": "Run `grant usage on schema fencegate to ROLE`.",
     "upgrade": "The database lacks fencegate's schema, or has an old one: run `python -m fencegate migrate`.",
 }
@@ -80,7 +81,8 @@ def status(connection: Any, fence: str | None, limit: int) -> None:
     if len(rows) > limit:
         print(f"only the first {limit}: pass a higher --limit")
     refusals = """
-        select at, fence, reason, presented, current, client, count
+        select at, fence, case when reason = 'stale' and presented = current then 'released' else reason end,
+               presented, current, client, count
           from fencegate.rejections where fence = coalesce(%s, fence) order by id desc limit 10"""
     if query(connection, "select to_regclass('fencegate.rejections')::text")[0][0]:
         print()
@@ -100,7 +102,7 @@ def history(connection: Any, fence: str, limit: int, expect: datetime.timedelta 
     if expect is not None:
         ((age,),) = query(connection, last_success, fence)
         if age is None or age > expect:
-            sys.exit(f"no run of {printable(fence)} has succeeded within {expect}")
+            sys.exit(f"no run of {printable(fence)} has succeeded within {expect}\n{_REMEDIES['once']}")
 
 
 def query(connection: Any, sql: str, *parameters: object) -> list[Sequence[Any]]:

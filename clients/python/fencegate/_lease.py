@@ -253,7 +253,7 @@ class Lease:
         if self._database:
             self._database.refusals.get().add(fence, reason, self.tokens[fence].number)
         if self._was_given_back:
-            text += ". Its block has ended: start work that outlives a lock inside `fencegate.unguarded()`"
+            text += ". Its block has ended: lock again, or run lockless work in `fencegate.unguarded()`"
         # The renewer finds out about the others. A refusal may also come from an old snapshot.
         self._is_over |= reason == "stale" and not self._owns(fence)
         raise LeaseLost(text) from error

@@ -246,6 +246,7 @@ def test_status_and_history(fence: str) -> None:
     missing = command("history", fence, "--expect", "25h")
     assert (missing.returncode, "failed" in missing.stdout) == (1, True)
     assert "has succeeded within 1 day, 1:00:00" in missing.stderr
+    assert "use `once`" in missing.stderr
     locks.once(fence, 600, time.monotonic)
     assert command("history", fence, "--expect", "1d 1h").returncode == 0
     assert command("history", fence, "--expect", "0.001").returncode == 1

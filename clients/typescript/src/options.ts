@@ -114,5 +114,5 @@ export function lockNumber({ number, renew }: TakeOptions): string | undefined {
 
 /** Names the program without its arguments, which may have secrets. */
 export function defaultLabel(): string {
-  return `${basename(process.argv[1] ?? 'node')} on ${hostname()}, pid ${process.pid}`
+  return `${basename(process.argv[1] ?? 'node')} on ${hostname()} (process ${process.pid})`
 }

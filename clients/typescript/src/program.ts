@@ -15,7 +15,8 @@ npx fencegate status                        shows the holders, and the newest re
 npx fencegate history FENCE [--limit 20]    shows who held a fence, and how each lease ended
 npx fencegate history FENCE --expect 25h    exits with 1 if no run has succeeded in that time
 
-The database is DATABASE_URL, or --store postgres://USER@HOST/DATABASE.`
+The database is DATABASE_URL, or --store postgres://USER@HOST/DATABASE.
+Other commands, such as run and protect, need the program fencegate: see docs/install.md.`
 
 const OPTIONS = {
   store: { type: 'string' },
@@ -31,6 +32,7 @@ interface Command {
 
 /** Throws an error for a wrong option, and returns undefined for a wrong command. */
 function parseCommand(): Command | 'help' | undefined {
+  if (!/^(-|(migrate|status|history)$)/.test(process.argv[2] ?? '')) return undefined
   const { values, positionals } = parseArgs({ options: OPTIONS, allowPositionals: true })
   const [command, first, ...others] = positionals
   if (values.help) return 'help'

@@ -112,7 +112,7 @@ test('the default label names program, host and process', async () => {
   const label = await locks.lock(fence(), ({ name }) =>
     one('select label from fencegate.fences where name = $1', [name]),
   )
-  assert.equal(label, `core.test.js on ${hostname()}, pid ${process.pid}`)
+  assert.equal(label, `core.test.js on ${hostname()} (process ${process.pid})`)
 })
 
 test('an unknown option gets one warning', async (t) => {

@@ -128,7 +128,8 @@ test('a leader keeps its process alive, and hands over at once when it is stoppe
 
 test('status and history show holders, outcomes and refused writes', async (t) => {
   const name = fence()
-  assert.deepEqual((await npx(t, 'history', name, '--expect', '25h'))[0], 1)
+  assert.match((await npx(t, 'history', name, '--expect', '25h')).join(), /^1,.*use `once`/s)
+  assert.match((await npx(t, 'protect', 'invoice', '--fence', name)).join(), /^2,.*need the program/s)
   await locks.once(name, 100, () => undefined)
   const lease = await locks.lock(name, { label: 'a\x1b[2J', wait: 5000 })
   assert.match((await npx(t, 'status'))[1], new RegExp(String.raw`${name} +2 +a\\u\{1b\}\[2J +postgres`))

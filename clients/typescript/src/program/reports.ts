@@ -30,7 +30,9 @@ export async function showStatus(connection: Connection): Promise<void> {
   printTable(holders.rows.slice(0, MAX_HOLDERS), 'no fence is held')
   if (holders.rows.length > MAX_HOLDERS) console.log('... the view fencegate.fences has the others')
   const refusals = await connection.query(
-    `select ${time('at')} as refused, fence, reason, presented::text, current::text, client, count::text
+    `select ${time('at')} as refused, fence,
+            case when reason = 'stale' and presented = current then 'released' else reason end as reason,
+            presented::text, current::text, client, count::text
        from fencegate.rejections order by id desc limit ${MAX_REFUSALS}`,
   )
   console.log()
@@ -58,7 +60,9 @@ export async function showHistory(
     [fence, String(expected.seconds)],
   )
   if (successes.rows.length === 0) {
-    throw new Error(`no run of ${printable(fence)} has succeeded within ${expected.text}`)
+    const error = new Error(`no run of ${printable(fence)} has succeeded within ${expected.text}`)
+    const hint = 'The history leaves out locks of less than a second. To have each run count, use `once`.'
+    throw Object.assign(error, { hint })
   }
 }
 

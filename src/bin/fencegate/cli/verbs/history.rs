@@ -59,7 +59,9 @@ async fn expect_success(backend: &Backend, fence: &FenceName, period: Duration) 
     let last = match backend.last_success(fence).await? {
         Some(age) if age <= period => return Ok(()),
         Some(age) => format!("the last success was {} ago", format_span(age)),
-        None => "the history has no success".into(),
+        None => "the history has no success\nIt leaves out leases of less than a second, \
+                 except those of `fencegate run` and `once`."
+            .into(),
     };
     let period = values::format_duration(period);
     bail!("no run of {fence} has succeeded in the last {period}: {last}")

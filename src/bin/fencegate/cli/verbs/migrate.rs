@@ -68,8 +68,8 @@ async fn note_remaining_steps(url: &str) -> anyhow::Result<()> {
     let missing_grant = sqlx::query_scalar("select fencegate.missing_grant()");
     if let Some::<String>(grant) = missing_grant.fetch_one(&mut *begin_to_read(&pool).await?).await? {
         note(&format!(
-            "a job that stalls in a transaction keeps jobs of other roles waiting, because this role may not end its session. \
-             To allow that: {grant}"
+            "this role may not disconnect a stalled job of another role, so the next holder has to wait. \
+             If jobs use several roles, have an administrator run: {grant}"
         ));
     }
     for (table, owner) in outdated_protections(&pool).await? {

@@ -6,7 +6,8 @@ import java.net.UnknownHostException;
 
 /** Names the program, the host and the process. The program's arguments may have secrets. */
 final class DefaultLabel {
-  static final String TEXT = program() + " on " + host() + ", pid " + ProcessHandle.current().pid();
+  static final String TEXT =
+      "%s on %s (process %s)".formatted(program(), host(), ProcessHandle.current().pid());
 
   private DefaultLabel() {}
 

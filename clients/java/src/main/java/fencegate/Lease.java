@@ -377,7 +377,7 @@ public final class Lease implements AutoCloseable {
     boolean isRenewable = Errors.hasState(error, Errors.NOT_RENEWED);
     String message = Errors.message(error);
     if (isReleased.get() && !isStale) {
-      message += ". Its block has ended: run work that outlives it in Fencegate.unguarded";
+      message += ". Its block has ended: lock again, or run lockless work in Fencegate.unguarded";
     }
     if (!isRenewable) {
       noteStale();
