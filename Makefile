@@ -207,11 +207,12 @@ bench: ## Measure the speed of leases and fenced writes beside peers, in 20 minu
 	@tools/install-dependencies bench
 	@cargo bench --profile dist --bench speed
 	@echo
-	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate $(MAKE) --no-print-directory bench-clients
+	@$(MAKE) --no-print-directory bench-clients
 
-bench-clients: $(if $(FENCEGATE_TEST_PROGRAM),,program) $(VENV)/.ready ## Measure only the clients' rows, in three minutes
-	@tools/install-dependencies clients valgrind
-	@$(PYTHON) benches/clients/main.py
+bench-clients: clients ## Measure only the clients' rows, in six minutes
+	@tools/install-dependencies build clients valgrind
+	@cargo build --quiet --profile dist --bin fencegate --example turns
+	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate $(PYTHON) benches/clients/main.py
 
 fmt: ## Format the code
 	cargo fmt --all

@@ -7,7 +7,7 @@ import subprocess
 import uuid
 from collections.abc import Callable, Iterator
 
-from turns import PLAIN_ACQUIRE, PLAIN_RELEASE
+from worker import PLAIN_ACQUIRE, PLAIN_RELEASE
 
 from servers import Servers, as_user, program
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Speed and scale of the Python client and of `fencegate run`, on private servers.
+"""Speed and scale of the clients and of `fencegate run`, on private servers.
 
 `make bench-clients` runs it. ROUNDS, SECONDS and ROWS are as for `make bench`, and docs/benchmarks.md
 explains the rows.
@@ -18,7 +18,8 @@ sys.path[1:1] = [str(ROOT / "clients"), str(ROOT / "clients/python")]
 import instructions  # noqa: E402
 import psycopg  # noqa: E402
 import scale  # noqa: E402
-from turns import PLAIN_TABLE, Workers  # noqa: E402
+from turns import Workers  # noqa: E402
+from worker import PLAIN_TABLE  # noqa: E402
 
 from servers import Servers  # noqa: E402
 
@@ -55,12 +56,14 @@ def compare(workers: Workers, subjects: dict[str, str], peers: list[str]) -> Ite
 
 def speeds(urls: dict[str, str]) -> Iterator[str]:
     alone = {"fencegate": "`with locks.lock()` in Python, nobody else"}
-    yield from compare(Workers(urls, processes=1, hold=0), alone, ["plain", "redis"])
-    turns = {
-        "fencegate": "ten Python processes take turns, 1 ms each",
-        "pooled": "ten Python processes take turns through PgBouncer, without notifications",
-    }
-    yield from compare(Workers(urls, processes=10, hold=0.001), turns, ["advisory", "redis"])
+    yield from compare(Workers("Python", urls, processes=1, hold=0), alone, ["plain", "redis"])
+    for language in ("Python", "Node.js", "Rust"):
+        turns = {
+            "fencegate": f"ten {language} processes take turns, 1 ms each",
+            "pooled": f"ten {language} processes take turns through PgBouncer, without notifications",
+        }
+        peers = ["advisory", "redis"] if language == "Python" else ["advisory"]
+        yield from compare(Workers(language, urls, processes=10, hold=0.001), turns, peers)
 
 
 def limits(url: str) -> Iterator[str]:

@@ -1,97 +1,65 @@
-"""Processes that take one lock in turns, by fencegate or by a peer."""
+"""Processes that take one lock in turns, by fencegate or by a peer.
+
+A worker reads one order from each line: the kind of lock, the time at which it stops, and for how long it
+holds the lock in each turn. It answers with a line that has the start and the end of each turn. All times are
+seconds of the monotonic clock, which the processes of a machine share.
+"""
 
 from __future__ import annotations
 
 import itertools
-import multiprocessing
 import os
+import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
-from functools import cache
-from multiprocessing.connection import Connection
+from contextlib import ExitStack
+from pathlib import Path
+from subprocess import PIPE, Popen
+from typing import IO, cast
 
-import psycopg
-import redis
+from servers import ROOT, fencegate
 
-import fencegate
-
-# A table of leases as programs write it by hand. A holder with an expired lease goes on writing.
-PLAIN_TABLE = "create table plain_lease (name text primary key, holder int, expires_at timestamptz)"
-PLAIN_ACQUIRE = (
-    "insert into plain_lease values ($1, $2, now() + interval '30 s') on conflict (name) do update"
-    " set holder = excluded.holder, expires_at = excluded.expires_at where plain_lease.expires_at < now()"
-)
-PLAIN_RELEASE = "delete from plain_lease where name = $1 and holder = $2"
-
-Lock = Callable[[str], AbstractContextManager[object]]
+HERE = Path(__file__).parent
 
 
-def connect(kind: str, urls: dict[str, str]) -> Lock:
-    if kind in ("fencegate", "pooled"):
-        return fencegate.Client(urls["PGBOUNCER_URL" if kind == "pooled" else "DATABASE_URL"]).lock
-    if kind == "redis":
-        server = redis.Redis.from_url(urls["REDIS_URL"])
-        return lambda name: server.lock(name, timeout=30)
-    cursor = psycopg.RawCursor(psycopg.connect(urls["DATABASE_URL"], autocommit=True))
-
-    @contextmanager
-    def advisory_lock(name: str) -> Iterator[None]:
-        cursor.execute("select pg_advisory_lock(hashtext($1))", [name])
-        yield
-        cursor.execute("select pg_advisory_unlock(hashtext($1))", [name])
-
-    @contextmanager
-    def plain_lease(name: str) -> Iterator[None]:
-        if not cursor.execute(PLAIN_ACQUIRE, [name, os.getpid()]).rowcount:
-            raise RuntimeError("the plain table is measured with one process, which never waits")
-        yield
-        cursor.execute(PLAIN_RELEASE, [name, os.getpid()])
-
-    return advisory_lock if kind == "advisory" else plain_lease
-
-
-def work(orders: Connection, urls: dict[str, str], hold: float) -> None:
-    """For each order, takes turns until its end, and answers with the start and the end of each turn."""
-    lock_of_kind = cache(lambda kind: connect(kind, urls))
-    for kind, end in iter(orders.recv, None):
-        lock, turns = lock_of_kind(kind), []
-        while time.monotonic() < end:
-            with lock(kind):
-                start = time.monotonic()
-                if hold:
-                    time.sleep(hold)
-                turns.append((start, time.monotonic()))
-        orders.send(turns)
+def command(language: str) -> list[str | Path]:
+    if language == "Rust":  # Built with the same profile as the program.
+        return [Path(fencegate()).parent / "examples/turns"]
+    return ["node", HERE / "worker.mjs"] if language == "Node.js" else [sys.executable, HERE / "worker.py"]
 
 
 class Workers:
     """Runs its processes within a `with` block. Each holds the lock for `hold` seconds at a time."""
 
-    def __init__(self, urls: dict[str, str], processes: int, hold: float) -> None:
-        self.urls, self.count, self.hold = urls, processes, hold
-        self.pipes: list[Connection] = []
+    def __init__(self, language: str, urls: dict[str, str], processes: int, hold: float) -> None:
+        self.language, self.count, self.hold = language, processes, hold
+        self.environment = {**os.environ, **urls, "PYTHONPATH": str(ROOT / "clients/python")}
+        self.processes = ExitStack()
+        self.pipes: list[tuple[IO[str], IO[str]]] = []
 
     def __enter__(self) -> None:
-        context = multiprocessing.get_context("fork")
         for _ in range(self.count):
-            ours, theirs = context.Pipe()
-            context.Process(target=work, args=[theirs, self.urls, self.hold], daemon=True).start()
-            theirs.close()
-            self.pipes.append(ours)
+            worker = Popen(command(self.language), stdin=PIPE, stdout=PIPE, text=True, env=self.environment)
+            self.processes.enter_context(worker)
+            self.pipes.append((cast(IO[str], worker.stdin), cast(IO[str], worker.stdout)))
+        self.rate("advisory", 0)  # Waits until all have started.
 
     def __exit__(self, *_: object) -> None:
-        for pipe in self.pipes:
-            pipe.send(None)
-        for process in multiprocessing.active_children():
-            process.join()
+        for orders, _answers in self.pipes:
+            orders.close()
+        self.processes.close()
 
     def rate(self, kind: str, seconds: float) -> float:
         """Turns a second, of all processes together."""
         end = time.monotonic() + seconds
-        for pipe in self.pipes:
-            pipe.send((kind, end))
-        turns = sorted(turn for pipe in self.pipes for turn in pipe.recv())
+        for orders, _ in self.pipes:
+            print(kind, end, self.hold, file=orders, flush=True)
+        turns = sorted(turn for _, answers in self.pipes for turn in self._read_turns(answers))
         if any(later[0] < earlier[1] for earlier, later in itertools.pairwise(turns)):
-            raise RuntimeError(f"two processes held the lock at once: {kind}")
-        return sum(1 for start, _ in turns if start < end) / seconds
+            raise RuntimeError(f"two {self.language} processes held the lock at once: {kind}")
+        return sum(1 / seconds for start, _ in turns if start < end)
+
+    def _read_turns(self, answers: IO[str]) -> list[tuple[float, float]]:
+        if not (line := answers.readline()):
+            raise RuntimeError(f"a {self.language} worker has ended")
+        moments = [float(moment) for moment in line.split()]
+        return list(zip(moments[::2], moments[1::2], strict=True))
