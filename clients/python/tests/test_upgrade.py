@@ -48,7 +48,7 @@ def test_migrate_shows_warnings_and_never_downgrades() -> None:
         admin.execute(f"alter database {url.rpartition('/')[2]} owner to modest")
         result = command("migrate", url.replace("postgres@", "modest@"))
         assert result.stdout == "created the schema fencegate\n"
-        assert "warning: a job that stalls" in result.stderr
+        assert "warning: modest may not disconnect a stalled job" in result.stderr
         admin.execute("drop function fencegate.revision")
         admin.execute("create function fencegate.revision() returns int language sql as 'select 999999'")
         assert "newer than this script" in command("migrate", url=url).stdout
