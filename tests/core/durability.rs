@@ -249,6 +249,9 @@ async fn leases_and_fenced_writes_survive_a_crash_where_commits_are_asynchronous
     session
         .must(&format!("set synchronous_commit = on; {tables}"))
         .await;
+    // Postgres writes each full page of its log at once. So each step begins a page, and does not fill it.
+    let new_page = "select pg_switch_wal()";
+    session.must(new_page).await;
     let crash = async |server: &mut Postgres, expected: &str| {
         // The control: a small commit after all of them, which the crash loses.
         Session::open(&server.url())
@@ -264,6 +267,7 @@ async fn leases_and_fenced_writes_survive_a_crash_where_commits_are_asynchronous
             "the crash lost nothing"
         );
         assert_eq!(session.text(expected).await, "t", "{expected}");
+        session.must(new_page).await;
         session
     };
 
