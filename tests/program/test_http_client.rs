@@ -9,7 +9,8 @@ async fn own_client_passes() {
     let terminal = Terminal::with_gateway(&[]).await;
     let write = "end=$(($(date +%s) + 2 * TTL)); while [ $(date +%s) -le $end ]; do fencegate write $FENCE k now; sleep 0.5; done";
     std::fs::write(terminal.file("write.sh"), write).unwrap();
-    let client = "sh -c 'fencegate run $FENCE --ttl ${TTL}s -- sh write.sh >/dev/null'";
+    // `status` stands for any other request of a client, which must not count as a repetition.
+    let client = "sh -c 'exec >/dev/null; (sleep 1; fencegate status) & fencegate run $FENCE --ttl ${TTL}s -- sh write.sh'";
     let output = terminal.run(&format!("{TOOL} $FENCEGATE_GATEWAY {client}"));
     let passed = output.lines().filter(|line| line.starts_with("passed"));
     assert_eq!(passed.count(), 6, "{output}");
