@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import functools
 import gc
+import itertools
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -30,7 +31,9 @@ _CURSOR_METHODS = {
     "callproc": "select",
 }
 
-_execute, _PlainLargeObject = extensions.cursor.execute, extensions.lobject
+_TP_INIT = 60  # Py_tp_init of Python's stable ABI.
+
+_execute = extensions.cursor.execute
 
 
 def hook(connection: Any) -> object:
@@ -90,48 +93,23 @@ def _guard_cursor_method(original: Method) -> Method:
     return method
 
 
-class LargeObject(_PlainLargeObject):  # type: ignore[misc, valid-type]
-    """A large object whose changes are guarded. The plain class does not tell its connection."""
+def _guard_large_object_method(original: Method) -> Method:
+    def method(large_object: Any, *arguments: Any, **options: Any) -> Any:
+        is_new = original.__name__ == "__init__" and arguments
+        connection = arguments[0] if is_new else _guarded_connection_of(large_object)
+        state = isinstance(connection, extensions.connection) and states.get(connection)
+        if not state:
+            return original(large_object, *arguments, **options)
+        with state.mutex, blocking(Psycopg2Guard(connection, state).guarding(lambda: "update")):
+            return original(large_object, *arguments, **options)
 
-    def __init__(self, connection: Any, *arguments: Any) -> None:
-        self.__connection = connection
-        self.__guard(super().__init__, connection, *arguments)
-
-    def write(self, data: str | bytes) -> Any:
-        return self.__guard(super().write, data)
-
-    def truncate(self, *length: int) -> Any:
-        return self.__guard(super().truncate, *length)
-
-    def unlink(self) -> Any:
-        return self.__guard(super().unlink)
-
-    def __guard(self, change: Method, *arguments: Any) -> Any:
-        state = states.get(self.__connection)
-        if state is None:
-            return change(*arguments)
-        with state.mutex, blocking(Psycopg2Guard(self.__connection, state).guarding(lambda: "update")):
-            return change(*arguments)
+    return method
 
 
-@functools.cache
-def _guarded_class(factory: Any) -> Any:
-    """Adds the guard to the program's class of large objects."""
-    if factory in (None, _PlainLargeObject):
-        return LargeObject
-    if not isinstance(factory, type):
-        raise TypeError("fencegate cannot guard this lobject_factory: pass a subclass of lobject")
-    return factory if issubclass(factory, LargeObject) else type(factory.__name__, (LargeObject, factory), {})
-
-
-def _guard_lobject(original: Method) -> Method:
-    def lobject(connection: Any, *arguments: Any, **options: Any) -> Any:
-        if connection not in states:
-            return original(connection, *arguments, **options)
-        factory = _guarded_class(arguments[4] if arguments[4:] else options.pop("lobject_factory", None))
-        return original(connection, *arguments[:4], **options, lobject_factory=factory)
-
-    return lobject
+def _guarded_connection_of(large_object: Any) -> Any:
+    """psycopg2 does not tell it. Its address is the object's first field, which is only compared."""
+    address = ctypes.c_void_p.from_address(id(large_object) + object.__basicsize__).value
+    return next((known for reference in states.keyrefs() if id(known := reference()) == address), None)
 
 
 def _replace_builtin_method(owner: type, name: str, wrap: Callable[[Method], Method]) -> None:
@@ -141,7 +119,19 @@ def _replace_builtin_method(owner: type, name: str, wrap: Callable[[Method], Met
     ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyType_Modified", ctypes.pythonapi))(owner)  # Clears caches.
 
 
+def _use_replaced_constructor(owner: Any) -> None:
+    """A class in C calls its constructor through a slot. This sets it to what a class in Python has there."""
+    get_slot = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_int)
+    slot_of = get_slot(("PyType_GetSlot", ctypes.pythonapi))
+    fields, builtin = ctypes.cast(id(owner), ctypes.POINTER(ctypes.c_void_p)), slot_of(owner, _TP_INIT)
+    index = next(index for index in itertools.count() if fields[index] == builtin)
+    fields[index] = slot_of(Guard, _TP_INIT)
+    for subclass in owner.__subclasses__():
+        subclass.__bases__ = subclass.__bases__  # Inherits the slots anew.
+
+
 for _name in _CURSOR_METHODS:
     _replace_builtin_method(extensions.cursor, _name, _guard_cursor_method)
-_replace_builtin_method(extensions.connection, "lobject", _guard_lobject)
-extensions.lobject = LargeObject  # For programs that call the class itself.
+for _name in ("__init__", "write", "truncate", "unlink"):
+    _replace_builtin_method(extensions.lobject, _name, _guard_large_object_method)
+_use_replaced_constructor(extensions.lobject)

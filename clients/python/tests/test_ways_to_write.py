@@ -384,6 +384,29 @@ with fencegate.Client(connection).lock({judge.fence!r}) as lease:
     assert judge.admin.execute(CHANGES).fetchone() == (0,)
 
 
+@pytest.mark.parametrize("write", ["lobject(connection)", "Own(connection)", "opened.write('new')"])
+def test_large_objects_that_are_older_than_the_client(judge: Judge, write: str) -> None:
+    program = f"""
+from psycopg2.extensions import lobject
+import fencegate, psycopg2, sqlalchemy
+class Own(lobject): pass
+engine = sqlalchemy.create_engine("postgresql+psycopg2://", creator=lambda: psycopg2.connect({URL!r}))
+pooled = engine.raw_connection()
+connection = pooled.driver_connection
+opened = connection.lobject(7, "w")
+with fencegate.Client(engine).lock({judge.fence!r}) as lease:
+    lease.release()
+    try:
+        {write}
+    except fencegate.LeaseLost:
+        print("refused")
+connection.commit()
+"""
+    judge.admin.execute(RESET)
+    output = python(program).communicate()[0]
+    assert (judge.admin.execute(CHANGES).fetchone(), output) == ((0,), "refused\n")
+
+
 def failed_commit(connection: Any) -> None:
     cursor = connection.cursor()
     cursor.execute("create temp table once (n int unique deferrable initially deferred)")
