@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 13;
+    revision constant int := 14;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -329,7 +329,7 @@ drop function if exists fencegate.acquire_many(text[], interval, text, uuid, boo
 drop function if exists fencegate.acquire_many_as_owner(text[], interval, text, uuid, boolean);
 $file$)
 ,(20261227000000, 'note outside leases',
-  '396ba451d3a64fa16ba69dbfadc091b72b56157c3e3a6f30a863556e0f140c72833cebc72eb979508f8d38f839dd12d3', $file$
+  'd3663ab72a19fd739050cab116ebdd833939c86c2df9cd99baf624b3034c72ee17daf8c9ed01564b38ce5b8db5a0951d', $file$
 -- Each transaction under a token keeps current_token from being changed until it ends, and all others would
 -- wait behind this statement. So it waits for a moment only, and lets them pass before it tries again.
 do $$
@@ -369,8 +369,9 @@ alter table fencegate.current_token
     drop constraint current_token_holder_check;
 
 alter table fencegate.waiter
-    -- How many waiters were ahead of this one when it came, and since when the fence was held then.
+    -- How many waiters were ahead of this one when it came, the fence's number then, and its holder's start.
     add column first_ahead int,
+    add column first_number bigint,
     add column held_since timestamptz,
     -- Of a client that waits for one of so many slots. Its `fence` is a fencegate.slot_queue.
     add column slots int;
@@ -441,7 +442,7 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 13$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 14$$;
 
 
 -- sql/leases/lease_end.sql
@@ -822,15 +823,20 @@ as $$
 declare
     run text := fencegate.server_run();
     first_waiter uuid;
+    is_in_time boolean;
     free record;
 begin
     if (nonce is not null and fencegate.is_ttl(ttl)) is not true then
         return null;
     elsif takes_turns then
-        select w.nonce into first_waiter from fencegate.waiter w
+        select w.nonce, over >= w.first_number and w.expires_at > clock_timestamp()
+          into first_waiter, is_in_time from fencegate.waiter w
          where w.fence = acquire_free.fence collate "C" order by w.since, w.nonce limit 1;
         if first_waiter <> nonce then
             return null;
+        elsif is_in_time then
+            -- The client has not given up, however many others have had their turn since its last call.
+            over := null;
         end if;
     end if;
     -- Postgres computes the columns before it locks the row, and checks the conditions again afterwards.
@@ -905,7 +911,7 @@ begin
     if token is not null then
         tokens := array(select acquired ->> f from unnest(fences) with ordinality a(f, n) order by n);
     elsif waits then
-        pause := fencegate.join_queue(wanted, nonce, ahead, seen.granted_at);
+        pause := fencegate.join_queue(wanted, nonce, ahead, seen.granted_at, number => seen.number);
         return;
     end if;
     perform fencegate.leave_queues(fences, nonce);
@@ -920,7 +926,8 @@ $$;
 -- could not get, until it fails to call again. Pass `waits => false` to ask only once, and with the last call
 -- before giving up.
 --
--- `over` is for a single fence. It and `once` are as in fencegate.acquire.
+-- `over` is for a single fence. It and `once` are as in fencegate.acquire, but at its turn after a release, a
+-- waiter may pass any number that the fence has had since it came. That saves it a second call.
 create or replace function fencegate.acquire_many(
     fences text[], ttl interval default '30 s', label text default null, nonce uuid default gen_random_uuid(),
     waits boolean default true, over bigint default null, once interval default null,
@@ -1391,12 +1398,14 @@ $file$;
 execute $file$
 -- Gives a client a place in a queue, or keeps its place. Returns the pause before its next call, after which
 -- the place lasts for another second. `held_since`: when the present holder acquired the fence.
+-- `number`: the fence's, at present.
 --
 -- The pause is a fifth of the time until the client's turn, at the pace of the queue. With more, a waiter that
 -- oversleeps would lower the pace, and the others would oversleep in turn. It is at most 10 to 50 ms for each
 -- place. That limit grows after ten seconds of waiting, up to two seconds.
 create or replace function fencegate.join_queue(
-    queue text, nonce uuid, ahead int, held_since timestamptz, slots int default null
+    queue text, nonce uuid, ahead int, held_since timestamptz,
+    slots int default null, number bigint default null
 ) returns interval
     language plpgsql volatile
 as $$
@@ -1418,8 +1427,8 @@ begin
         secs => least(greatest(pace * (0.05 + 0.2 * ahead), 0.001 * (ahead + 1)), longest, 2));
     -- Most calls write nothing.
     if place.expires_at is null or place.expires_at < now + pause + interval '0.5 s' then
-        insert into fencegate.waiter (fence, nonce, expires_at, first_ahead, held_since, slots)
-        values (queue, nonce, now + pause + interval '1 s', ahead, coalesce(held_since, now), slots)
+        insert into fencegate.waiter (fence, nonce, expires_at, first_ahead, first_number, held_since, slots)
+        values (queue, nonce, now + pause + interval '1 s', ahead, number, coalesce(held_since, now), slots)
             on conflict on constraint waiter_pkey do update set expires_at = excluded.expires_at;
     end if;
     return pause;
@@ -1625,6 +1634,8 @@ as $$
 declare
     hash bytea := fencegate.token_hash(token);
     seen record;
+    -- An assignment starts no executor, as `perform` would.
+    is_done boolean;
 begin
     -- Postgres computes the columns before it locks the row, and checks the conditions again afterwards.
     select fencegate.is_brief(t) as is_brief, fencegate.prepare_handover() into seen
@@ -1640,7 +1651,7 @@ begin
     end if;
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.name = fence collate "C";
-    perform fencegate.wake_next(fence);
+    is_done := fencegate.wake_next(fence) is null;
     return true;
 end;
 $$;

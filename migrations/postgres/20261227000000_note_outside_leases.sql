@@ -37,8 +37,9 @@ alter table fencegate.current_token
     drop constraint current_token_holder_check;
 
 alter table fencegate.waiter
-    -- How many waiters were ahead of this one when it came, and since when the fence was held then.
+    -- How many waiters were ahead of this one when it came, the fence's number then, and its holder's start.
     add column first_ahead int,
+    add column first_number bigint,
     add column held_since timestamptz,
     -- Of a client that waits for one of so many slots. Its `fence` is a fencegate.slot_queue.
     add column slots int;

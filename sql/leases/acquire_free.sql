@@ -13,15 +13,20 @@ as $$
 declare
     run text := fencegate.server_run();
     first_waiter uuid;
+    is_in_time boolean;
     free record;
 begin
     if (nonce is not null and fencegate.is_ttl(ttl)) is not true then
         return null;
     elsif takes_turns then
-        select w.nonce into first_waiter from fencegate.waiter w
+        select w.nonce, over >= w.first_number and w.expires_at > clock_timestamp()
+          into first_waiter, is_in_time from fencegate.waiter w
          where w.fence = acquire_free.fence collate "C" order by w.since, w.nonce limit 1;
         if first_waiter <> nonce then
             return null;
+        elsif is_in_time then
+            -- The client has not given up, however many others have had their turn since its last call.
+            over := null;
         end if;
     end if;
     -- Postgres computes the columns before it locks the row, and checks the conditions again afterwards.

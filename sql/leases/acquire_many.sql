@@ -46,7 +46,7 @@ begin
     if token is not null then
         tokens := array(select acquired ->> f from unnest(fences) with ordinality a(f, n) order by n);
     elsif waits then
-        pause := fencegate.join_queue(wanted, nonce, ahead, seen.granted_at);
+        pause := fencegate.join_queue(wanted, nonce, ahead, seen.granted_at, number => seen.number);
         return;
     end if;
     perform fencegate.leave_queues(fences, nonce);
@@ -61,7 +61,8 @@ $$;
 -- could not get, until it fails to call again. Pass `waits => false` to ask only once, and with the last call
 -- before giving up.
 --
--- `over` is for a single fence. It and `once` are as in fencegate.acquire.
+-- `over` is for a single fence. It and `once` are as in fencegate.acquire, but at its turn after a release, a
+-- waiter may pass any number that the fence has had since it came. That saves it a second call.
 create or replace function fencegate.acquire_many(
     fences text[], ttl interval default '30 s', label text default null, nonce uuid default gen_random_uuid(),
     waits boolean default true, over bigint default null, once interval default null,

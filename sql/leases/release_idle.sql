@@ -11,6 +11,8 @@ as $$
 declare
     hash bytea := fencegate.token_hash(token);
     seen record;
+    -- An assignment starts no executor, as `perform` would.
+    is_done boolean;
 begin
     -- Postgres computes the columns before it locks the row, and checks the conditions again afterwards.
     select fencegate.is_brief(t) as is_brief, fencegate.prepare_handover() into seen
@@ -26,7 +28,7 @@ begin
     end if;
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.name = fence collate "C";
-    perform fencegate.wake_next(fence);
+    is_done := fencegate.wake_next(fence) is null;
     return true;
 end;
 $$;

@@ -163,3 +163,29 @@ async fn release_can_leave_an_open_transaction_alone() {
     writer.must("commit").await;
     assert_eq!(session.text(&release).await, "t");
 }
+
+#[tokio::test]
+async fn waiter_needs_only_a_number_that_it_saw_in_the_queue() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    // The waiter comes at number 2, and its turn at 3.
+    for (fence, over, place_lasts, is_granted) in [
+        ("a", 2, "1 h", true),
+        ("b", 1, "1 h", false),
+        ("c", 2, "-1 s", false),
+    ] {
+        let earlier = session.acquire(fence).await.expose();
+        release(&mut session, fence, &earlier).await;
+        let held = session.acquire(fence).await.expose();
+        assert_eq!(ask(&mut session, fence, 1, true).await, None);
+        release(&mut session, fence, &held).await;
+        let later = session.acquire(fence).await.expose();
+        release(&mut session, fence, &later).await;
+        let request = format!(
+            "update fencegate.waiter set expires_at = now() + interval '{place_lasts}';
+             select tokens[1] from fencegate.acquire_many('{{{fence}}}', nonce => '{}', over => {over})",
+            nonce(1)
+        );
+        assert_eq!(session.value(&request).await.is_some(), is_granted, "{fence}");
+    }
+}

@@ -220,6 +220,8 @@ defects! {
     // Waiters take turns.
     "fast acquisition passes the queue" acquire_free: "elsif takes_turns then" => "elsif false then",
         "waiters::waiters_take_turns" fails "a waiter was overtaken left: Some(";
+    "late call of a waiter acquires" acquire_free: "over >= w.first_number and " => "",
+        "waiters::waiter_needs_only_a_number_that_it_saw_in_the_queue" fails "b left: true";
     "slot passes the queue" acquire_slot: "free[ahead + 1:]" => "free",
         "waiters::slots::first_waiter_gets_whichever_slot_is_free_first"
         fails "a waiter was overtaken left: Some(";
