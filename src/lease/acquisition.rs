@@ -28,7 +28,7 @@ use crate::{
     fence::{AcquireRequest, Acquisition, FenceState, Release, TakeCondition, TakeRequest},
     lock::{Lock, LockRequest, LockService, Poll, QueuePlace, Term},
     name::FenceName,
-    retry::{self, random_part},
+    retry::random_part,
     token::{Nonce, Secret, Token},
 };
 
@@ -233,7 +233,7 @@ impl Locks {
             },
             waits: None,
         };
-        let (poll, mut pauses) = (place.poll(), queue_pauses());
+        let (poll, mut pauses) = (place.poll(), Poll::queue_pauses());
         // Subscribe before asking, so that no release is missed in between.
         let mut notifications = self.fences.notifications(&request.nonce);
         let (mut has_warned, mut steps_aside) = (false, false);
@@ -274,7 +274,7 @@ impl Locks {
                     self.states.set_number(fence, number);
                     request.over = number;
                     // The turn of this waiter may be near.
-                    pauses = queue_pauses();
+                    pauses = Poll::queue_pauses();
                     continue;
                 }
                 Ok(Some(Acquisition::NotGranted { pause, .. })) => pause,
@@ -300,7 +300,7 @@ impl Locks {
             };
             if std::mem::take(&mut steps_aside) {
                 pause += random_part(MAX_CONNECTION_PAUSE);
-                pauses = queue_pauses();
+                pauses = Poll::queue_pauses();
             } else if pause > MAX_CONNECTED_PAUSE && self.fences.is_short_of_connections() {
                 // Give up the place before the connection: an absent waiter would hold up all behind it.
                 steps_aside = true;
@@ -577,11 +577,6 @@ impl Locks {
 /// The TTL of a lock as the database accepts it. A lock service may grant a little more or less than asked.
 pub(super) fn noted_ttl(term: Term) -> Duration {
     term.ttl.clamp(*TTL_RANGE.start(), *TTL_RANGE.end())
-}
-
-/// The pauses of a waiter in the database's queue, while the fence keeps its holder.
-fn queue_pauses() -> impl Iterator<Item = Duration> + Send {
-    retry::pauses(Duration::from_millis(1), Duration::from_millis(250))
 }
 
 /// Returns `None` where an open transaction of the last holder was in the way, so that the acquisition goes on.

@@ -162,6 +162,11 @@ impl Poll {
         pauses(FIRST_POLL_PAUSE, LONGEST_POLL_PAUSE)
     }
 
+    /// Like [`Poll::pauses`], for a waiter in the database's queue. Its turn may be a millisecond away.
+    pub(crate) fn queue_pauses() -> impl Iterator<Item = Duration> + Send {
+        pauses(Duration::from_millis(1), LONGEST_POLL_PAUSE)
+    }
+
     /// Waits for the end of a pause, or for a release in this process.
     pub async fn pause(&self, pause: Duration) {
         let _ = tokio::time::timeout(pause, self.0.notified()).await;
