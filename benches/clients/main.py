@@ -81,12 +81,19 @@ def print_table(columns: list[str], rows: Iterator[str]) -> None:
         print(row, flush=True)
 
 
+def start_postgres(servers: Servers, connections: int) -> dict[str, str]:
+    urls = servers.postgres(ROOT / "sql/schema.sql", connections)
+    with psycopg.connect(urls["DATABASE_URL"]) as connection:
+        connection.execute(PLAIN_TABLE)
+    return urls
+
+
 def main() -> None:
     load = os.getloadavg()[0]
+    # Of 100 connections, the peers would help to use more than half. Then waiters in Rust do not listen.
     with Servers() as servers:
-        urls = servers.postgres(ROOT / "sql/schema.sql", connections=100) | servers.redis()
+        urls = start_postgres(servers, connections=300) | servers.redis()
         with psycopg.connect(urls["DATABASE_URL"]) as connection:
-            connection.execute(PLAIN_TABLE)
             version = connection.info.parameter_status("server_version") or ""
         print(
             f"PostgreSQL {version.split()[0]}, Python {sys.version.split()[0]}; {os.cpu_count()} cores,",
@@ -94,6 +101,8 @@ def main() -> None:
         )
         speed = "speed: median (lowest to highest round)"
         print_table(["", "compared with", speed, "fencegate", "the other"], speeds(urls))
+    with Servers() as servers:
+        urls = start_postgres(servers, connections=100)
         print_table(["", "result"], limits(urls["DATABASE_URL"]))
         columns = ["instructions in the server", "compared with", "speed", "fencegate", "the other"]
         if ROWS in columns[0]:
