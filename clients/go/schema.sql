@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 14;
+    revision constant int := 15;
     installed int;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
@@ -442,7 +442,7 @@ $file$)
     execute format('comment on table fencegate.migration is %L',
                    'Migrated to ' || (select max(m.version) from fencegate.migration m));
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 14$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 15$$;
 
 
 -- sql/leases/lease_end.sql
@@ -2121,8 +2121,11 @@ $file$;
 execute $file$
 -- Returns how many clients came before the one with this nonce, and still wait. With `slot`, only those count
 -- whose limit includes that slot.
+--
+-- Each waiter leaves a dead row. A plain index scan marks its entry, so that all later scans skip it. With
+-- bitmap scans alone, the queue would become slower until the next vacuum.
 create or replace function fencegate.waiters_ahead(queue text, nonce uuid, slot int default null) returns int
-    language plpgsql volatile
+    language plpgsql volatile set enable_bitmapscan = off
 as $$
 declare
     joined timestamptz;

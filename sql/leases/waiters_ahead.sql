@@ -1,7 +1,10 @@
 -- Returns how many clients came before the one with this nonce, and still wait. With `slot`, only those count
 -- whose limit includes that slot.
+--
+-- Each waiter leaves a dead row. A plain index scan marks its entry, so that all later scans skip it. With
+-- bitmap scans alone, the queue would become slower until the next vacuum.
 create or replace function fencegate.waiters_ahead(queue text, nonce uuid, slot int default null) returns int
-    language plpgsql volatile
+    language plpgsql volatile set enable_bitmapscan = off
 as $$
 declare
     joined timestamptz;

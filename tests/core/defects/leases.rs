@@ -230,6 +230,8 @@ defects! {
         fails "a free slot stays unused left: None";
     "last waiter is woken" wake_next: "order by w.since," => "order by w.since desc,",
         "waiters::notifications::every_release_wakes_the_first_waiter_only" fails "left: [2] right: [3]";
+    "queue reads former waiters" waiters_ahead: " set enable_bitmapscan = off" => "",
+        "sql_leases::plans::queue_does_not_read_former_waiters_again" fails "former waiters were read";
     "cached plan reads all fences" acquire_free: " set enable_seqscan = off" => "",
         "sql_leases::plans::no_function_reads_a_whole_table" fails "all rows were read left: Some(";
 

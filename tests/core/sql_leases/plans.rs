@@ -1,4 +1,4 @@
-//! Plans that a session has cached while the tables were small do not read all rows later.
+//! Plans that a session has cached while the tables were small do not read all rows later, nor dead ones.
 
 use super::backend;
 
@@ -54,4 +54,37 @@ async fn no_function_reads_a_whole_table() {
                       and 20000 <= case relkind when 'i' then pg_stat_get_xact_tuples_fetched(oid)
                                                 else pg_stat_get_xact_tuples_returned(oid) end";
     assert_eq!(session.value(scanned).await, None, "all rows were read");
+}
+
+#[tokio::test]
+async fn queue_does_not_read_former_waiters_again() {
+    let (_backend, mut session) = backend().await;
+    session
+        .must("alter table fencegate.waiter set (autovacuum_enabled = off)")
+        .await;
+    // Notes how many entries of the queue's index a late turn reads. The fewest count, because the snapshot
+    // of another session can keep dead rows alive for a moment.
+    let turns = "do $$
+        declare
+            queue regclass := 'fencegate.waiter_pkey';
+            token text := fencegate.acquire('f', '1 h');
+            nonce uuid;
+            before bigint;
+            fewest bigint;
+        begin
+            for turn in 1..200 loop
+                commit;
+                before := pg_stat_get_xact_tuples_returned(queue);
+                nonce := gen_random_uuid();
+                perform fencegate.acquire_many('{f}', nonce => nonce), fencegate.release('f', token);
+                token := (fencegate.acquire_many('{f}', '1 h', nonce => nonce)).tokens[1];
+                if turn > 100 then
+                    fewest := least(fewest, pg_stat_get_xact_tuples_returned(queue) - before);
+                end if;
+            end loop;
+            perform set_config('test.read', fewest::text, false);
+        end $$";
+    session.must(turns).await;
+    let read: u32 = session.text("show test.read").await.parse().unwrap();
+    assert!((1..100).contains(&read), "former waiters were read: {read}");
 }
