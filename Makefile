@@ -227,7 +227,7 @@ clippy:
 	cargo clippy --workspace --all-targets --test chaos --all-features -- -D warnings
 
 # Each feature by itself, as somebody may take just that one, and none at all.
-FEATURES := etcd zookeeper zookeeper-tls redis postgres sqlite gateway client cli otel
+FEATURES := etcd zookeeper zookeeper-tls redis postgres-base postgres sqlite-base sqlite axum gateway client-base client cli otel
 features:
 	@set -e; for feature in "" $(FEATURES); do \
 		echo "cargo clippy --lib --bins --no-default-features --features '$$feature' -- -D warnings"; \

@@ -65,9 +65,9 @@ async fn open_with(
 /// As [`connect`], except for errors of the file itself.
 pub async fn check(store: &str, locks: Option<&str>) -> Result<(), ConnectError> {
     match database_kind(store) {
-        #[cfg(feature = "postgres")]
+        #[cfg(feature = "postgres-base")]
         "postgres" => drop(open_postgres(store, MAX_CONNECTIONS)?),
-        #[cfg(feature = "sqlite")]
+        #[cfg(feature = "sqlite-base")]
         "sqlite" => drop(sqlite_file(store).ok_or(ConnectError::NoFile)?),
         other => return Err(ConnectError::StoreScheme(other.to_owned())),
     }
@@ -84,7 +84,7 @@ fn database_kind(url: &str) -> &str {
 }
 
 #[cfg_attr(
-    not(feature = "postgres"),
+    not(feature = "postgres-base"),
     allow(unused_variables, reason = "SQLite is a file")
 )]
 async fn open_database(
@@ -92,7 +92,7 @@ async fn open_database(
     connections: u32,
 ) -> Result<(Arc<dyn Fences>, Arc<dyn Store>), ConnectError> {
     match database_kind(url) {
-        #[cfg(feature = "postgres")]
+        #[cfg(feature = "postgres-base")]
         "postgres" => {
             let pool = open_postgres(url, connections)?;
             let fences = crate::fence::postgres::PostgresFences::new(pool.clone());
@@ -101,7 +101,7 @@ async fn open_database(
                 Arc::new(crate::store::postgres::PostgresStore::new(pool)),
             ))
         }
-        #[cfg(feature = "sqlite")]
+        #[cfg(feature = "sqlite-base")]
         "sqlite" => {
             let path = sqlite_file(url).ok_or(ConnectError::NoFile)?;
             let file = crate::database::sqlite::SqliteFile::open(&path).await?;
@@ -115,7 +115,7 @@ async fn open_database(
     }
 }
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 fn open_postgres(
     url: &str,
     connections: u32,

@@ -7,6 +7,9 @@ use crate::{
     name::{FenceName, NameError},
 };
 
+/// The SQLSTATE with which Postgres refuses a stale token.
+pub(crate) const STALE_TOKEN: &str = "ZF001";
+
 /// Why a lease could not be acquired, renewed, released or used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -34,6 +37,11 @@ pub enum Error {
     /// The database failed.
     #[error(transparent)]
     Database(#[from] DatabaseError),
+    /// A statement failed, and this is sqlx's error with its SQLSTATE. `?` turns the errors of your own
+    /// statements into this one, except for conflicts and outages: they are a retryable [`Error::Database`].
+    #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
+    #[error(transparent)]
+    Sql(sqlx::Error),
     /// The lock service cannot be reached, or did not answer in time.
     #[error("the lock service {service} is unavailable: {detail}")]
     LockServiceUnavailable {
@@ -91,6 +99,17 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns `true` for every form of loss: the lease is over, or the database has refused its token as
+    /// stale, also on a protected table. Acquire the fence again, and read again what you are going to change.
+    pub fn needs_new_lease(&self) -> bool {
+        match self {
+            Self::ExternalLockNotHeld { .. } => true,
+            #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
+            Self::Sql(sqlx::Error::Database(error)) => error.code().as_deref() == Some(STALE_TOKEN),
+            _ => self.is_lost() || self.is_stale(),
+        }
+    }
+
     /// Returns `true` if the lease is over, so that renewing it again is pointless.
     pub fn is_lost(&self) -> bool {
         matches!(self, Self::LeaseLost)
@@ -224,10 +243,13 @@ impl LockHolder {
     }
 }
 
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {
-        Self::Database(error.into())
+        match DatabaseError::classify(&error) {
+            retryable if retryable.is_retryable() => Self::Database(retryable),
+            _ => Self::Sql(error),
+        }
     }
 }
 

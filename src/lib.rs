@@ -30,7 +30,7 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 #![cfg_attr(
-    not(all(feature = "postgres", feature = "sqlite")),
+    not(all(feature = "postgres-base", feature = "sqlite-base")),
     allow(
         dead_code,
         unused_imports,
@@ -39,12 +39,12 @@
 )]
 
 mod background_release;
-#[cfg(any(feature = "etcd", feature = "postgres"))]
+#[cfg(any(feature = "etcd", feature = "postgres-base"))]
 mod batches;
-#[cfg(feature = "client")]
+#[cfg(feature = "client-base")]
 pub mod client;
 mod clock;
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 mod connect;
 mod database;
 mod error;
@@ -52,10 +52,22 @@ mod fence;
 #[cfg(feature = "gateway")]
 #[allow(missing_docs, reason = "users of the library do not call it")]
 mod gateway;
-#[cfg(any(feature = "client", feature = "gateway"))]
+/// The part of the gateway that reads tokens and renders errors.
+#[cfg(all(feature = "axum", not(feature = "gateway")))]
+#[allow(dead_code, unused_imports, reason = "the gateway uses the rest")]
+mod gateway {
+    mod caller_token;
+    mod extract {
+        pub mod token;
+    }
+    mod problem;
+
+    pub use caller_token::CallerToken;
+}
+#[cfg(any(feature = "client-base", feature = "axum"))]
 #[cfg_attr(
-    not(feature = "client"),
-    allow(dead_code, reason = "some fields are for clients only")
+    not(all(feature = "client-base", feature = "gateway")),
+    allow(dead_code, reason = "the client and the gateway each use a part")
 )]
 mod http_api;
 mod lease;
@@ -66,22 +78,24 @@ mod retry;
 mod server_url;
 mod store;
 mod text;
+#[cfg(any(feature = "etcd", feature = "redis"))]
+mod tls_provider;
 mod token;
 mod url_scheme;
 
 pub use background_release::wait_for_releases;
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 pub use connect::{ConnectError, connect};
 pub use database::DatabaseError;
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-base")]
 pub use database::sqlite::{SqliteFile, SqliteTransaction};
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub use database::{postgres::PrimaryPool, schema::migrate};
 pub use error::{Error, LockHolder, Refusal, RefusalReason};
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub use fence::postgres::enter;
 pub use fence::{Database, Ending, FencedTransaction, Holding, Isolation, Outcome};
-#[cfg(feature = "gateway")]
+#[cfg(feature = "axum")]
 pub use gateway::CallerToken;
 pub use lease::{AcquireOptions, DEFAULT_TTL, Lease, LeaseGroup, Locks};
 pub use lock::LockStatus;
@@ -99,7 +113,7 @@ macro_rules! reexport_modules {
 pub mod internal {
     reexport_modules! {
         clock
-        #[cfg(any(feature = "postgres", feature = "sqlite"))] connect
+        #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))] connect
         database
         fence
         #[cfg(feature = "gateway")] gateway
@@ -117,6 +131,6 @@ pub mod internal {
 const SPAN_TARGET: &str = "fencegate::traces";
 
 /// The page about Rust is compiled with the documentation's examples.
-#[cfg(all(doctest, feature = "postgres"))]
+#[cfg(all(doctest, feature = "postgres-base"))]
 #[doc = include_str!("../docs/rust.md")]
 struct RustPage;

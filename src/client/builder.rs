@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use reqwest::{Certificate, Identity, header, redirect::Policy};
+use reqwest::{header, redirect::Policy};
 
 use super::{Client, ClientError, error::describe};
 
@@ -72,12 +72,11 @@ impl ClientBuilder {
     /// cannot.
     pub fn build(self) -> Result<Client, ClientError> {
         let url = parse_url(&self.url)?;
-        // Fails if the program has installed a TLS provider already, which then is used.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         // Redirects are followed by `request.rs`, which checks where a token would go.
         let mut http = reqwest::Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)
             .redirect(Policy::none());
+        http = self.configure_tls(http)?;
         let is_loopback = is_loopback(&url);
         if is_loopback {
             http = http.no_proxy();
@@ -88,6 +87,19 @@ impl ClientBuilder {
             value.set_sensitive(true);
             http = http.default_headers([(header::AUTHORIZATION, value)].into_iter().collect());
         }
+        Ok(Client {
+            http: http.build().map_err(|error| credentials(&describe(&error)))?,
+            base_url: url.as_str().trim_end_matches('/').to_owned(),
+            retry_timeout: self.retry_timeout,
+            is_loopback,
+        })
+    }
+
+    #[cfg(feature = "client")]
+    fn configure_tls(&self, mut http: reqwest::ClientBuilder) -> Result<reqwest::ClientBuilder, ClientError> {
+        use reqwest::{Certificate, Identity};
+        // Fails if the program has installed a TLS provider already, which then is used.
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let mut roots = Vec::new();
         for pem in &self.root_certificates {
             match Certificate::from_pem_bundle(pem) {
@@ -108,12 +120,16 @@ impl ClientBuilder {
             })?;
             http = http.identity(identity);
         }
-        Ok(Client {
-            http: http.build().map_err(|error| credentials(&describe(&error)))?,
-            base_url: url.as_str().trim_end_matches('/').to_owned(),
-            retry_timeout: self.retry_timeout,
-            is_loopback,
-        })
+        Ok(http)
+    }
+
+    /// The program chooses reqwest's TLS by its own features.
+    #[cfg(not(feature = "client"))]
+    fn configure_tls(&self, http: reqwest::ClientBuilder) -> Result<reqwest::ClientBuilder, ClientError> {
+        match self.root_certificates.is_empty() && self.client_certificate.is_none() {
+            true => Ok(http),
+            false => Err(credentials("certificates need fencegate's feature `client`")),
+        }
     }
 }
 

@@ -1,43 +1,45 @@
 //! Connections to the databases, shared by the stores and by the lock services that live in the same ones.
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 mod connection_security;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 mod connection_shortage;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 mod file_sizes;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub(crate) mod kept_connection;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub mod postgres;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub mod postgres_url;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub(crate) mod primary_pool;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 mod replication_warning;
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-base")]
 mod restored_file;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub mod schema;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 mod session;
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-base")]
 pub mod sqlite;
+#[cfg(feature = "postgres-base")]
+pub(crate) mod timestamp;
 
 /// Includes the files of a folder in `migrations/`, in order.
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-base")]
 macro_rules! include_migrations {
     ($folder:literal: $($name:literal)*) => {
         crate::database::migrator(&[$(($name, include_str!(concat!("../../migrations/", $folder, "/", $name, ".sql")))),*])
     };
 }
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-base")]
 use include_migrations;
 
 /// Returns migrations from their names, such as `20261217000000_create_tables`, and their SQL. sqlx's own macro would
 /// compile sqlx with its databases once more.
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-base")]
 fn migrator(files: &[(&str, &'static str)]) -> sqlx::migrate::Migrator {
     use sqlx::{
         SqlSafeStr,
@@ -103,7 +105,7 @@ impl DatabaseError {
     }
 
     /// The error of a commit, or of a statement that commits by itself.
-    #[cfg(any(feature = "postgres", feature = "sqlite"))]
+    #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
     pub(crate) fn at_commit(error: sqlx::Error) -> Self {
         // An error of the statement is reported after it was rolled back. Only the end of the session leaves
         // the outcome open.
@@ -117,9 +119,17 @@ impl DatabaseError {
 }
 
 /// The error of a statement before the commit.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 impl From<sqlx::Error> for DatabaseError {
     fn from(error: sqlx::Error) -> Self {
+        Self::classify(&error)
+    }
+}
+
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
+impl DatabaseError {
+    /// Returns what an error means in a statement of fencegate's own.
+    pub(crate) fn classify(error: &sqlx::Error) -> Self {
         use sqlx::Error as E;
         match error {
             E::Configuration(error) => Self::Url(error.to_string()),
@@ -128,13 +138,13 @@ impl From<sqlx::Error> for DatabaseError {
                 let code = error.code().unwrap_or_default();
                 let text = error.message().to_owned();
                 match code.as_ref() {
-                    _ if is_read_only_server(&*error) => Self::Unavailable(text),
+                    _ if is_read_only_server(&**error) => Self::Unavailable(text),
                     // Postgres: serialization failure, deadlock, lock not available.
                     "40001" | "40P01" | "55P03" => Self::Conflict(text),
                     // Postgres: the session was ended because it was idle in a transaction.
                     "25P03" => Self::Unavailable(text),
                     // Postgres: a prepared statement is missing, or is there already.
-                    #[cfg(feature = "postgres")]
+                    #[cfg(feature = "postgres-base")]
                     "26000" | "42P05" => Self::Url(postgres::MIXED_UP_STATEMENTS.into()),
                     // Undefined table, schema, function, column.
                     "42P01" | "3F000" | "42883" | "42703" => Self::NotMigrated(text),
@@ -175,7 +185,7 @@ impl From<sqlx::Error> for DatabaseError {
 }
 
 /// An error of the file beside an SQLite database.
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-base")]
 impl From<std::io::Error> for DatabaseError {
     fn from(error: std::io::Error) -> Self {
         Self::Unavailable(error.to_string())
@@ -183,7 +193,7 @@ impl From<std::io::Error> for DatabaseError {
 }
 
 /// Returns whether Postgres refused a write because the server or the session is read-only.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 fn is_read_only_server(error: &dyn sqlx::error::DatabaseError) -> bool {
     match error.code().as_deref() {
         Some("25006") => true,
@@ -192,7 +202,7 @@ fn is_read_only_server(error: &dyn sqlx::error::DatabaseError) -> bool {
     }
 }
 
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 impl From<sqlx::migrate::MigrateError> for DatabaseError {
     fn from(error: sqlx::migrate::MigrateError) -> Self {
         match error {

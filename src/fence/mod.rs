@@ -4,17 +4,17 @@
 //! releases. A [`FencedTransaction`] checks the row before it writes, and keeps it from changing until it ends, so a new holder never meets
 //! a transaction of an old one. In Postgres both are SQL functions, in `sql/`; [`sqlite`] has the same rule in Rust.
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 mod group_commit;
 mod history;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 mod notifications;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub mod postgres;
 pub mod rejections;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 mod renewal_batches;
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-base")]
 pub mod sqlite;
 mod transaction;
 

@@ -16,6 +16,7 @@ use sqlx::{
 };
 // sqlx itself does not say how many savepoints a connection is in.
 use sqlx_core::transaction::TransactionManager;
+use time::OffsetDateTime;
 
 use super::{
     AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, FencedTransaction, Fences, Holding,
@@ -27,7 +28,7 @@ use super::{
     renewal_batches::RenewalBatches,
 };
 use crate::{
-    database::{DatabaseError, postgres as database},
+    database::{DatabaseError, postgres as database, timestamp::Timestamp},
     error::Error,
     name::FenceName,
     token::{Nonce, Secret, Token, TokenDigest},
@@ -423,7 +424,7 @@ impl FenceAdmin for PostgresFences {
             if let Ok(fence) = read_name(&row, "name") {
                 troubled.push(TroubledFence {
                     fence,
-                    at: row.try_get("at")?,
+                    at: row.try_get::<Timestamp, _>("at")?.0,
                     trouble: row.try_get("trouble")?,
                 });
             }
@@ -489,7 +490,8 @@ async fn try_enter(
         .bind(fence.as_str())
         .bind(&token_text)
         .fetch_one(&mut *connection)
-        .await?
+        .await
+        .map_err(DatabaseError::from)?
         .try_get(0)?;
     if is_admitted {
         return Ok(());
@@ -522,7 +524,8 @@ async fn refusal_of(
     fence: &FenceName,
     token: &TokenDigest,
 ) -> Result<Error, Error> {
-    let row = refusal_query(fence, token).fetch_one(connection).await?;
+    let row = refusal_query(fence, token).fetch_one(connection).await;
+    let row = row.map_err(DatabaseError::from)?;
     // `None` if the lease was renewed meanwhile.
     let renewed = || refused(fence, token.number, RefusalReason::NotRenewed, Some(token.number));
     Ok(refusal(fence, token, &row)?.unwrap_or_else(renewed))
@@ -543,7 +546,8 @@ pub(crate) async fn enter_by_digest(
     .bind(tokens.keys().map(FenceName::as_str).collect::<Vec<_>>())
     .bind(tokens.values().map(|token| &token.hash[..]).collect::<Vec<_>>())
     .fetch_optional(&mut *connection)
-    .await?;
+    .await
+    .map_err(DatabaseError::from)?;
     let refused_token = refused_index.and_then(|n| tokens.iter().nth(usize::try_from(n - 1).ok()?));
     let Some((fence, token)) = refused_token else {
         return Ok(());
@@ -660,6 +664,10 @@ fn read_name(row: &PgRow, column: &str) -> Result<FenceName, Error> {
         .map_err(|_| unexpected("a fence name"))
 }
 
+fn read_time(row: &PgRow, column: &str) -> Result<Option<OffsetDateTime>, Error> {
+    Ok(row.try_get::<Option<Timestamp>, _>(column)?.map(|time| time.0))
+}
+
 fn read_pause(row: &PgRow) -> Result<Duration, Error> {
     let seconds: Option<f64> = row.try_get("pause")?;
     Ok(Duration::from_secs_f64(seconds.unwrap_or_default().max(0.0)))
@@ -671,12 +679,12 @@ fn read_holding(row: &PgRow) -> Result<Holding, Error> {
         number: row.try_get("number")?,
         service: row.try_get::<Option<_>, _>("service")?.unwrap_or_default(),
         label: row.try_get::<Option<_>, _>("label")?.unwrap_or_default(),
-        granted_at: row.try_get("granted_at")?,
-        ended_at: row.try_get("ended_at")?,
+        granted_at: row.try_get::<Timestamp, _>("granted_at")?.0,
+        ended_at: read_time(row, "ended_at")?,
         ending: Ending::from_name(row.try_get("outcome")?)?,
         exit_code: row.try_get("exit_code")?,
         is_job: row.try_get("job")?,
-        taken_over_at: row.try_get("taken_over_at")?,
+        taken_over_at: read_time(row, "taken_over_at")?,
     })
 }
 
@@ -695,7 +703,7 @@ fn read_fence(row: &PgRow) -> Result<Fence, Error> {
         is_held: row.try_get("held")?,
         service: row.try_get::<Option<_>, _>("service")?.unwrap_or_default(),
         label: row.try_get::<Option<_>, _>("label")?.unwrap_or_default(),
-        granted_at: row.try_get("granted_at")?,
+        granted_at: read_time(row, "granted_at")?,
         waiting: None,
         expires_in: time_left("expires_in")?,
         reserved_for: time_left("reserved_for")?.filter(|left| !left.is_zero()),

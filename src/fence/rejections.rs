@@ -11,13 +11,13 @@ use std::{
 
 use parking_lot::Mutex;
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 use sqlx::{Row, postgres::PgRow};
 use time::OffsetDateTime;
 
 use super::{Fences, Refusal, RefusalReason};
 use crate::name::FenceName;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 use crate::{database::postgres as database, error::Error};
 
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
@@ -193,7 +193,7 @@ async fn store_until_empty(log: RejectionLog) {
     }
 }
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub(super) async fn store_in_postgres(
     pool: &database::PrimaryPool,
     rejections: &[Rejection],
@@ -223,11 +223,12 @@ pub(super) async fn store_in_postgres(
             i64::try_from(rejection.count).unwrap_or(i64::MAX)
         }))
         .execute(&mut *transaction)
-        .await?;
+        .await
+        .map_err(crate::database::DatabaseError::from)?;
     Ok(database::commit_within_deadline(transaction).await?)
 }
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub(super) async fn read_from_postgres(
     pool: &database::PrimaryPool,
     fence: Option<&FenceName>,
@@ -248,12 +249,12 @@ pub(super) async fn read_from_postgres(
     rows.await?.iter().map(read_rejection).collect()
 }
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 fn read_rejection(row: &PgRow) -> Result<StoredRejection, Error> {
     let late: Option<i64> = row.try_get("late_ms")?;
     Ok(StoredRejection {
         id: row.try_get("id")?,
-        at: row.try_get("at")?,
+        at: row.try_get::<crate::database::timestamp::Timestamp, _>("at")?.0,
         fence: row.try_get("fence")?,
         reason: row.try_get("reason")?,
         presented: row.try_get("presented")?,

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 pub use acquisition::{AcquireOptions, DEFAULT_TTL};
 pub use group::LeaseGroup;
 pub use label::default_label;
-#[cfg(feature = "client")]
+#[cfg(feature = "client-base")]
 pub(crate) use locks::UNLIMITED_WAIT;
 pub use locks::{LeaseGrant, Locks};
 pub use renewal::LeaseProvider;

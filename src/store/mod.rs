@@ -4,9 +4,9 @@
 
 pub mod idempotency;
 pub mod merge_patch;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-base")]
 pub mod postgres;
-#[cfg(feature = "sqlite")]
+#[cfg(feature = "sqlite-base")]
 pub mod sqlite;
 pub mod stats;
 pub mod transaction;
@@ -221,7 +221,7 @@ impl From<Error> for StoreError {
     }
 }
 
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 impl From<sqlx::Error> for StoreError {
     fn from(error: sqlx::Error) -> Self {
         Self::Database(error.into())

@@ -49,6 +49,7 @@ mod roles;
 mod rows_of_statements;
 mod schema;
 mod several_servers;
+mod shared_crates;
 mod sql_leases;
 mod sqlite_creation;
 mod sqlite_full_disk;

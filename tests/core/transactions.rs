@@ -215,3 +215,55 @@ async fn fenced_transactions_pass_through_a_pooler() {
     }
     assert_eq!(count(&direct).await, 30);
 }
+
+#[tokio::test]
+async fn error_of_the_users_statement_keeps_its_sqlstate() {
+    let (backend, pool) = backend().await;
+    pool.execute("create table once (n int primary key)")
+        .await
+        .unwrap();
+    let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
+    for (statement, code) in [
+        ("select mistyped from entry", "42703"),
+        ("select from mistyped", "42P01"),
+        ("insert into once values (1), (1)", "23505"),
+        ("set local role pg_monitor; select from once", "42501"),
+    ] {
+        let mut transaction = lease.begin(&pool).await.unwrap();
+        let own = transaction.execute(statement).await.unwrap_err();
+        let text = own.to_string();
+        let error = Error::from(own);
+        assert!(
+            matches!(&error, Error::Sql(error) if sqlstate(error) == code),
+            "{error:?}"
+        );
+        assert_eq!(error.to_string(), text);
+        assert!(!error.needs_new_lease() && !error.is_retryable());
+    }
+}
+
+#[tokio::test]
+async fn missing_schema_is_still_blamed_on_fencegate() {
+    let (backend, pool) = backend().await;
+    let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
+    pool.execute("drop schema fencegate cascade").await.unwrap();
+    let error = lease.begin(&pool).await.unwrap_err();
+    assert!(error.to_string().contains("fencegate migrate"), "{error}");
+}
+
+#[tokio::test]
+async fn every_form_of_loss_needs_a_new_lease() {
+    let (backend, pool) = backend().await;
+    let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
+    backend.locks.force_release(lease.fence()).await.unwrap();
+    let mut transaction = pool.begin().await.unwrap();
+    let own_enter = sqlx::query("select fencegate.enter('f', $1)").bind(lease.token().expose());
+    let own_enter = own_enter.execute(&mut *transaction).await;
+    for error in [
+        own_enter.unwrap_err().into(),
+        lease.begin(&pool).await.unwrap_err(),
+        lease.renew().await.unwrap_err(),
+    ] {
+        assert!(error.needs_new_lease(), "{error:?}");
+    }
+}

@@ -66,6 +66,8 @@ impl From<Error> for ApiError {
                 error.0.presented = Some(number);
                 error
             }
+            // A protected table has refused a statement of the user's own service.
+            _ if error.needs_new_lease() => Self::new(TOKEN_STALE, Error::LeaseLost.to_string()),
             _ => Self::internal(detail),
         }
     }

@@ -74,6 +74,7 @@ impl EtcdUrl {
         if !self.is_encrypted {
             return Ok(None);
         }
+        crate::tls_provider::require().map_err(url_error)?;
         let read = |file: &Path| read(file).map_err(url_error);
         let mut tls = match &self.files.ca {
             Some(ca) => TlsOptions::new().ca_certificate(Certificate::from_pem(read(ca)?)),

@@ -35,8 +35,6 @@ impl RedisUrl {
     /// # Errors
     /// [`Error::LockServiceUrl`], which never shows the password.
     pub fn parse(service: &'static str, url: &str) -> Result<Self, Error> {
-        // Two TLS libraries may be compiled in, and the client library uses the default one.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let schemes: &[&str] = match service {
             "redlock" => &["redlock", "redlocks"],
             _ => &["redis", "rediss", "redis+sentinel", "rediss+sentinel"],
@@ -54,6 +52,9 @@ fn parse(url: &ServerUrl) -> Result<RedisUrl, String> {
         "redlocks" => ("redlock", true),
         kind => (kind, false),
     };
+    if is_tls {
+        crate::tls_provider::require()?;
+    }
     let query = url.query.unwrap_or_default();
     let (login, hosts) = (url.login.unwrap_or_default(), &url.servers);
 

@@ -20,7 +20,7 @@ use super::{
     TransactionOutcome, Value, Version, transaction::prefix_end,
 };
 use crate::{
-    database::{DatabaseError, postgres as database, schema},
+    database::{DatabaseError, postgres as database, schema, timestamp::Timestamp},
     name::{FenceName, RecordKey},
 };
 
@@ -137,7 +137,7 @@ impl Store for PostgresStore {
                     content_type: row.try_get("content_type")?,
                 },
                 version: Version(row.try_get("version")?),
-                updated_at: row.try_get("updated_at")?,
+                updated_at: row.try_get::<Timestamp, _>("updated_at")?.0,
             })
         })
         .transpose()
@@ -203,6 +203,6 @@ fn read_record_info(row: &PgRow) -> Result<RecordInfo, StoreError> {
         version: Version(row.try_get("version")?),
         content_type: row.try_get("content_type")?,
         length: u64::from(row.try_get::<i32, _>("length")?.unsigned_abs()),
-        updated_at: row.try_get("updated_at")?,
+        updated_at: row.try_get::<Timestamp, _>("updated_at")?.0,
     })
 }
