@@ -1,6 +1,8 @@
 package fencegate;
 
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.List;
 import java.util.Optional;
 import java.util.UUID;
@@ -38,74 +40,159 @@ final class Acquisition {
   /** By how much a request may outlast the wait. */
   private static final Duration GRACE = Duration.ofSeconds(3);
 
-  private final Fencegate client;
+  /**
+   * What the caller wants.
+   *
+   * @param limit zero for a lock without slots
+   * @param once for how long the fence stays reserved, or null
+   */
+  record Terms(
+      Duration ttl, Duration maxWait, Duration maxHold, String label, int limit, Duration once) {}
+
+  private final Postgres service;
   private final List<String> names;
-  private final LockOptions options;
-  private final Duration once;
+  private final Terms terms;
   private final UUID nonce = UUID.randomUUID();
   private final Deadline giveUp;
+
+  /** The names that have no grant yet. */
+  private final List<String> missing;
+
+  private final List<Grant> grants = new ArrayList<>();
   private Duration pause;
   private Deadline lastAnswer;
   private boolean hasWarned;
 
-  /** With {@code once}, the fence stays reserved for that time. It may be null. */
-  Acquisition(Fencegate client, List<String> names, LockOptions options, Duration once) {
-    this.client = client;
+  Acquisition(Postgres service, List<String> names, Terms terms) {
+    this.service = service;
     this.names = names.stream().distinct().toList();
-    this.options = options;
-    this.once = once;
-    this.giveUp = Deadline.after(options.wait);
-    LockOptions.require(!names.isEmpty(), "a lock needs a name");
-    LockOptions.require(
-        options.limit == 0 || names.size() == 1 && once == null,
+    this.missing = new ArrayList<>(this.names);
+    this.terms = terms;
+    this.giveUp = Deadline.after(terms.maxWait);
+    Errors.require(!names.isEmpty(), "a lock needs a name");
+    Errors.require(
+        terms.limit == 0 || names.size() == 1 && terms.once == null,
         "limit is for a single lock, and not for once");
   }
 
-  /** Asks once, without a place in the queue. */
-  Optional<Lease> attempt() {
-    return ask(false);
-  }
-
-  Lease await() throws InterruptedException {
-    var alarm = new Semaphore(0);
-    boolean isSubscribed = false;
+  /** Sends one request, without a place in the queue. */
+  Optional<List<Grant>> attempt() {
     try {
-      while (true) {
-        boolean isLast = giveUp.hasPassed();
-        Optional<Lease> lease = ask(!isLast);
-        if (Thread.interrupted()) {
-          lease.ifPresent(Lease::giveBack);
-          throw new InterruptedException();
-        }
-        if (lease.isPresent()) {
-          return lease.get();
-        }
-        if (isLast) {
-          throw new LockHeldException(describeHolder());
-        }
-        client.listener.subscribe(nonce, alarm);
-        isSubscribed = true;
-        alarm.tryAcquire(Deadline.min(pause, giveUp.remaining()).toNanos(), TimeUnit.NANOSECONDS);
+      if (share(Deadline.after(Duration.ZERO)) && !missing.isEmpty()) {
+        poll(false);
       }
+      return missing.isEmpty() ? Optional.of(handOver()) : Optional.empty();
+    } catch (InterruptedException e) {
+      throw new AssertionError("an attempt does not wait", e);
     } finally {
-      if (isSubscribed) {
-        client.listener.unsubscribe(nonce);
-      }
+      giveBack();
     }
   }
 
-  private Optional<Lease> ask(boolean waits) {
-    client.requireOpen();
+  List<Grant> await() throws InterruptedException {
+    var alarm = new Semaphore(0);
+    boolean isSubscribed = false;
+    try {
+      if (!share(giveUp)) {
+        throw new LockHeldException(
+            "another thread of this job holds the lock \"" + String.join(", ", missing) + '"');
+      }
+      while (!missing.isEmpty()) {
+        boolean isLast = giveUp.hasPassed();
+        poll(!isLast);
+        if (Thread.interrupted()) {
+          throw new InterruptedException();
+        }
+        if (!missing.isEmpty()) {
+          if (isLast) {
+            throw new LockHeldException(describeHolder());
+          }
+          service.listener.subscribe(nonce, alarm);
+          isSubscribed = true;
+          alarm.tryAcquire(Deadline.min(pause, giveUp.remaining()).toNanos(), TimeUnit.NANOSECONDS);
+        }
+      }
+      return handOver();
+    } finally {
+      if (isSubscribed) {
+        service.listener.unsubscribe(nonce);
+      }
+      giveBack();
+    }
+  }
+
+  /**
+   * Uses the grants that the caller would wait for without end: those that its own transaction
+   * keeps, and those of {@code fencegate run}. Returns false if another thread has one of these.
+   */
+  private boolean share(Deadline end) throws InterruptedException {
+    service.requireOpen();
+    for (String name : names.stream().sorted().toList()) {
+      List<String> fences = terms.limit == 0 ? List.of(name) : slotsOf(name);
+      // A resumed grant could not reserve the fence.
+      Grant grant = terms.once == null ? service.resume(fences).orElse(null) : null;
+      Optional<Outer.Shared> shared = grant == null ? service.outer.find(fences) : Optional.empty();
+      if (shared.isPresent()) {
+        grant = shared.get().acquire(end.remaining());
+        if (grant == null) {
+          return false;
+        }
+      }
+      if (grant != null) {
+        grants.add(service.register(grant));
+        missing.remove(name);
+      }
+    }
+    return true;
+  }
+
+  private List<String> slotsOf(String name) {
+    return IntStream.rangeClosed(1, terms.limit).mapToObj(slot -> name + ".slot-" + slot).toList();
+  }
+
+  /** Passes the grants to the caller, in the order of their names. */
+  private List<Grant> handOver() {
+    service.requireOpen();
+    List<Grant> ordered =
+        grants.stream()
+            .sorted(Comparator.comparing(grant -> names.indexOf(grant.token.fence())))
+            .toList();
+    grants.clear();
+    for (Grant grant : ordered) {
+      grant.limitHold(terms.maxHold);
+      service.startRenewing(grant);
+    }
+    return ordered;
+  }
+
+  /** Ends the grants that the caller does not get. */
+  private void giveBack() {
+    for (Grant grant : grants) {
+      grant.leaveBlock();
+      if (!grant.isKeptByThisThread()) {
+        grant.outcome.markUnused();
+      }
+    }
+    try {
+      Lease.end(grants);
+    } catch (FencegateException e) {
+      Errors.warnOfFailedRelease(names, e);
+    }
+  }
+
+  /** Requests the missing fences once. */
+  private void poll(boolean waits) {
+    service.requireOpen();
     Deadline sent = Deadline.after(Duration.ZERO);
     pause = RETRY_PAUSE;
-    Object[] answer;
+    Object[] row;
     try {
-      answer = request(waits);
+      row = request(waits);
     } catch (NoAnswerException e) {
       if (!waits || lastAnswer == null || lastAnswer.plus(MAX_OUTAGE).hasPassed()) {
         throw e;
       }
-      return Optional.empty();
+      return;
     } catch (FencegateException e) {
       if (!Errors.hasState(e, Errors.HELD_ELSEWHERE)) {
         throw e;
@@ -115,46 +202,45 @@ final class Acquisition {
         hasWarned = true;
         Errors.LOG.log(System.Logger.Level.WARNING, "waiting: " + describeHolder());
       }
-      return Optional.empty();
+      return;
     }
     lastAnswer = sent;
-    if (answer[1] instanceof String[] tokens) {
-      List<String> granted = answer[0] instanceof String slot ? List.of(slot) : names;
-      List<Fence> fences =
-          IntStream.range(0, tokens.length)
-              .mapToObj(i -> new Fence(granted.get(i), tokens[i]))
-              .toList();
-      return Optional.of(Lease.granted(client, fences, options, sent));
-    }
-    if (answer[2] instanceof Double seconds) {
+    if (row[1] instanceof String[] tokens) {
+      for (int i = 0; i < tokens.length; i++) {
+        var token = new Token(row[0] instanceof String slot ? slot : missing.get(i), tokens[i]);
+        var grant = new Grant(service, token, Grant.Kind.ACQUIRED, terms.ttl);
+        grant.extendFrom(sent);
+        grants.add(service.register(grant));
+      }
+      missing.clear();
+    } else if (row[2] instanceof Double seconds) {
       pause = Duration.ofNanos((long) (seconds * 1e9));
     }
-    return Optional.empty();
   }
 
   private Object[] request(boolean waits) {
-    Duration timeout = Deadline.min(giveUp.remaining().plus(GRACE), Database.REQUEST_TIMEOUT);
-    String ttl = interval(options.ttl);
-    String label = options.label();
-    return options.limit == 0
-        ? client.database.ask(timeout, ACQUIRE, array(), ttl, label, nonce, waits, interval(once))
-        : client.database.ask(
-            timeout, ACQUIRE_SLOT, names.get(0), options.limit, ttl, label, nonce, waits);
+    Duration timeout = Deadline.min(giveUp.remaining().plus(GRACE), Pool.REQUEST_TIMEOUT);
+    String ttl = interval(terms.ttl);
+    return terms.limit == 0
+        ? service.pool.query(
+            timeout, ACQUIRE, array(), ttl, terms.label, nonce, waits, interval(terms.once))
+        : service.pool.query(
+            timeout, ACQUIRE_SLOT, names.get(0), terms.limit, ttl, terms.label, nonce, waits);
   }
 
   private String describeHolder() {
-    String name = String.join(", ", names);
-    if (options.limit > 0) {
-      return "other clients hold all " + options.limit + " slots of \"" + name + "\"";
+    String name = String.join(", ", missing);
+    if (terms.limit > 0) {
+      return "other clients hold all " + terms.limit + " slots of \"" + name + "\"";
     }
-    Object[] holder = client.database.ask(GRACE, HOLDER, array());
+    Object[] holder = service.pool.query(GRACE, HOLDER, array());
     return holder != null
         ? (String) holder[0]
         : "another client holds, has reserved or waits for the lock \"" + name + "\"";
   }
 
   private Object array() {
-    return names.toArray(String[]::new);
+    return missing.toArray(String[]::new);
   }
 
   private static String interval(Duration time) {

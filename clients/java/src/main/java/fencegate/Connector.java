@@ -28,7 +28,7 @@ interface Connector {
   /** Takes the URL apart, because the driver puts a URL that it cannot parse into its log. */
   static Connector of(String url, String user, String password) {
     Matcher parts = URL.matcher(url.strip());
-    LockOptions.require(
+    Errors.require(
         parts.matches(),
         "the URL is neither jdbc:postgresql://host/database nor postgres://user:password@host/database."
             + " Percent-encode special characters in the password");

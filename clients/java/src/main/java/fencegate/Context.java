@@ -3,34 +3,69 @@ package fencegate;
 import java.util.List;
 import java.util.stream.Stream;
 
-/** The leases of each thread. A new thread inherits none, because it may outlive them. */
-final class Context {
-  private static final ThreadLocal<List<Lease>> LEASES = ThreadLocal.withInitial(List::of);
+/**
+ * The leases of a thread. A new thread has none, because it may outlive them.
+ *
+ * @param acquired those of the thread's own blocks. Each guards the thread until it is closed
+ * @param inherited those that {@link Lease#wrap} has passed on. They guard the task to its end
+ */
+record Context(List<Lease> acquired, List<Lease> inherited) {
+  static final Context EMPTY = new Context(List.of(), List.of());
 
-  private Context() {}
+  private static final ThreadLocal<Context> CURRENT = ThreadLocal.withInitial(() -> EMPTY);
 
-  static List<Lease> leases() {
-    return LEASES.get();
+  /** Returns the thread's context, without the leases that any thread has closed since. */
+  static Context current() {
+    Context context = CURRENT.get();
+    for (Lease lease : context.acquired) {
+      if (!lease.guardsItsThread()) {
+        List<Lease> open = context.acquired.stream().filter(Lease::guardsItsThread).toList();
+        CURRENT.set(new Context(open, context.inherited));
+        return CURRENT.get();
+      }
+    }
+    return context;
   }
 
-  /** The leases that guard this client's database. */
-  static List<Lease> leases(Fencegate client) {
-    List<Lease> all = leases();
-    return all.isEmpty() ? all : all.stream().filter(lease -> lease.client == client).toList();
-  }
-
-  /** Gives the thread exactly these leases, and returns those that it had. */
-  static List<Lease> replace(List<Lease> leases) {
-    List<Lease> before = leases();
-    LEASES.set(leases);
+  /** Gives the thread this context, and returns the one that it had. */
+  static Context replace(Context context) {
+    Context before = current();
+    CURRENT.set(context);
     return before;
   }
 
-  static List<Lease> with(List<Lease> more) {
-    return Stream.concat(leases().stream(), more.stream()).distinct().toList();
+  /** The grants that guard this thread in the service's database. */
+  static List<Grant> grants(LeaseService service) {
+    List<Lease> leases = current().leases();
+    return leases.isEmpty()
+        ? List.of()
+        : leases.stream()
+            .flatMap(lease -> lease.grants().stream())
+            .filter(grant -> grant.service == service)
+            .toList();
   }
 
-  static List<Lease> without(List<Lease> fewer) {
-    return leases().stream().filter(lease -> !fewer.contains(lease)).toList();
+  /** The leases that guard the thread, the innermost last. */
+  List<Lease> leases() {
+    if (inherited.isEmpty()) {
+      return acquired;
+    }
+    Stream<Lease> inForce =
+        inherited.stream()
+            .filter(lease -> acquired.stream().noneMatch(own -> own.standsInFor(lease)));
+    return Stream.concat(inForce, acquired.stream()).distinct().toList();
+  }
+
+  Context withAcquired(Lease lease) {
+    return new Context(append(acquired, lease), inherited);
+  }
+
+  /** Returns the context of a task that runs under this lease and those of this context. */
+  Context passOn(Lease lease) {
+    return new Context(List.of(), append(leases(), lease));
+  }
+
+  private static List<Lease> append(List<Lease> leases, Lease last) {
+    return Stream.concat(leases.stream().filter(lease -> lease != last), Stream.of(last)).toList();
   }
 }

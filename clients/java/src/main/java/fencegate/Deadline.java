@@ -11,6 +11,10 @@ record Deadline(long nanos) {
     return new Deadline(System.nanoTime()).plus(time);
   }
 
+  static Deadline never() {
+    return after(LONGEST);
+  }
+
   static Duration min(Duration one, Duration other) {
     return one.compareTo(other) <= 0 ? one : other;
   }

@@ -12,8 +12,30 @@ final class Errors {
   static final String STALE = "ZF001";
   static final String NOT_RENEWED = "ZF002";
   static final String HELD_ELSEWHERE = "ZF007";
+  static final String IN_USE = "55006";
+
+  private static final int MAX_CAUSES = 50;
 
   private Errors() {}
+
+  static void require(boolean condition, String message) {
+    if (!condition) {
+      throw new IllegalArgumentException(message);
+    }
+  }
+
+  /** The error and its causes, which may form a circle. */
+  static Stream<Throwable> causes(Throwable error) {
+    return Stream.iterate(error, Objects::nonNull, Throwable::getCause).limit(MAX_CAUSES);
+  }
+
+  static boolean isRefusal(Throwable error) {
+    return hasState(error, STALE, NOT_RENEWED);
+  }
+
+  static void warnOfFailedRelease(Object lease, RuntimeException error) {
+    LOG.log(System.Logger.Level.WARNING, "could not release " + lease + ": " + error.getMessage());
+  }
 
   /** Whether the error or its cause has an SQLSTATE that begins with one of these. */
   static boolean hasState(Throwable error, String... prefixes) {

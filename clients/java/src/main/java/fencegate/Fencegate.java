@@ -4,9 +4,6 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
-import java.util.Set;
-import java.util.UUID;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
 
@@ -26,17 +23,8 @@ import javax.sql.DataSource;
  * and one for notifications.
  */
 public final class Fencegate implements AutoCloseable {
-  private static final int MAX_REQUEST_CONNECTIONS = 3;
-  private static final String TAKE =
-      "select fencegate.take(?, ?::bigint, ?, ?, ?, label => ?, nonce => ?)";
-
-  final Database database;
-  final Renewer renewer;
-  final Listener listener;
-  final Refusals refusals;
-  private final Set<Lease> held = ConcurrentHashMap.newKeySet();
+  final Postgres service;
   private final Thread shutdownHook = new Thread(this::close, "fencegate-exit");
-  private volatile boolean isClosed;
 
   /** Takes {@code jdbc:postgresql://host/database} or {@code postgres://user@host/database}. */
   public Fencegate(String url) {
@@ -45,19 +33,18 @@ public final class Fencegate implements AutoCloseable {
 
   /** User and password replace those of the URL, unless they are null. */
   public Fencegate(String url, String user, String password) {
-    this(Connector.of(Objects.requireNonNull(url, "url"), user, password));
+    this(
+        Connector.of(Objects.requireNonNull(url, "url"), user, password),
+        System.getenv(Outer.VARIABLE));
   }
 
   /** Gets its connections from a source such as {@code PGSimpleDataSource}, and keeps them. */
   public Fencegate(DataSource source) {
-    this((Connector) GuardedDataSource.unguarded(source)::getConnection);
+    this(GuardedDataSource.unguarded(source)::getConnection, System.getenv(Outer.VARIABLE));
   }
 
-  private Fencegate(Connector connector) {
-    database = new Database(connector, MAX_REQUEST_CONNECTIONS);
-    renewer = new Renewer(connector);
-    listener = new Listener(database);
-    refusals = new Refusals(database);
+  Fencegate(Connector connector, String outerLeases) {
+    service = new Postgres(connector, outerLeases);
     Runtime.getRuntime().addShutdownHook(shutdownHook);
   }
 
@@ -66,7 +53,7 @@ public final class Fencegate implements AutoCloseable {
    * client. Pass the pool itself, and give the result to JDBC, Spring, JPA or jOOQ.
    */
   public DataSource guard(DataSource source) {
-    return new GuardedDataSource(this, Objects.requireNonNull(source, "source"));
+    return new GuardedDataSource(service, Objects.requireNonNull(source, "source"));
   }
 
   /** Waits for the lock, in the order of arrival. The lease is renewed until it is closed. */
@@ -85,8 +72,8 @@ public final class Fencegate implements AutoCloseable {
 
   /** Acquires all of these locks or none, so two clients cannot wait for each other. */
   public Lease lock(List<String> names, LockOptions options) throws InterruptedException {
-    requireNotHeld(names);
-    return begin(new Acquisition(this, names, options, null).await());
+    service.requireNotHeld(names);
+    return begin(new Acquisition(service, names, options.terms(null)).await());
   }
 
   /** Acquires the lock if it is free. It never waits. */
@@ -96,7 +83,9 @@ public final class Fencegate implements AutoCloseable {
 
   /** Like {@link #tryLock(String)}. */
   public Optional<Lease> tryLock(String name, LockOptions options) {
-    return new Acquisition(this, List.of(name), options, null).attempt().map(this::begin);
+    return new Acquisition(service, List.of(name), options.terms(null))
+        .attempt()
+        .map(Fencegate::begin);
   }
 
   /**
@@ -111,25 +100,19 @@ public final class Fencegate implements AutoCloseable {
   /** Like {@link #once(String, Duration, Job)}. */
   public <E extends Exception> boolean once(
       String name, Duration period, LockOptions options, Job<E> job) throws E {
-    LockOptions.require(period.toMillis() >= 100, "period is 100 ms or more, not " + period);
-    Optional<Lease> granted = new Acquisition(this, List.of(name), options, period).attempt();
+    Errors.require(period.toMillis() >= 100, "period is 100 ms or more, not " + period);
+    var granted = new Acquisition(service, List.of(name), options.terms(period)).attempt();
     if (granted.isPresent()) {
-      try (Lease lease = begin(granted.get())) {
-        try {
-          job.run(lease);
-        } catch (Throwable e) {
-          lease.markFailed();
-          throw e;
-        }
-      }
+      Jobs.run(begin(granted.get()), job);
     }
     return granted.isPresent();
   }
 
   /**
    * Waits for the lock, and runs the job in a thread of its own. At a loss it interrupts that
-   * thread, waits for its end, and stands again. It returns or throws when the job does so with the
-   * lock still held. To resign, interrupt the caller, or close this client.
+   * thread, waits for its end, and campaigns again. It also does if the job fails in an outage of
+   * the database. Otherwise it returns or throws when the job does. To resign, interrupt the
+   * caller, or close this client.
    */
   public <E extends Exception> void lead(String name, Job<E> job) throws E, InterruptedException {
     lead(name, LockOptions.defaults(), job);
@@ -138,7 +121,7 @@ public final class Fencegate implements AutoCloseable {
   /** Like {@link #lead(String, Job)}. */
   public <E extends Exception> void lead(String name, LockOptions options, Job<E> job)
       throws E, InterruptedException {
-    Leader.lead(this, name, options, job);
+    Jobs.lead(service, () -> lock(name, options), job);
   }
 
   /**
@@ -159,22 +142,8 @@ public final class Fencegate implements AutoCloseable {
   }
 
   private Lease takeFence(String name, Long number, OutsideLock lock) {
-    requireOpen();
-    while (true) {
-      // The state is read before the renewal, so Postgres refuses a call that is delayed after it.
-      Object[] state = database.ask("select * from fencegate.fence_state(?)", name);
-      if (!Lease.callOutside(lock::renew)) {
-        throw new LeaseLostException(name, "the lock \"" + name + "\" was lost", false, null);
-      }
-      // A second token would end the first one.
-      requireNotHeld(List.of(name));
-      UUID nonce = UUID.randomUUID();
-      Object[] answer =
-          database.ask(TAKE, name, number, state[0], state[1], state[2], DefaultLabel.TEXT, nonce);
-      if (answer[0] instanceof String token) {
-        return begin(Lease.taken(this, new Fence(name, token), lock));
-      }
-    }
+    service.requireOpen();
+    return begin(List.of(service.take(name, number, lock)));
   }
 
   /**
@@ -183,16 +152,16 @@ public final class Fencegate implements AutoCloseable {
    * @param token its {@link Lease#token}, also that of several locks
    */
   public Lease adopt(String name, String token) {
-    var fence = new Fence(Objects.requireNonNull(name, "name"), token.strip());
-    LockOptions.require(
-        Fence.isToken(fence.token()),
+    var adopted = new Token(Objects.requireNonNull(name, "name"), token.strip());
+    Errors.require(
+        Token.isWellFormed(adopted.text()),
         "this is no token: pass lease.token() as it is, a number, a hyphen and 32 hex digits");
-    return Lease.adopted(this, fence).begin();
+    return begin(List.of(new Grant(service, adopted, Grant.Kind.ADOPTED, null)));
   }
 
   /** Runs the work without the thread's leases. A transaction that has one keeps it. */
   public static <T> T unguarded(Supplier<T> work) {
-    List<Lease> before = Context.replace(List.of());
+    Context before = Context.replace(Context.EMPTY);
     try {
       return work.get();
     } finally {
@@ -215,7 +184,7 @@ public final class Fencegate implements AutoCloseable {
    * @return warnings about what an administrator still has to do
    */
   public List<String> migrate() {
-    return Migration.run(database);
+    return Migration.run(service.pool);
   }
 
   /**
@@ -234,50 +203,13 @@ public final class Fencegate implements AutoCloseable {
   /** Releases all leases, and closes the connections. An orderly exit calls it, too. */
   @Override
   public void close() {
-    isClosed = true;
     withoutShutdownHook();
-    try {
-      held.forEach(Lease::revoke);
-      refusals.report();
-    } catch (FencegateException e) {
-      Errors.LOG.log(System.Logger.Level.WARNING, "leases are left to expire: " + e.getMessage());
-    } finally {
-      held.forEach(renewer::remove);
-      renewer.close();
-      database.close();
-    }
+    service.close();
   }
 
-  private Lease begin(Lease lease) {
-    held.add(lease);
-    if (isClosed) {
-      lease.giveBack();
-      requireOpen();
-    }
-    return lease.begin();
-  }
-
-  void forget(Lease lease) {
-    held.remove(lease);
-  }
-
-  boolean isClosed() {
-    return isClosed;
-  }
-
-  void requireOpen() {
-    if (isClosed) {
-      throw new IllegalStateException("this Fencegate is closed");
-    }
-  }
-
-  private void requireNotHeld(List<String> names) {
-    for (Lease lease : Guard.leasesOfThread(this)) {
-      if (lease.isInTheWayOf(names)) {
-        throw new IllegalStateException(
-            "this thread already holds the lock \"%s\": close its lease, and end its transaction"
-                .formatted(lease.name()));
-      }
-    }
+  private static Lease begin(List<Grant> grants) {
+    Lease lease = Lease.begin(grants);
+    Guard.joinOpenTransactions(lease);
+    return lease;
   }
 }

@@ -2,49 +2,38 @@ package fencegate;
 
 import static org.postgresql.core.TransactionState.FAILED;
 import static org.postgresql.core.TransactionState.IDLE;
+import static org.postgresql.core.TransactionState.OPEN;
 
+import fencegate.StatementText.Kind;
+import java.sql.BatchUpdateException;
 import java.sql.Connection;
-import java.sql.PreparedStatement;
-import java.sql.ResultSet;
 import java.sql.SQLException;
-import java.util.ArrayList;
+import java.sql.Statement;
+import java.util.Arrays;
 import java.util.Collections;
-import java.util.HashSet;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
-import org.postgresql.core.BaseConnection;
-import org.postgresql.core.TransactionState;
 
 /**
- * Runs the statements of one connection so that none writes after its lease was lost. There are
- * three ways:
+ * Runs the statements of one borrowed connection so that none writes after its lease was lost.
+ * There are three ways:
  *
  * <ul>
  *   <li>In a transaction, {@code enter} comes before the first statement that is not {@code set} or
  *       the like. It comes again after whatever may have undone it, at the latest before the
  *       commit.
  *   <li>In autocommit, {@code enter} and the statement share a transaction.
- *   <li>A statement that spans transactions runs while the session holds the token's lock.
+ *   <li>A statement that spans transactions runs while the session holds the token's lock. So does
+ *       a batch in autocommit, which the driver commits in parts.
  * </ul>
  *
- * <p>The driver says whether a transaction is open. Like its connection, a guard is used by one
- * thread at a time.
+ * <p>The driver says whether a transaction is open. The guard rolls the program's transaction back
+ * only after a refusal. Like its connection, a guard is used by one thread at a time.
  */
 final class Guard {
-  /**
-   * Not {@code select fencegate.enter(...)}, which the server takes for a call that guards nothing.
-   */
-  static final String ENTER = "select true where fencegate.enter(?, ?)";
-
-  /** It raises no error, which would abort the transaction: after a restart, a renewal helps. */
-  private static final String TRY_ENTER = "select fencegate.try_enter(?, ?)";
-
-  private static final String ENTER_SESSION = "select fencegate.enter_session(?, ?)";
-  private static final String LEAVE_SESSION = "select fencegate.leave_session(?, ?)";
-
   /** "Cannot run inside a transaction block", and "invalid transaction termination". */
   private static final String[] NEEDS_OWN_TRANSACTIONS = {"25001", "2D000"};
 
@@ -57,23 +46,26 @@ final class Guard {
 
   /** A call of the driver. */
   @FunctionalInterface
-  interface Call {
-    Object run() throws SQLException;
+  interface Call<T> {
+    T run() throws SQLException;
   }
 
-  private final Fencegate client;
-  private final Connection connection;
+  /** How a call sends its texts. */
+  enum Mode {
+    /** It does the same a second time. */
+    REPEATABLE,
+    ONCE,
+    BATCH
+  }
+
+  final LeaseService service;
+  private final Pgjdbc connection;
+  private final Enter enter;
   private final Set<Guard> siblings = BORROWED.get();
-  private BaseConnection driver;
+  private volatile Thread user = Thread.currentThread();
 
-  /** The leases of the transaction. They stay until it ends, also if their blocks end earlier. */
-  private final Set<Lease> leases = new LinkedHashSet<>();
-
-  /** The fences that the transaction has entered for certain. */
-  private final Set<Fence> entered = new HashSet<>();
-
-  /** The fences whose locks the session holds. */
-  private final List<Fence> session = new ArrayList<>();
+  /** The grants of the transaction. They stay until it ends, also if their blocks end earlier. */
+  private final Set<Grant> grants = new LinkedHashSet<>();
 
   /** Why the transaction cannot commit. */
   private LeaseLostException refusal;
@@ -81,20 +73,28 @@ final class Guard {
   /** Whether the program has ended a transaction, and has not shown that it wants another one. */
   private boolean isBetweenTransactions;
 
-  private volatile Thread user = Thread.currentThread();
-
-  Guard(Fencegate client, Connection connection) {
-    this.client = client;
-    this.connection = connection;
+  Guard(LeaseService service, Connection connection) {
+    this.service = service;
+    this.connection = new Pgjdbc(connection);
+    this.enter = new Enter(this.connection);
     siblings.add(this);
   }
 
-  /** Adds a new lease to the thread's open transactions: JPA writes only when they commit. */
+  /**
+   * Adds a new lease to the thread's open transactions: JPA writes only when they commit. Spring's
+   * current transaction keeps the lease by itself, and those that it has suspended must not get it.
+   */
   static void joinOpenTransactions(Lease lease) {
-    for (Guard guard : ofThread(lease.client)) {
+    if (SpringTransaction.isManaged()) {
+      return;
+    }
+    for (Guard guard : BORROWED.get().toArray(new Guard[0])) {
       try {
-        if (!guard.connection.getAutoCommit() && !guard.isBetweenTransactions) {
-          guard.join(lease);
+        if (guard.service == lease.service()
+            && guard.user == Thread.currentThread()
+            && !guard.isBetweenTransactions
+            && !guard.connection.getAutoCommit()) {
+          guard.join(lease.grants());
         }
       } catch (SQLException e) {
         Errors.LOG.log(System.Logger.Level.DEBUG, "a closed connection has no transaction", e);
@@ -102,101 +102,122 @@ final class Guard {
     }
   }
 
-  /** The leases of the thread, and those that its open transactions keep. */
-  static List<Lease> leasesOfThread(Fencegate client) {
-    var leases = new ArrayList<>(Context.leases(client));
-    ofThread(client).forEach(guard -> leases.addAll(guard.leases));
-    return leases;
+  boolean hasLease() {
+    return !grants.isEmpty() || !Context.grants(service).isEmpty();
   }
 
-  private static List<Guard> ofThread(Fencegate client) {
-    var guards = new ArrayList<>(BORROWED.get());
-    guards.removeIf(guard -> guard.client != client || guard.user != Thread.currentThread());
-    return guards;
+  /** Whether a lease applies. Of two guards around one connection, the inner one does the work. */
+  boolean isActive() throws SQLException {
+    return hasLease() && !JdbcProxy.isGuarded(connection.driver(), service);
   }
 
-  boolean isActive() {
-    return !leases.isEmpty() || !Context.leases(client).isEmpty();
-  }
-
-  /** Whether the next statement would commit by itself. */
   boolean isAutocommit() throws SQLException {
-    return state() == IDLE && !isClosed() && driver().getAutoCommit();
+    return connection.isAutocommit();
   }
 
-  /**
-   * Runs a call that sends these texts to the server.
-   *
-   * @param isRepeatable whether the call does the same a second time, which a batch does not
-   */
-  Object execute(List<String> texts, boolean isRepeatable, Call call) throws SQLException {
+  /** Runs a call that sends these texts to the server. */
+  <T> T execute(List<String> texts, Mode mode, Call<T> call) throws SQLException {
     user = Thread.currentThread();
     isBetweenTransactions = false;
     if (!isActive()) {
       return call.run();
     }
+    join(Context.grants(service));
+    var text = new StatementText(texts);
     try {
-      return explaining(() -> guard(Commands.of(texts, driver()), isRepeatable, call));
+      return explaining(() -> guard(text, mode, call));
     } finally {
+      if (text.mayUndoEnter()) {
+        enter.forgetTransaction();
+      }
       settle();
     }
   }
 
-  private Object guard(Commands commands, boolean isRepeatable, Call call) throws SQLException {
-    Context.leases(client).forEach(this::join);
-    try {
-      if (commands.isControl()) {
+  private <T> T guard(StatementText text, Mode mode, Call<T> call) throws SQLException {
+    Kind kind = text.kind();
+    if (text.begins()) {
+      enter.noteTransactionControl();
+    }
+    if (kind == Kind.CONTROL) {
+      return call.run();
+    }
+    if (kind == Kind.COMMIT) {
+      return checkedCommit(call);
+    }
+    if (connection.state() == FAILED && kind != Kind.SPANNING) {
+      // The server refuses every command but one that ends the transaction.
+      return call.run();
+    }
+    boolean isAutocommit = connection.isAutocommit();
+    if (kind == Kind.SPANNING || isAutocommit && (kind == Kind.PROCEDURE || mode == Mode.BATCH)) {
+      if (enter.session(grants)) {
         return call.run();
       }
-      if (state() == FAILED && commands.words().size() == 1) {
-        // The server refuses every command but one that ends the transaction.
-        return commands.commits() ? checkedCommit(call) : call.run();
-      }
-      boolean isInTransaction = !isAutocommit();
-      if (commands.maySpanTransactions(isInTransaction)) {
-        if (enterSession()) {
-          return call.run();
-        }
-        if (commands.words().size() > 1) {
-          warnOfPooler();
-        }
-      }
-      if (isInTransaction) {
-        enter("");
-        return call.run();
-      }
-      return inOwnTransaction(commands, isRepeatable, call);
-    } finally {
-      if (commands.mayUndoEnter()) {
-        entered.clear();
+      if (kind == Kind.SPANNING) {
+        warnOfPooler();
       }
     }
+    if (isAutocommit) {
+      return inOwnTransaction(text, mode, call);
+    }
+    enterTransaction();
+    return call.run();
   }
 
-  private Object inOwnTransaction(Commands commands, boolean isRepeatable, Call call)
-      throws SQLException {
-    begin();
-    Object result;
+  private <T> T inOwnTransaction(StatementText text, Mode mode, Call<T> call) throws SQLException {
+    enter.newTransaction(grants);
+    T result;
     try {
       result = call.run();
     } catch (SQLException | RuntimeException | Error e) {
-      boolean isUndone = !commands.commits();
-      if (!commands.begins() || isUndone && Errors.hasState(e, NEEDS_OWN_TRANSACTIONS)) {
-        abort(e);
+      if (mode == Mode.REPEATABLE
+          && !text.commits()
+          && Errors.hasState(e, NEEDS_OWN_TRANSACTIONS)) {
+        connection.rollBack(e);
+        if (!enter.session(grants)) {
+          warnOfPooler();
+        }
+        return call.run();
       }
-      if (!isRepeatable || !isUndone || !Errors.hasState(e, NEEDS_OWN_TRANSACTIONS)) {
-        throw e;
+      if (e instanceof BatchUpdateException batch && text.kind() != Kind.SPANNING) {
+        connection.rollBack(e);
+        throw withoutSuccesses(batch);
       }
-      if (!enterSession()) {
-        warnOfPooler();
+      if (!text.begins()) {
+        endAfterFailure(e);
       }
-      return call.run();
+      throw e;
     }
     // A script with its own `begin` leaves the transaction to the program.
-    if (!commands.begins() && state() != IDLE) {
-      driver().execSQLUpdate("commit");
+    if (!text.begins()) {
+      connection.commit();
     }
     return result;
+  }
+
+  /** The driver also throws after writes that autocommit keeps, such as executeQuery("delete"). */
+  private void endAfterFailure(Throwable failure) throws SQLException {
+    if (connection.state() == OPEN && !connection.isClosed()) {
+      connection.commit();
+    } else {
+      connection.rollBack(failure);
+    }
+  }
+
+  /** In autocommit the driver reports the first parts of a failed batch as committed. */
+  private static BatchUpdateException withoutSuccesses(BatchUpdateException error) {
+    var counts = new long[error.getLargeUpdateCounts().length];
+    Arrays.fill(counts, Statement.EXECUTE_FAILED);
+    var corrected =
+        new BatchUpdateException(
+            error.getMessage(),
+            error.getSQLState(),
+            error.getErrorCode(),
+            counts,
+            error.getCause());
+    corrected.setNextException(error.getNextException());
+    return corrected;
   }
 
   /**
@@ -204,13 +225,13 @@ final class Guard {
    * transaction for it. The caller passes that to {@link #endCopy}.
    */
   boolean beginCopy() throws SQLException {
-    Context.leases(client).forEach(this::join);
-    boolean isAutocommit = isAutocommit();
+    join(Context.grants(service));
+    boolean isAutocommit = connection.isAutocommit();
     try {
       if (isAutocommit) {
-        begin();
+        enter.newTransaction(grants);
       } else {
-        enter("");
+        enterTransaction();
       }
       return isAutocommit;
     } finally {
@@ -220,8 +241,8 @@ final class Guard {
 
   void endCopy(boolean hasOwnTransaction) throws SQLException {
     try {
-      if (hasOwnTransaction && !isClosed()) {
-        driver().execSQLUpdate(state() == FAILED ? "rollback" : "commit");
+      if (hasOwnTransaction && !connection.isClosed()) {
+        connection.commit();
       }
     } finally {
       settle();
@@ -229,38 +250,40 @@ final class Guard {
   }
 
   /** Runs a call that commits the open transaction. */
-  Object commit(Call call) throws SQLException {
+  <T> T commit(Call<T> call) throws SQLException {
     try {
       if (!isActive()) {
         return call.run();
       }
-      Context.leases(client).forEach(this::join);
+      join(Context.grants(service));
       return explaining(() -> checkedCommit(call));
     } finally {
       endTransaction();
     }
   }
 
-  private Object checkedCommit(Call call) throws SQLException {
+  private <T> T checkedCommit(Call<T> call) throws SQLException {
     try {
+      tieJobsToTransaction(false);
       // The driver reports success for the commit of a transaction that has failed.
-      if (refusal != null && (state() == FAILED || isClosed())) {
+      if (refusal != null && (connection.state() == FAILED || connection.isClosed())) {
         throw new LeaseLostException(
             refusal.name(), refusal.getMessage(), refusal.isRenewable(), refusal);
       }
-      if (state() == TransactionState.OPEN) {
-        enter("");
+      if (connection.state() == OPEN) {
+        enterTransaction();
       }
     } catch (SQLException | RuntimeException e) {
-      abort(e);
+      connection.rollBack(e);
       throw e;
     }
     return call.run();
   }
 
   /** Runs a call that rolls the open transaction back. */
-  Object rollback(Call call) throws SQLException {
+  <T> T rollback(Call<T> call) throws SQLException {
     try {
+      tieJobsToTransaction(false);
       return cleanUp(call);
     } finally {
       endTransaction();
@@ -268,12 +291,12 @@ final class Guard {
   }
 
   /** Runs a call that rolls back to a savepoint, which may be older than {@code enter}. */
-  Object rollbackToSavepoint(Call call) throws SQLException {
-    entered.clear();
+  <T> T rollbackToSavepoint(Call<T> call) throws SQLException {
+    enter.forgetTransaction();
     return cleanUp(call);
   }
 
-  Object setAutoCommit(boolean isOn, Call call) throws SQLException {
+  <T> T setAutoCommit(boolean isOn, Call<T> call) throws SQLException {
     if (isOn == connection.getAutoCommit()) {
       return call.run();
     }
@@ -281,31 +304,75 @@ final class Guard {
       return commit(call);
     }
     isBetweenTransactions = false;
+    enter.noteTransactionControl();
     return call.run();
   }
 
-  Object close(Call call) throws SQLException {
+  /**
+   * Runs a call that gives the connection back. An open transaction is left to the pool: under JTA
+   * or Spring's TransactionAwareDataSourceProxy it goes on, and keeps the fences that it has
+   * entered.
+   */
+  <T> T close(Call<T> call) throws SQLException {
     siblings.remove(this);
+    boolean mayBeOpen = !grants.isEmpty();
+    T result;
     try {
-      // Some pools commit what is open, or pass it on to the next borrower.
-      if (!leases.isEmpty()) {
-        abort(null);
-        leaveSession();
+      if (mayBeOpen && !connection.isClosed()) {
+        tieJobsToTransaction(true);
+        if (refusal != null && connection.state() == FAILED && enter.seesTransactions()) {
+          // A pool knows nothing of a transaction that began as text, and would pass it on.
+          connection.rollBack(refusal);
+        }
+        moveSessionToTransaction();
+        mayBeOpen = connection.state() != IDLE;
       }
-      return call.run();
     } finally {
-      forgetTransaction();
+      try {
+        result = call.run();
+      } finally {
+        forgetTransaction(mayBeOpen);
+      }
+    }
+    return result;
+  }
+
+  /** The session goes back to the pool without tokens. Its open transaction still needs them. */
+  private void moveSessionToTransaction() throws SQLException {
+    if (enter.isInSession()) {
+      enter.leaveSession();
+      if (!connection.isClosed() && connection.state() == OPEN) {
+        enterTransaction();
+      }
+    }
+  }
+
+  /** A job has succeeded only if the writes that it left in an open transaction are committed. */
+  private void tieJobsToTransaction(boolean isClosing) {
+    for (Grant grant : grants) {
+      if (grant.outcome.isJob() && (isClosing || !grant.isInBlock())) {
+        try {
+          String id = connection.state() == OPEN ? connection.transactionId() : null;
+          if (id != null) {
+            grant.outcome.dependOn(id);
+          } else if (connection.state() == FAILED && !grant.isInBlock()) {
+            grant.outcome.markFailed();
+          }
+        } catch (SQLException e) {
+          grant.outcome.markFailed();
+        }
+      }
     }
   }
 
   /**
    * A successor disconnects a stale transaction. That must not hide the refusal from the caller.
    */
-  private Object cleanUp(Call call) throws SQLException {
+  private <T> T cleanUp(Call<T> call) throws SQLException {
     try {
       return call.run();
     } catch (SQLException e) {
-      if (leases.isEmpty() || !isClosed()) {
+      if (grants.isEmpty() || !connection.isClosed()) {
         throw e;
       }
       return null;
@@ -313,13 +380,17 @@ final class Guard {
   }
 
   /** Turns a broken connection into LeaseLostException if a successor may have broken it. */
-  Object explaining(Call call) throws SQLException {
+  <T> T explaining(Call<T> call) throws SQLException {
     try {
       return call.run();
+    } catch (LeaseLostException e) {
+      refusal = e;
+      throw e;
     } catch (SQLException e) {
-      if (Errors.isDisconnection(e) || isClosed()) {
+      if (Errors.isDisconnection(e) || connection.isClosed()) {
+        grants.forEach(Grant::markOutage);
         try {
-          leases.forEach(Lease::verify);
+          grants.forEach(Grant::verify);
         } catch (LeaseLostException lost) {
           if (!lost.isRenewable()) {
             lost.addSuppressed(e);
@@ -334,167 +405,40 @@ final class Guard {
     }
   }
 
-  private void join(Lease lease) {
-    if (leases.add(lease)) {
-      lease.addTransaction(this);
-    }
-  }
-
-  /** Begins a transaction as text, so the program still sees its connection in autocommit. */
-  private void begin() throws SQLException {
-    try {
-      enter("begin;");
-    } catch (SQLException | RuntimeException e) {
-      abort(e);
-      throw e;
-    }
-  }
-
-  /** Enters the fences of all leases. The prefix shares the round trip of the first one. */
-  private void enter(String prefix) throws SQLException {
-    if (state() == IDLE) {
-      entered.clear();
-    }
-    for (Lease lease : leases) {
-      for (Fence fence : lease.fences()) {
-        if (!entered.contains(fence)) {
-          if (!ask((state() == IDLE ? prefix : "") + TRY_ENTER, fence)) {
-            lease.renewAfterRestart();
-            demand(ENTER, lease, fence);
-          }
-          entered.add(fence);
-        }
+  private void join(List<Grant> more) {
+    for (Grant grant : more) {
+      if (grants.add(grant)) {
+        grant.addTransaction(this);
       }
     }
+  }
+
+  private void enterTransaction() throws SQLException {
+    enter.transaction(grants);
     refusal = null;
   }
 
-  /** Returns false behind a pooler, where the next transaction may have another session. */
-  private boolean enterSession() throws SQLException {
-    return (Boolean)
-        withoutBegin(
-            () -> {
-              if (Database.isBehindPooler(driver())) {
-                return false;
-              }
-              for (Lease lease : leases) {
-                for (Fence fence : lease.fences()) {
-                  if (!session.contains(fence)) {
-                    if (!ask(TRY_ENTER, fence)) {
-                      lease.renewAfterRestart();
-                    }
-                    demand(ENTER_SESSION, lease, fence);
-                    session.add(fence);
-                  }
-                }
-              }
-              return true;
-            });
-  }
-
-  private void leaveSession() throws SQLException {
-    try {
-      for (Fence fence : session) {
-        withoutBegin(() -> ask(LEAVE_SESSION, fence));
-      }
-    } catch (SQLException e) {
-      // The connection's next user must not inherit a token.
-      driver().close();
-    } finally {
-      session.clear();
-    }
-  }
-
-  /** Keeps the driver from beginning a transaction for the call. */
-  private Object withoutBegin(Call call) throws SQLException {
-    if (state() != IDLE || driver().getAutoCommit()) {
-      return call.run();
-    }
-    driver().setAutoCommit(true);
-    try {
-      return call.run();
-    } finally {
-      if (!isClosed()) {
-        driver().setAutoCommit(false);
-      }
-    }
-  }
-
-  private void demand(String sql, Lease lease, Fence fence) throws SQLException {
-    try {
-      ask(sql, fence);
-    } catch (SQLException e) {
-      if (!Errors.hasState(e, Errors.STALE, Errors.NOT_RENEWED)) {
-        throw e;
-      }
-      refusal = lease.refusal(fence, e);
-      throw refusal;
-    }
-  }
-
-  /** Uses the pool's connection, so that the pool learns when it breaks. */
-  private boolean ask(String sql, Fence fence) throws SQLException {
-    try (PreparedStatement statement = connection.prepareStatement(sql)) {
-      statement.setString(1, fence.name());
-      statement.setString(2, fence.token());
-      if (!statement.execute()) {
-        statement.getMoreResults();
-      }
-      ResultSet row = statement.getResultSet();
-      return row.next() && row.getBoolean(1);
-    }
-  }
-
-  /** Rolls back. If that fails, it closes the connection, which has the same effect. */
-  private void abort(Throwable cause) throws SQLException {
-    try {
-      if (!isClosed() && state() != IDLE) {
-        driver().execSQLUpdate("rollback");
-      }
-    } catch (SQLException e) {
-      if (cause != null) {
-        cause.addSuppressed(e);
-      }
-      driver().close();
-    }
-  }
-
-  /** Lets go of the leases if a statement has left no transaction open. */
+  /** Lets go of the grants if a statement has left no transaction open. */
   private void settle() throws SQLException {
-    if (!leases.isEmpty() && !isClosed() && state() == IDLE) {
+    if (!connection.isClosed() && connection.state() == IDLE) {
       endTransaction();
     }
   }
 
   private void endTransaction() throws SQLException {
     isBetweenTransactions = true;
-    if (!leases.isEmpty() && (isClosed() || state() == IDLE)) {
-      leaveSession();
-      forgetTransaction();
+    if (!grants.isEmpty() && (connection.isClosed() || connection.state() == IDLE)) {
+      enter.leaveSession();
+      forgetTransaction(false);
     }
   }
 
-  private void forgetTransaction() {
-    List<Lease> ended = List.copyOf(leases);
-    leases.clear();
-    entered.clear();
+  private void forgetTransaction(boolean mayBeOpen) {
+    List<Grant> ended = List.copyOf(grants);
+    grants.clear();
+    enter.forgetTransaction();
     refusal = null;
-    ended.forEach(lease -> lease.removeTransaction(this));
-  }
-
-  private boolean isClosed() throws SQLException {
-    return connection.isClosed() || driver().isClosed();
-  }
-
-  private TransactionState state() throws SQLException {
-    return driver().getTransactionState();
-  }
-
-  private BaseConnection driver() throws SQLException {
-    if (driver == null) {
-      driver = connection.unwrap(BaseConnection.class);
-    }
-    return driver;
+    ended.forEach(grant -> grant.removeTransaction(this, mayBeOpen));
   }
 
   private void warnOfPooler() {
@@ -502,7 +446,7 @@ final class Guard {
       Errors.LOG.log(
           System.Logger.Level.WARNING,
           "a statement under "
-              + leases
+              + grants.stream().map(grant -> grant.token).toList()
               + " spans transactions, and its token was checked only at the start: connect without a"
               + " pooler, or protect its tables");
     }

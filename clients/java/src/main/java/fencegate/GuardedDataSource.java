@@ -11,11 +11,11 @@ import javax.sql.DataSource;
 
 /** A data source whose connections have a {@link Guard}. Closing it closes the pool. */
 final class GuardedDataSource implements DataSource, Closeable {
-  private final Fencegate client;
+  private final LeaseService service;
   private final DataSource source;
 
-  GuardedDataSource(Fencegate client, DataSource source) {
-    this.client = client;
+  GuardedDataSource(LeaseService service, DataSource source) {
+    this.service = service;
     this.source = source;
   }
 
@@ -25,29 +25,50 @@ final class GuardedDataSource implements DataSource, Closeable {
 
   @Override
   public Connection getConnection() throws SQLException {
-    return Interceptor.guard(client, source.getConnection());
+    return guard(source::getConnection);
   }
 
   @Override
   public Connection getConnection(String user, String password) throws SQLException {
-    return Interceptor.guard(client, source.getConnection(user, password));
+    return guard(() -> source.getConnection(user, password));
   }
 
-  @Override
-  public void close() throws IOException {
-    if (source instanceof Closeable pool) {
-      pool.close();
+  private Connection guard(Guard.Call<Connection> connect) throws SQLException {
+    try {
+      return JdbcProxy.guard(service, connect.run());
+    } catch (SQLException e) {
+      if (Errors.isDisconnection(e)) {
+        Context.grants(service).forEach(Grant::markOutage);
+      }
+      throw e;
     }
   }
 
   @Override
+  public void close() throws IOException {
+    try {
+      if (source instanceof AutoCloseable pool) {
+        pool.close();
+      }
+    } catch (IOException | RuntimeException e) {
+      throw e;
+    } catch (Exception e) {
+      throw new IOException(e);
+    }
+  }
+
+  /** Spring Boot unwraps to {@code DataSource} to find the URL for Flyway and Liquibase. */
+  @Override
   public <T> T unwrap(Class<T> type) throws SQLException {
+    if (type.isInstance(source)) {
+      return type.cast(source);
+    }
     return type.isInstance(this) ? type.cast(this) : source.unwrap(type);
   }
 
   @Override
   public boolean isWrapperFor(Class<?> type) throws SQLException {
-    return type.isInstance(this) || source.isWrapperFor(type);
+    return type.isInstance(this) || type.isInstance(source) || source.isWrapperFor(type);
   }
 
   @Override

@@ -1,5 +1,7 @@
 package fencegate;
 
+import java.util.Optional;
+
 /**
  * The lock was lost. Begin again: acquire the lock, then read, then write.
  *
@@ -16,6 +18,14 @@ public final class LeaseLostException extends FencegateException {
     super(message, cause);
     this.name = name;
     this.isRenewable = isRenewable;
+  }
+
+  /** Returns the loss that the error is, or that has caused it: JPA, jOOQ and futures wrap it. */
+  public static Optional<LeaseLostException> findIn(Throwable error) {
+    return Errors.causes(error)
+        .filter(LeaseLostException.class::isInstance)
+        .map(LeaseLostException.class::cast)
+        .findFirst();
   }
 
   /** The name of the lock. */

@@ -23,13 +23,13 @@ final class Listener {
   /** A connection that only listens cannot notice that it has gone silent. */
   private static final Duration MAX_CONNECTION_AGE = Duration.ofMinutes(1);
 
-  private final Database database;
+  private final Pool pool;
   private final Map<String, Semaphore> waiters = new ConcurrentHashMap<>();
   private final AtomicBoolean isRunning = new AtomicBoolean();
   private volatile Deadline nextStart = Deadline.after(Duration.ZERO);
 
-  Listener(Database database) {
-    this.database = database;
+  Listener(Pool pool) {
+    this.pool = pool;
   }
 
   /** Has each notification for this nonce release a permit. It may be called again. */
@@ -46,7 +46,7 @@ final class Listener {
 
   private void listen() {
     Deadline end = Deadline.after(MAX_CONNECTION_AGE);
-    try (Database.Session session = database.open();
+    try (Pool.Session session = pool.open();
         Statement statement = session.connection().createStatement()) {
       if (session.isBehindPooler()) {
         nextStart = end;
@@ -70,7 +70,7 @@ final class Listener {
       statement.execute("unlisten fencegate");
     } catch (SQLException e) {
       Errors.LOG.log(System.Logger.Level.DEBUG, "waiting without notifications", e);
-      nextStart = Deadline.after(Database.REQUEST_TIMEOUT);
+      nextStart = Deadline.after(Pool.REQUEST_TIMEOUT);
     } finally {
       isRunning.set(false);
     }

@@ -1,5 +1,7 @@
 package fencegate;
 
+import static fencegate.Errors.require;
+
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
 import java.util.Objects;
@@ -13,13 +15,13 @@ public final class LockOptions {
   private static final LockOptions DEFAULTS =
       new LockOptions(Duration.ofSeconds(30), FOREVER, FOREVER, null, 0);
 
-  final Duration ttl;
-  final Duration wait;
-  final Duration maxHold;
+  private final Duration ttl;
+  private final Duration wait;
+  private final Duration maxHold;
   private final String label;
 
   /** Zero for a lock without slots. */
-  final int limit;
+  private final int limit;
 
   private LockOptions(Duration ttl, Duration wait, Duration maxHold, String label, int limit) {
     this.ttl = ttl;
@@ -65,13 +67,9 @@ public final class LockOptions {
     return new LockOptions(ttl, wait, maxHold, label, limit);
   }
 
-  String label() {
-    return label == null ? DefaultLabel.TEXT : label;
-  }
-
-  static void require(boolean condition, String message) {
-    if (!condition) {
-      throw new IllegalArgumentException(message);
-    }
+  /** The period of {@code once} may be null. */
+  Acquisition.Terms terms(Duration once) {
+    return new Acquisition.Terms(
+        ttl, wait, maxHold, label == null ? DefaultLabel.TEXT : label, limit, once);
   }
 }

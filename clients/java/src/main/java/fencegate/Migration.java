@@ -17,13 +17,13 @@ final class Migration {
   private Migration() {}
 
   /** Returns the server's warnings. */
-  static List<String> run(Database database) {
-    try (Database.Session session = database.open();
+  static List<String> run(Pool pool) {
+    try (Pool.Session session = pool.open();
         Statement statement = session.connection().createStatement()) {
       // It waits for other migrations.
       session.connection().setNetworkTimeout(Runnable::run, 0);
       statement.setEscapeProcessing(false);
-      List<String> warnings = execute(statement, Database.readCommitted(script()));
+      List<String> warnings = execute(statement, Pool.readCommitted(script()));
       // The script renews only the protections whose tables it can lock at once.
       warnings.removeIf(warning -> warning.contains("renew_protections"));
       warnings.addAll(execute(statement, "call fencegate.renew_protections()"));

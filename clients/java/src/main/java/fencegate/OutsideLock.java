@@ -1,6 +1,9 @@
 package fencegate;
 
-/** A lock that the program holds in another service, for {@link Fencegate#take}. */
+/**
+ * A lock that the program holds in another service, for {@link Fencegate#take}. After 30 seconds in
+ * one of these methods, the thread is interrupted.
+ */
 @FunctionalInterface
 public interface OutsideLock {
   /**
@@ -11,4 +14,12 @@ public interface OutsideLock {
 
   /** Gives the lock back. The lease calls it after it has released the fence. */
   default void release() throws Exception {}
+
+  /**
+   * Is called in place of {@link #release} if another client has taken the fence since. Override it
+   * for a service that would release that client's lock.
+   */
+  default void releaseAfterTakeover() throws Exception {
+    release();
+  }
 }

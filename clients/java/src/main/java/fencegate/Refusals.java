@@ -23,16 +23,16 @@ final class Refusals {
 
   private record Refusal(String fence, long number, String reason) {}
 
-  private final Database database;
+  private final Pool pool;
   private final Map<Refusal, Long> pending = new ConcurrentHashMap<>();
   private final AtomicBoolean isScheduled = new AtomicBoolean();
 
-  Refusals(Database database) {
-    this.database = database;
+  Refusals(Pool pool) {
+    this.pool = pool;
   }
 
-  void add(Fence fence, String reason) {
-    var refusal = new Refusal(fence.name(), fence.number(), reason);
+  void add(Token token, String reason) {
+    var refusal = new Refusal(token.fence(), token.number(), reason);
     if (pending.size() < MAX_PENDING || pending.containsKey(refusal)) {
       pending.merge(refusal, 1L, Long::sum);
     }
@@ -53,7 +53,7 @@ final class Refusals {
       for (Refusal next : pending.keySet()) {
         Long count = pending.remove(next);
         if (count != null) {
-          database.ask(REPORT, DefaultLabel.TEXT, next.reason, next.number, count, next.fence);
+          pool.query(REPORT, DefaultLabel.TEXT, next.reason, next.number, count, next.fence);
         }
       }
     } catch (RuntimeException e) {

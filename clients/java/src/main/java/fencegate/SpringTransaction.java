@@ -17,6 +17,11 @@ final class SpringTransaction {
     return HAS_SPRING && Completion.register(action);
   }
 
+  /** Whether Spring manages the thread's transactions now. It may have suspended some of them. */
+  static boolean isManaged() {
+    return HAS_SPRING && TransactionSynchronizationManager.isSynchronizationActive();
+  }
+
   private static boolean hasSpring() {
     try {
       Class.forName("org.springframework.transaction.support.TransactionSynchronization");

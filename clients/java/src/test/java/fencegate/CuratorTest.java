@@ -41,7 +41,7 @@ class CuratorTest {
   void disconnect() {
     curator.close();
     pool.close();
-    assertEquals(List.of(), Context.replace(List.of()));
+    assertEquals(List.of(), Context.replace(Context.EMPTY).leases());
   }
 
   private void write(int id) throws Exception {

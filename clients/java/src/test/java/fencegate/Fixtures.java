@@ -37,7 +37,7 @@ public final class Fixtures {
         .formatted(url.getHost(), url.getPort(), url.getPath(), url.getUserInfo());
   }
 
-  static HikariDataSource pool(String url, int size) {
+  public static HikariDataSource pool(String url, int size) {
     var pool = new HikariDataSource();
     pool.setJdbcUrl(url);
     pool.setMaximumPoolSize(size);
@@ -66,14 +66,14 @@ public final class Fixtures {
   }
 
   /** Returns the name of a new table with the unpaid invoices 1 to 9. */
-  static String invoices() throws SQLException {
+  public static String invoices() throws SQLException {
     String table = name();
     sql("create table %s (id int primary key, paid boolean not null)", table);
     sql("insert into %s select generate_series(1, 9), false", table);
     return table;
   }
 
-  static Object paid(String table) throws SQLException {
+  public static Object paid(String table) throws SQLException {
     return sql("select array(select id from %s where paid order by id)", table);
   }
 
@@ -88,13 +88,20 @@ public final class Fixtures {
   }
 
   /** Gives the fence to another client, and returns its token. */
-  static String steal(String fence) throws SQLException {
+  public static String steal(String fence) throws SQLException {
     sql("select fencegate.force_release('%s')", fence);
     return (String) sql("select fencegate.acquire('%s')", fence);
   }
 
   public static boolean isHeld(String fence) throws SQLException {
     return sql("select 1 from fencegate.fences where name = '%s' and held", fence) != null;
+  }
+
+  /** The outcomes of the fence's leases, the oldest first. */
+  static Object history(String fence) throws SQLException {
+    return sql(
+        "select array(select outcome from fencegate.history where fence = '%s' order by number)",
+        fence);
   }
 
   static synchronized void restartPostgres() throws Exception {
@@ -121,8 +128,6 @@ public final class Fixtures {
 
   /** Returns the loss that has caused the error, or null. */
   public static LeaseLostException lossIn(Throwable error) {
-    return error == null || error instanceof LeaseLostException
-        ? (LeaseLostException) error
-        : lossIn(error.getCause());
+    return LeaseLostException.findIn(error).orElse(null);
   }
 }

@@ -5,10 +5,12 @@ import static org.junit.jupiter.api.Assertions.*;
 
 import com.zaxxer.hikari.HikariDataSource;
 import java.io.StringReader;
+import java.sql.BatchUpdateException;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Savepoint;
 import java.sql.Statement;
+import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.ExecutionException;
 import javax.sql.DataSource;
@@ -43,7 +45,7 @@ class GuardTest {
   void disconnect() throws Exception {
     connection.close();
     pool.close();
-    assertEquals(List.of(), Context.replace(List.of()));
+    assertEquals(List.of(), Context.replace(Context.EMPTY).leases());
   }
 
   @Test
@@ -121,15 +123,68 @@ class GuardTest {
   }
 
   @Test
-  void largeObjectIsRefusedAtTheCommit() throws Exception {
-    long id;
+  void largeObjectsOfALostLockStay() throws Exception {
+    long id = (Long) sql("select lo_from_bytea(0, 'a')::bigint");
+    var objects = connection.unwrap(PGConnection.class).getLargeObjectAPI();
     try (var lease = LOCKS.lock(fence)) {
       steal(fence);
-      connection.setAutoCommit(false);
-      id = connection.unwrap(PGConnection.class).getLargeObjectAPI().createLO();
-      assertThrows(LeaseLostException.class, connection::commit);
+      assertThrows(LeaseLostException.class, () -> objects.unlink(id));
+      assertThrows(
+          LeaseLostException.class, () -> execute(connection, "select lo_put(" + id + ", 0, 'b')"));
     }
-    assertNull(sql("select 1 from pg_largeobject_metadata where oid = %d", id));
+    connection.setAutoCommit(false);
+    var committing = objects.open(id, true);
+    committing.write(new byte[] {'b'});
+    try (var lease = LOCKS.lock(name())) {
+      steal(lease.name());
+      assertThrows(LeaseLostException.class, committing::close);
+      connection.rollback();
+    }
+    var row = connection.createStatement().executeQuery("select " + id + "::oid");
+    row.next();
+    try (var lease = LOCKS.lock(name())) {
+      steal(lease.name());
+      assertThrows(LeaseLostException.class, () -> row.getBlob(1).setBytes(1, new byte[] {'b'}));
+      connection.rollback();
+    }
+    assertEquals("a", sql("select convert_from(lo_get(%d), 'UTF8')", id));
+  }
+
+  @Test
+  void successorEndsABatchThatHasCommittedItsFirstPart() throws Exception {
+    sql("select pg_advisory_lock(7)");
+    try (var lease = LOCKS.lock(fence)) {
+      Statement batch = connection.createStatement();
+      for (int i = 0; i < 600; i++) {
+        batch.addBatch("update " + table + " set paid = true where id = 1");
+      }
+      batch.addBatch("do $$ begin perform pg_advisory_xact_lock(7); end $$");
+      batch.addBatch("update " + table + " set paid = true where id = 2");
+      var write = inThread(lease.wrap(batch::executeBatch));
+      eventually(() -> sql("select 1 from pg_locks where objid = 7 and not granted") != null);
+      steal(fence);
+      sql("select pg_advisory_unlock(7)");
+      assertNotNull(lossIn(assertThrows(ExecutionException.class, write::get)));
+    }
+    assertEquals(List.of(1), paid(table));
+  }
+
+  @Test
+  void failedBatchBehindAPoolerReportsNoRowAsWritten() throws Exception {
+    try (var pooled = pool(jdbcUrl("PGBOUNCER_URL") + "&prepareThreshold=0", 1);
+        var lease = LOCKS.lock(fence);
+        var guarded = LOCKS.guard(pooled).getConnection();
+        var insert = guarded.prepareStatement("insert into " + table + " values (?, true)")) {
+      for (int id = 1000; id > 0; id--) {
+        insert.setInt(1, id);
+        insert.addBatch();
+      }
+      var error = assertThrows(BatchUpdateException.class, insert::executeBatch);
+      assertTrue(
+          Arrays.stream(error.getUpdateCounts()).allMatch(n -> n == Statement.EXECUTE_FAILED));
+      assertEquals("23505", error.getNextException().getSQLState());
+    }
+    assertEquals(List.of(), paid(table));
   }
 
   @ParameterizedTest
@@ -162,7 +217,6 @@ class GuardTest {
     connection.setAutoCommit(false);
     LOCKS.lock(fence).close();
     assertTrue(isHeld(fence));
-    assertThrows(IllegalStateException.class, () -> LOCKS.lock(fence));
     pay(connection, table, 1);
     connection.commit();
     assertFalse(isHeld(fence));

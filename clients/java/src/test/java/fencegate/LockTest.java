@@ -107,7 +107,7 @@ class LockTest {
   void releaseWakesTheFirstWaiter() throws Exception {
     UUID nonce = UUID.randomUUID();
     var alarm = new Semaphore(0);
-    LOCKS.listener.subscribe(nonce, alarm);
+    LOCKS.service.listener.subscribe(nonce, alarm);
     eventually(
         () -> {
           try (var lease = LOCKS.lock(fence)) {
@@ -115,7 +115,7 @@ class LockTest {
           }
           return alarm.tryAcquire(1, TimeUnit.SECONDS);
         });
-    LOCKS.listener.unsubscribe(nonce);
+    LOCKS.service.listener.unsubscribe(nonce);
   }
 
   @Test
@@ -129,15 +129,6 @@ class LockTest {
       eventually(lease::isLost);
       assertThrows(LeaseLostException.class, lease::check);
     }
-  }
-
-  @Test
-  void interruptedThreadReleases() throws Exception {
-    try (var lease = LOCKS.lock(fence)) {
-      Thread.currentThread().interrupt();
-    }
-    assertTrue(Thread.interrupted());
-    assertFalse(isHeld(fence));
   }
 
   @Test
@@ -254,5 +245,66 @@ class LockTest {
       assertTrue(warnings.toString().contains("pg_signal_backend"), warnings.toString());
       assertTrue(locks.lock(fence).release());
     }
+  }
+
+  @Test
+  void leaseCanBeClosedFromAnyThread() throws Exception {
+    Lease lease = LOCKS.lock(fence);
+    assertSame(lease, Lease.current().orElseThrow());
+    assertTrue(inThread(lease::release).get());
+    assertFalse(isHeld(fence));
+    assertTrue(Lease.current().isEmpty());
+  }
+
+  @Test
+  void leaderDoesNotWaitForItself() {
+    assertThrows(IllegalStateException.class, () -> LOCKS.lead(fence, lease -> LOCKS.lock(fence)));
+  }
+
+  @Test
+  void threadsOfAJobTakeTurnsWithTheLeaseOfRun() throws Exception {
+    String slot = fence + ".slot-2";
+    Object token = sql("select fencegate.acquire('%s', '10 min')", fence);
+    Object slotToken = sql("select fencegate.acquire('%s', '10 min')", slot);
+    String elsewhere = name();
+    String variable = "%s/%s/%s/%s/%s/%2$s/odd".formatted(fence, token, slot, slotToken, elsewhere);
+    try (var locks = new Fencegate(Connector.of(URL, null, null), variable)) {
+      try (var lease = locks.lock(List.of(elsewhere, fence), NO_WAIT)) {
+        assertEquals(List.of(elsewhere, fence), List.copyOf(lease.tokens().keySet()));
+        assertEquals(token, lease.tokens().get(fence));
+        assertNotEquals(token, lease.tokens().get(elsewhere));
+        assertThrows(IllegalStateException.class, () -> locks.lock(fence));
+        assertTrue(inThread(() -> locks.tryLock(fence)).get().isEmpty());
+      }
+      assertFalse(isHeld(elsewhere));
+      assertTrue(inThread(() -> locks.once(fence, Duration.ofHours(1), Lease::check)).get());
+      assertEquals(
+          slotToken,
+          Fencegate.unguarded(() -> locks.tryLock(fence, NO_WAIT.withLimit(3)))
+              .orElseThrow()
+              .token());
+    }
+    assertTrue(isHeld(fence) && isHeld(slot));
+  }
+
+  @Test
+  void silentLockServiceIsInterrupted() {
+    var error =
+        assertThrows(
+            NoAnswerException.class,
+            () ->
+                External.call(
+                    () -> new Semaphore(0).tryAcquire(1, TimeUnit.HOURS), Duration.ofSeconds(1)));
+    assertTrue(error.getMessage().contains("1 s"), error.getMessage());
+    assertFalse(Thread.interrupted());
+  }
+
+  @Test
+  void lossIsFoundAmongCauses() {
+    var loss = new LeaseLostException(fence, "lost", false, null);
+    assertSame(loss, lossIn(new RuntimeException(new IOException(loss))));
+    var circle = new IOException();
+    circle.initCause(new RuntimeException(circle));
+    assertNull(lossIn(circle));
   }
 }

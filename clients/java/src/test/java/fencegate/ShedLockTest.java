@@ -8,6 +8,9 @@ import fencegate.shedlock.FencedLockProvider;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicInteger;
+import javax.sql.DataSource;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
@@ -16,6 +19,11 @@ import net.javacrumbs.shedlock.provider.jdbctemplate.JdbcTemplateLockProvider;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.transaction.support.TransactionTemplate;
 
 class ShedLockTest {
   static final String TABLE =
@@ -26,7 +34,8 @@ class ShedLockTest {
   private static final Duration SHORT = Duration.ofMillis(50);
 
   private final HikariDataSource pool = pool(URL, 2);
-  private final LockProvider plain = new JdbcTemplateLockProvider(LOCKS.guard(pool));
+  private final DataSource source = LOCKS.guard(pool);
+  private final LockProvider plain = new JdbcTemplateLockProvider(source);
   private final LockProvider fenced = new FencedLockProvider(LOCKS, plain);
   private final String name = name();
 
@@ -38,7 +47,7 @@ class ShedLockTest {
   @AfterEach
   void disconnect() {
     pool.close();
-    assertEquals(List.of(), Context.replace(List.of()));
+    assertEquals(List.of(), Context.replace(Context.EMPTY).leases());
   }
 
   private Optional<SimpleLock> lock(LockProvider provider, Duration atMost, Duration atLeast) {
@@ -65,7 +74,7 @@ class ShedLockTest {
   void extensionKeepsTheTokenAndLockAtLeastForHolds() throws Exception {
     SimpleLock lock = lock(fenced, LONG, Duration.ZERO).orElseThrow();
     SimpleLock extended = lock.extend(LONG, LONG).orElseThrow();
-    Context.leases().get(0).check();
+    Lease.current().orElseThrow().check();
     extended.unlock();
     assertFalse(isHeld(name));
     assertTrue(lock(fenced, LONG, Duration.ZERO).isEmpty());
@@ -106,5 +115,78 @@ class ShedLockTest {
     eventually(Deadline.after(SHORT)::hasPassed);
     lock.unlock();
     assertTrue(lock(plain, LONG, Duration.ZERO).isPresent());
+  }
+
+  @Test
+  void refusedRunLeavesItsSuccessorsLockAlone() throws Exception {
+    SimpleLock overrun = lockBriefly();
+    awaitSuccessor();
+    overrun.unlock();
+    assertTrue(lock(plain, LONG, Duration.ZERO).isEmpty());
+  }
+
+  @Test
+  void threadThatLeftItsLockToExpireGetsTheNextOne() throws Exception {
+    lockBriefly();
+    awaitSuccessor();
+    sql("update shedlock set lock_until = '2000-01-01' where name = '%s'", name);
+    SimpleLock next = lock(fenced, LONG, Duration.ZERO).orElseThrow();
+    new JdbcTemplate(source).execute("select 1");
+    assertTrue(lock(plain, LONG, Duration.ZERO).isEmpty());
+    next.unlock();
+  }
+
+  @Test
+  void threadWorksAfterAnotherOneHasUnlocked() throws Exception {
+    SimpleLock lock = lock(fenced, LONG, Duration.ZERO).orElseThrow();
+    CompletableFuture.runAsync(lock::unlock).get();
+    assertFalse(isHeld(name));
+    new JdbcTemplate(source).execute("select 1");
+  }
+
+  @ParameterizedTest
+  @CsvSource({"0, 3", "60, 1"})
+  void runsInOneTransactionAreSkippedOnlyByLockAtLeastFor(int atLeast, int expected)
+      throws Exception {
+    var runs = new AtomicInteger();
+    new TransactionTemplate(new DataSourceTransactionManager(source))
+        .executeWithoutResult(
+            status -> {
+              for (int i = 0; i < 3; i++) {
+                Optional<SimpleLock> lock = lock(fenced, LONG, Duration.ofSeconds(atLeast));
+                lock.ifPresent(held -> runs.incrementAndGet());
+                new JdbcTemplate(source).execute("select 1");
+                lock.ifPresent(SimpleLock::unlock);
+              }
+              assertTrue(lock(plain, LONG, Duration.ZERO).isEmpty());
+            });
+    assertEquals(expected, runs.get());
+    assertFalse(isHeld(name));
+    assertEquals(atLeast == 0, lock(plain, LONG, Duration.ZERO).isPresent());
+  }
+
+  @Test
+  void nestedProvidersFenceOnceWithThePrefix() throws Exception {
+    var outer = new FencedLockProvider(LOCKS, fenced, "shop/");
+    SimpleLock lock = lock(outer, LONG, Duration.ZERO).orElseThrow();
+    assertTrue(isHeld("shop%2F" + name));
+    assertFalse(isHeld(name));
+    lock.unlock();
+  }
+
+  @Test
+  void providersErrorStaysAsItIs() {
+    var error = new ArithmeticException();
+    LockProvider failing =
+        configuration -> {
+          throw error;
+        };
+    var provider = new FencedLockProvider(LOCKS, failing);
+    assertSame(
+        error, assertThrows(RuntimeException.class, () -> lock(provider, LONG, Duration.ZERO)));
+  }
+
+  private SimpleLock lockBriefly() {
+    return lock(fenced, SHORT, Duration.ZERO).orElseThrow();
   }
 }

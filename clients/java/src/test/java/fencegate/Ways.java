@@ -22,6 +22,7 @@ import org.postgresql.copy.PGCopyOutputStream;
 import org.postgresql.core.BaseConnection;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.TransactionTemplate;
 
@@ -153,6 +154,24 @@ final class Ways {
           ResultSet rows = withoutLeases(() -> c.createStatement().executeQuery("select 1"));
           rows.getStatement().execute(row.update());
         });
+    transaction(
+        "a cursor that a function has returned",
+        (c, row) -> {
+          String name = Fixtures.name();
+          withoutLeases(
+              () ->
+                  c.createStatement()
+                      .execute("declare " + name + " cursor with hold for select 1"));
+          ResultSet cursor =
+              withoutLeases(
+                  () -> {
+                    ResultSet rows =
+                        c.createStatement().executeQuery("select '" + name + "'::refcursor");
+                    rows.next();
+                    return (ResultSet) rows.getObject(1);
+                  });
+          execute(cursor.getStatement().getConnection(), row.update());
+        });
     both("unwrap", (c, row) -> execute(c.unwrap(Connection.class), row.update()));
     both("unwrap to the driver", (c, row) -> execute(c.unwrap(BaseConnection.class), row.update()));
   }
@@ -245,6 +264,14 @@ final class Ways {
         "a transaction of jOOQ",
         (source, row) ->
             DSL.using(source, SQLDialect.POSTGRES).transaction(t -> t.dsl().execute(row.update())));
+    WAYS.put(
+        "a second guard around Spring's proxy",
+        (source, row) -> {
+          DataSource aware = Fixtures.LOCKS.guard(new TransactionAwareDataSourceProxy(source));
+          new TransactionTemplate(new DataSourceTransactionManager(source))
+              .executeWithoutResult(
+                  status -> DSL.using(aware, SQLDialect.POSTGRES).execute(row.update()));
+        });
     spring("REQUIRED", TransactionDefinition.PROPAGATION_REQUIRED);
     spring("NESTED", TransactionDefinition.PROPAGATION_NESTED);
     spring("REQUIRES_NEW", TransactionDefinition.PROPAGATION_REQUIRES_NEW);
@@ -313,7 +340,7 @@ final class Ways {
   }
 
   /** Gets a result set that is older than the lock. */
-  private static ResultSet withoutLeases(Callable<ResultSet> query) throws Exception {
+  private static <T> T withoutLeases(Callable<T> query) throws Exception {
     return Fixtures.inThread(query).get();
   }
 }

@@ -6,52 +6,96 @@ import fencegate.LeaseLostException;
 import fencegate.OutsideLock;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import net.javacrumbs.shedlock.core.ClockProvider;
+import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
 
 /**
  * Adds a fence to the locks of any provider of ShedLock. A job that outlasts {@code lockAtMostFor}
- * cannot write once its successor has begun. The fence has the lock's name.
+ * cannot write once its successor has begun. Its locks can be extended if those of the provider
+ * can.
  */
-public final class FencedLockProvider implements LockProvider {
+public final class FencedLockProvider implements ExtensibleLockProvider {
+  /** The name that the thread is locking. Of nested providers, only the outermost one fences it. */
+  private static final ThreadLocal<String> LOCKING = new ThreadLocal<>();
+
+  /** The last lock that the thread has got for each fence. */
+  private static final ThreadLocal<Map<Fence, Holding>> HOLDINGS =
+      ThreadLocal.withInitial(HashMap::new);
+
+  private record Fence(Fencegate locks, String name) {}
+
   private final Fencegate locks;
   private final LockProvider provider;
+  private final String prefix;
 
-  /** A {@code KeepAliveLockProvider} belongs inside this one. */
+  /** The fence has the lock's name. */
   public FencedLockProvider(Fencegate locks, LockProvider provider) {
+    this(locks, provider, "");
+  }
+
+  /** The prefix keeps the fences apart from those of other applications in the same database. */
+  public FencedLockProvider(Fencegate locks, LockProvider provider, String prefix) {
     this.locks = locks;
     this.provider = provider;
+    this.prefix = Objects.requireNonNull(prefix, "prefix");
   }
 
   @Override
   public Optional<SimpleLock> lock(LockConfiguration configuration) {
-    var inner = new InnerLock(configuration);
+    if (configuration.getName().equals(LOCKING.get())) {
+      return provider.lock(configuration);
+    }
+    var fence = new Fence(locks, (prefix + configuration.getName()).replace("/", "%2F"));
+    Map<Fence, Holding> holdings = HOLDINGS.get();
+    holdings.values().removeIf(earlier -> earlier.lock == null && earlier.isUnlocked);
+    var holding = new Holding(configuration, holdings.get(fence));
     try {
-      return Optional.of(new FencedLock(inner, locks.take(configuration.getName(), inner)));
+      holding.lease = locks.take(fence.name, holding);
     } catch (LeaseLostException e) {
-      inner.release();
+      holding.release();
       return Optional.empty();
     } catch (RuntimeException e) {
-      inner.release();
-      throw e;
+      holding.release();
+      throw holding.failure == null ? e : holding.failure;
     }
+    holdings.put(fence, holding);
+    return Optional.of(new FencedLock(holding));
   }
 
-  /** The lock of the other provider. */
-  private final class InnerLock implements OutsideLock {
+  /** One run's lock of the other provider. */
+  private final class Holding implements OutsideLock {
     private final LockConfiguration configuration;
 
-    /** Null before it is acquired, and after it is lost. */
+    /** The thread's last run of the same job. Null after the first request. */
+    private Holding earlier;
+
+    /** Null before it is acquired, and after it is lost, released or passed to a later run. */
     private volatile SimpleLock lock;
 
     /** Null before the first request. */
     private volatile Instant end;
 
-    InnerLock(LockConfiguration configuration) {
+    private volatile Instant atLeastUntil;
+
+    /** Whether the run has ended. Its open transaction may keep the lock. */
+    private volatile boolean isUnlocked;
+
+    private volatile Lease lease;
+
+    /** What the provider has thrown, which the caller gets as without fencegate. */
+    private RuntimeException failure;
+
+    Holding(LockConfiguration configuration, Holding earlier) {
       this.configuration = configuration;
+      this.earlier = earlier;
     }
 
     /**
@@ -60,43 +104,122 @@ public final class FencedLockProvider implements LockProvider {
      */
     @Override
     public boolean renew() {
-      if (end == null) {
-        end = configuration.getLockAtMostUntil();
-        lock = provider.lock(configuration).orElse(null);
-        return lock != null;
+      if (end != null) {
+        return lock != null && ClockProvider.now().isBefore(end);
       }
-
-      return lock != null && ClockProvider.now().isBefore(end);
-    }
-
-    boolean extend(Duration atMostFor, Duration atLeastFor) {
-      Instant asked = ClockProvider.now();
-      lock = Fencegate.unguarded(() -> lock.extend(atMostFor, atLeastFor)).orElse(null);
-      end = asked.plus(atMostFor);
+      end = configuration.getLockAtMostUntil();
+      atLeastUntil = configuration.getLockAtLeastUntil();
+      try {
+        acquire();
+      } catch (RuntimeException e) {
+        failure = e;
+        throw e;
+      } finally {
+        earlier = null;
+      }
       return lock != null;
     }
 
-    /** Also after its time: a {@code KeepAliveLockProvider} extends the lock until this call. */
+    private void acquire() {
+      if (earlier != null && earlier.isUnlocked && earlier.lock != null && continueEarlier()) {
+        return;
+      }
+      LOCKING.set(configuration.getName());
+      try {
+        lock = provider.lock(configuration).orElse(null);
+      } finally {
+        LOCKING.remove();
+      }
+      if (lock != null && earlier != null) {
+        // Its time is over. Its lease must not guard the thread any longer, nor unlock this run.
+        earlier.lock = null;
+        earlier.lease.release();
+      }
+    }
+
+    /** Takes over a lock that only the thread's transaction keeps. Without it, it would be free. */
+    private boolean continueEarlier() {
+      Instant now = ClockProvider.now();
+      if (now.isBefore(earlier.atLeastUntil)) {
+        return false;
+      }
+      try {
+        earlier.extend(configuration.getLockAtMostFor(), configuration.getLockAtLeastFor());
+      } catch (UnsupportedOperationException e) {
+        if (!now.isBefore(earlier.end) && !isKeptAlive()) {
+          return false;
+        }
+      }
+      lock = earlier.lock;
+      earlier.lock = null;
+      if (lock != null) {
+        end = earlier.end;
+      }
+      return lock != null;
+    }
+
+    boolean extend(Duration atMostFor, Duration atLeastFor) {
+      Instant sent = ClockProvider.now();
+      lock = Fencegate.unguarded(() -> lock.extend(atMostFor, atLeastFor)).orElse(null);
+      end = sent.plus(atMostFor);
+      atLeastUntil = sent.plus(atLeastFor);
+      return lock != null;
+    }
+
     @Override
     public void release() {
-      if (lock != null) {
-        Fencegate.unguarded(lock::unlock);
+      SimpleLock held = lock;
+      lock = null;
+      if (held != null) {
+        Fencegate.unguarded(held::unlock);
       }
+    }
+
+    /** Providers tell holders apart by their host at best, so this could unlock the successor. */
+    @Override
+    public void releaseAfterTakeover() {
+      if (ClockProvider.now().isBefore(end) || isKeptAlive()) {
+        release();
+      }
+      lock = null;
+    }
+
+    /** Whether the provider extends the lock until it is unlocked. */
+    private boolean isKeptAlive() {
+      return provider instanceof KeepAliveLockProvider;
     }
   }
 
-  /** It can be unlocked after a failed extension, too: until then its thread stays guarded. */
-  private record FencedLock(InnerLock inner, Lease lease) implements SimpleLock {
+  /** As ShedLock's own locks, it is spent after {@code unlock} or a successful {@code extend}. */
+  private static final class FencedLock implements SimpleLock {
+    private final Holding holding;
+    private volatile boolean isExtended;
+
+    FencedLock(Holding holding) {
+      this.holding = holding;
+    }
+
+    /** Also works after a failed extension: until then the thread stays guarded. */
     @Override
     public void unlock() {
-      lease.release();
+      require(!isExtended);
+      holding.isUnlocked = true;
+      holding.lease.release();
     }
 
     @Override
     public Optional<SimpleLock> extend(Duration atMostFor, Duration atLeastFor) {
-      return inner.lock != null && inner.extend(atMostFor, atLeastFor)
-          ? Optional.of(this)
-          : Optional.empty();
+      require(!isExtended && !holding.isUnlocked);
+      isExtended = holding.lock != null && holding.extend(atMostFor, atLeastFor);
+      return isExtended ? Optional.of(new FencedLock(holding)) : Optional.empty();
+    }
+
+    private void require(boolean isValid) {
+      if (!isValid) {
+        throw new IllegalStateException(
+            "the lock \"%s\" was unlocked, or extend has returned its replacement"
+                .formatted(holding.configuration.getName()));
+      }
     }
   }
 }

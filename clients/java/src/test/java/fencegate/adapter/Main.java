@@ -22,6 +22,8 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import javax.sql.DataSource;
 import org.postgresql.ds.PGSimpleDataSource;
 
@@ -33,6 +35,8 @@ public final class Main {
   private final DataSource database = locks.guard(source());
   private volatile Lease lease;
   private volatile boolean isWorking;
+  private Connection transaction;
+  private String lastError;
 
   private Main() {}
 
@@ -47,7 +51,7 @@ public final class Main {
 
   private String answer(List<String> words) {
     try {
-      return run(words);
+      return runAndNoteError(words);
     } catch (LeaseLostException e) {
       return "LeaseLost";
     } catch (LockHeldException e) {
@@ -57,14 +61,26 @@ public final class Main {
     } catch (UnsupportedOperationException e) {
       return "failed";
     } catch (Exception e) {
-      return "error " + e.toString().replace('\n', ' ');
+      return "error " + lastError;
+    }
+  }
+
+  private String runAndNoteError(List<String> words) throws Exception {
+    try {
+      return run(words);
+    } catch (Exception e) {
+      lastError = e.toString().replace('\n', ' ');
+      throw e;
     }
   }
 
   private String run(List<String> words) throws Exception {
     return switch (words.get(0)) {
-      case "lock" -> lock(words);
-      case "take" -> take(words.get(3), words.get(1));
+      case "lock", "nest" -> lock(words);
+      case "why" -> lastError;
+      case "begin" -> begin(words);
+      case "commit" -> commit();
+      case "take" -> take(words.get(3), words.get(1), words.contains("renew=hangs"));
       case "token" -> lease.headers().get("Fencing-Token");
       case "adopt" -> {
         lease = locks.adopt(words.get(1), String.join(" ", words.subList(2, words.size())));
@@ -91,6 +107,7 @@ public final class Main {
       String[] pair = word.split("=");
       switch (pair[0]) {
         case "label" -> options = options.withLabel(pair[1]);
+        case "deadline" -> options = options.withWait(time(pair[1]));
         case "limit" -> options = options.withLimit(Integer.parseInt(pair[1]));
         case "max_hold" -> options = options.withMaxHold(time(pair[1]));
         default -> names.add(word);
@@ -100,7 +117,11 @@ public final class Main {
     return "held";
   }
 
-  private String take(String name, String ttl) throws Exception {
+  private String take(String name, String ttl, boolean hangs) throws Exception {
+    if (hangs) {
+      lease = locks.take(name, () -> new Semaphore(0).tryAcquire(1, TimeUnit.DAYS));
+      return "held";
+    }
     String arguments = String.join(" ", name, UUID.randomUUID().toString());
 
     String renew =
@@ -120,16 +141,39 @@ public final class Main {
   }
 
   private String write(Lease own, String value) throws SQLException {
-    try (Connection connection = database.getConnection();
-        var update =
-            connection.prepareStatement("update behaviour set value = ? where fence = any (?)")) {
+    try (Connection connection = database.getConnection()) {
       connection.setAutoCommit(false);
-      update.setInt(1, Integer.parseInt(value));
-      update.setObject(2, own.tokens().keySet().toArray(String[]::new));
-      update.execute();
+      update(connection, own, value);
       connection.commit();
     }
     return "written";
+  }
+
+  private static void update(Connection connection, Lease own, String value) throws SQLException {
+    try (var update =
+        connection.prepareStatement("update behaviour set value = ? where fence = any (?)")) {
+      update.setInt(1, Integer.parseInt(value));
+      update.setObject(2, own.tokens().keySet().toArray(String[]::new));
+      update.execute();
+    }
+  }
+
+  private String begin(List<String> words) throws SQLException {
+    transaction = database.getConnection();
+    transaction.setAutoCommit(false);
+    if (words.size() > 1) {
+      update(transaction, lease, words.get(1));
+    } else {
+      transaction.createStatement().execute("select count(*) from behaviour");
+    }
+    return "begun";
+  }
+
+  private String commit() throws SQLException {
+    try (Connection connection = transaction) {
+      connection.commit();
+    }
+    return "committed";
   }
 
   private String once(String name, Duration period, String value) throws SQLException {
@@ -173,7 +217,7 @@ public final class Main {
     return Duration.ofMillis(Long.parseLong(milliseconds));
   }
 
-  private static DataSource source() {
+  static DataSource source() {
     URI url = URI.create(URL);
     var source = new PGSimpleDataSource();
     source.setUrl("jdbc:postgresql://" + url.getHost() + ":" + url.getPort() + url.getPath());

@@ -10,6 +10,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.core.env.Environment;
 
+/** The class that applications wrote before there was an auto-configuration. */
 @Configuration
 class Fencing {
   @Bean

@@ -3,6 +3,7 @@ package fencegate.boot;
 import static fencegate.Fixtures.*;
 import static org.junit.jupiter.api.Assertions.*;
 
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import javax.sql.DataSource;
@@ -40,11 +41,18 @@ class SpringBootTest {
   @EnableTransactionManagement(order = 1)
   static class TransactionOutside {}
 
-  private static ConfigurableApplicationContext start(Class<?>... parts) {
+  @Import({LockOutside.class, Fencing.class})
+  static class WithItsOwnClass {}
+
+  private static ConfigurableApplicationContext start(boolean isEnabled, Class<?>... parts) {
     return new SpringApplicationBuilder(Application.class)
         .sources(parts)
         .web(WebApplicationType.NONE)
-        .properties("spring.datasource.url=" + URL, "spring.main.banner-mode=off")
+        .properties(
+            "spring.datasource.url=" + URL,
+            "spring.main.banner-mode=off",
+            "spring.flyway.enabled=false")
+        .properties(isEnabled ? Map.of() : Map.<String, Object>of("fencegate.enabled", false))
         .run();
   }
 
@@ -90,16 +98,16 @@ class SpringBootTest {
 
   @Test
   void withoutFencegateTheStalledRunOverwritesItsSuccessor() throws Exception {
-    try (var application = start(LockOutside.class)) {
+    try (var application = start(false, LockOutside.class)) {
       assertNull(overrun(application.getBean(Billing.class)));
     }
     assertEquals("stalled", sql("select paid_by from invoice"));
   }
 
   @ParameterizedTest
-  @ValueSource(classes = {LockOutside.class, TransactionOutside.class})
+  @ValueSource(classes = {LockOutside.class, TransactionOutside.class, WithItsOwnClass.class})
   void withFencegateItIsRefused(Class<?> order) throws Exception {
-    try (var application = start(order, Fencing.class)) {
+    try (var application = start(true, order)) {
       Billing billing = application.getBean(Billing.class);
       Throwable error = overrun(billing);
       assertEquals("successor", sql("select paid_by from invoice"));

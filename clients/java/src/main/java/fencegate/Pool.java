@@ -5,7 +5,6 @@ import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
-import java.sql.Statement;
 import java.time.Duration;
 import java.util.Deque;
 import java.util.concurrent.ConcurrentLinkedDeque;
@@ -14,7 +13,7 @@ import java.util.concurrent.TimeUnit;
 import org.postgresql.PGConnection;
 
 /** A bounded pool of the client's own connections. Each request has a timeout. */
-final class Database {
+final class Pool {
   /** The server's functions give up after five seconds. */
   static final Duration REQUEST_TIMEOUT = Duration.ofSeconds(7);
 
@@ -44,21 +43,29 @@ final class Database {
   private volatile Deadline lastAnswer = Deadline.after(Duration.ZERO);
   private volatile boolean isClosed;
 
-  Database(Connector connector, int maxConnections) {
+  Pool(Connector connector, int maxConnections) {
     this.connector = connector;
     this.turns = new Semaphore(maxConnections, true);
   }
 
-  Object[] ask(String sql, Object... parameters) {
-    return ask(REQUEST_TIMEOUT, sql, parameters);
+  Object[] query(String sql, Object... parameters) {
+    return query(REQUEST_TIMEOUT, sql, parameters);
   }
 
   /**
-   * Returns the first row of a query, or null. After a disconnection or a timeout it asks once
+   * Returns the first row of a query, or null. After a disconnection or a timeout it tries once
    * more, on a new connection, so the query has to be idempotent.
    */
-  Object[] ask(Duration timeout, String sql, Object... parameters) {
+  Object[] query(Duration timeout, String sql, Object... parameters) {
     awaitTurn(timeout);
+    try {
+      return Uninterrupted.get(() -> attemptTwice(timeout, sql, parameters));
+    } finally {
+      turns.release();
+    }
+  }
+
+  private Object[] attemptTwice(Duration timeout, String sql, Object[] parameters) {
     try {
       try {
         return attempt(timeout, sql, parameters, false);
@@ -71,8 +78,6 @@ final class Database {
       }
     } catch (SQLException e) {
       throw Errors.translate(e);
-    } finally {
-      turns.release();
     }
   }
 
@@ -117,7 +122,7 @@ final class Database {
       isUsable = true;
       return row;
     } catch (SQLException e) {
-      isUsable = Errors.hasState(e, "ZF") && !session.isBehindPooler;
+      isUsable = Errors.hasState(e, "ZF", Errors.IN_USE) && !session.isBehindPooler;
       throw e;
     } finally {
       if (isUsable) {
@@ -159,7 +164,7 @@ final class Database {
     try {
       connection.setAutoCommit(true);
       connection.setNetworkTimeout(Runnable::run, (int) REQUEST_TIMEOUT.toMillis());
-      var session = new Session(connection, isBehindPooler(connection));
+      var session = new Session(connection, Pooler.isInFrontOf(connection));
       if (session.isBehindPooler) {
         connection.unwrap(PGConnection.class).setPrepareThreshold(0);
       } else {
@@ -175,14 +180,6 @@ final class Database {
   /** The server's functions need this isolation level, whatever the role's default is. */
   static String readCommitted(String sql) {
     return "begin isolation level read committed;\n" + sql + ";\ncommit";
-  }
-
-  /** A pooler makes up the process id of its handshake. */
-  static boolean isBehindPooler(Connection connection) throws SQLException {
-    try (Statement statement = connection.createStatement();
-        ResultSet row = statement.executeQuery("select pg_backend_pid()")) {
-      return row.next() && row.getInt(1) != connection.unwrap(PGConnection.class).getBackendPID();
-    }
   }
 
   /** Keeps no connection from now on. A late request still works. */

@@ -3,15 +3,15 @@ package fencegate;
 import java.util.Arrays;
 import java.util.regex.Pattern;
 
-/** A fence, and this client's token for it. An adopted token may be a list of several. */
-record Fence(String name, String token) {
-  private static final Pattern TOKEN = Pattern.compile("[1-9][0-9]{0,18}-[0-9a-f]{32}");
+/** A token, and the fence that it is for. The text of an adopted token may be a list of several. */
+record Token(String fence, String text) {
+  private static final Pattern FORMAT = Pattern.compile("[1-9][0-9]{0,18}-[0-9a-f]{32}");
 
   /** Whether the text consists of tokens, separated by spaces. */
-  static boolean isToken(String text) {
+  static boolean isWellFormed(String text) {
     try {
       return Arrays.stream(text.split(" ", -1))
-          .allMatch(token -> TOKEN.matcher(token).matches() && numberOf(token) > 0);
+          .allMatch(token -> FORMAT.matcher(token).matches() && numberOf(token) > 0);
     } catch (NumberFormatException e) {
       return false;
     }
@@ -22,12 +22,12 @@ record Fence(String name, String token) {
   }
 
   long number() {
-    return numberOf(token);
+    return numberOf(text);
   }
 
   /** Leaves out the token's secret. */
   @Override
   public String toString() {
-    return name + " " + number();
+    return fence + " " + number();
   }
 }

@@ -1,0 +1,341 @@
+package fencegate;
+
+import fencegate.LeaseService.Release;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
+
+/**
+ * The ownership of one fence, from the token's grant to its release. A {@link Lease} is a block of
+ * the program that uses one grant, or several.
+ *
+ * <p>A grant outlasts its block while a transaction under it is open, because a release would
+ * disconnect that transaction. Meanwhile the transaction's thread can resume it for another block.
+ */
+final class Grant {
+  enum Kind {
+    /** Postgres has granted it. It expires unless it is renewed. */
+    ACQUIRED,
+    /** It fences an external lock. */
+    TAKEN,
+    /** The {@code fencegate run} around this process renews and releases it. */
+    OUTER,
+    /** Another process has passed its token on. */
+    ADOPTED
+  }
+
+  private enum State {
+    HELD,
+    LOST,
+    RELEASED
+  }
+
+  final LeaseService service;
+  final Token token;
+  final Kind kind;
+  final Outcome outcome = new Outcome();
+
+  private final AtomicReference<State> state = new AtomicReference<>(State.HELD);
+  private final Duration ttl;
+  private volatile Deadline expiry = Deadline.never();
+  private volatile Deadline holdLimit = Deadline.never();
+  private volatile boolean isLossReported;
+  private volatile boolean hasSeenOutage;
+  private final List<OutsideLock> outsideLocks = new CopyOnWriteArrayList<>();
+
+  /** Covers the fields below. It is held during a release, so that nothing resumes the grant. */
+  private final Lock lock = new ReentrantLock(true);
+
+  /** The leases that have not ended. Spring's transactions put off the end of a closed one. */
+  private int leases = 1;
+
+  private volatile boolean isInBlock = true;
+
+  /** The open transactions, each with its thread. */
+  private final Map<Object, Thread> transactions = new ConcurrentHashMap<>();
+
+  /** The thread that has left a transaction open whose end no guard will see, as in JTA. */
+  private volatile Thread unseenWriter;
+
+  /** The response to the release. Null before. */
+  private Release release;
+
+  /** Only a grant of the kind {@code ACQUIRED} has a ttl. */
+  Grant(LeaseService service, Token token, Kind kind, Duration ttl) {
+    this.service = service;
+    this.token = token;
+    this.kind = kind;
+    this.ttl = ttl;
+  }
+
+  Duration ttl() {
+    return ttl;
+  }
+
+  boolean isLost() {
+    return state.get() == State.LOST;
+  }
+
+  boolean isReleased() {
+    return state.get() == State.RELEASED;
+  }
+
+  boolean isInBlock() {
+    return isInBlock;
+  }
+
+  boolean isRenewable() {
+    return state.get() == State.HELD && !holdLimit.hasPassed();
+  }
+
+  boolean mayBeLost() {
+    return !isRenewable() || expiry.hasPassed();
+  }
+
+  void limitHold(Duration maxHold) {
+    holdLimit = Deadline.after(maxHold);
+  }
+
+  /** Counts the ttl from before the request, so the lease expires here earlier than in Postgres. */
+  void extendFrom(Deadline sent) {
+    if (kind == Kind.ACQUIRED) {
+      expiry = sent.plus(ttl);
+    }
+  }
+
+  void addOutsideLock(OutsideLock outsideLock) {
+    outsideLocks.remove(outsideLock);
+    outsideLocks.add(0, outsideLock);
+  }
+
+  /** Returns false if the lease is over. */
+  boolean renew() {
+    Deadline sent = Deadline.after(Duration.ZERO);
+    if (!service.renew(token)) {
+      markLost();
+      return false;
+    }
+    extendFrom(sent);
+    return true;
+  }
+
+  /** After a restart of Postgres, a token writes again once its holder has renewed the lease. */
+  boolean renewAfterRestart() {
+    return isRenewable()
+        && switch (kind) {
+          case ACQUIRED -> renew();
+          case TAKEN -> renewOutsideLock() && renew();
+          case OUTER -> renewOutsideLock();
+          case ADOPTED -> false;
+        };
+  }
+
+  private boolean renewOutsideLock() {
+    return outsideLocks.stream().findFirst().map(External::renew).orElse(false);
+  }
+
+  /** Throws {@link LeaseLostException} unless the database admits the token now. */
+  void verify() {
+    try {
+      service.verify(token);
+    } catch (FencegateException e) {
+      throw Errors.isRefusal(e) ? refusal((SQLException) e.getCause()) : e;
+    }
+  }
+
+  /** Notes that the database has refused the token, and returns the exception for the program. */
+  LeaseLostException refusal(SQLException error) {
+    boolean isRenewable = Errors.hasState(error, Errors.NOT_RENEWED);
+    String message = Errors.message(error);
+    if (isReleased()) {
+      message += ". Its block has ended: lock again, or run lockless work in Fencegate.unguarded";
+    }
+    if (!isRenewable) {
+      markLost();
+    }
+    isLossReported = true;
+    service.reportRefusal(token, isRenewable);
+    return new LeaseLostException(token.fence(), message, isRenewable, error);
+  }
+
+  /** Returns the exception for a loss that the client has noticed by itself. */
+  LeaseLostException reportLoss() {
+    isLossReported = true;
+    String cause = holdLimit.hasPassed() ? ": it was held for longer than maxHold" : "";
+    String message = "the lock \"%s\" was lost%s".formatted(token.fence(), cause);
+    return new LeaseLostException(token.fence(), message, false, null);
+  }
+
+  void markLossReported() {
+    isLossReported = true;
+  }
+
+  boolean isLossReported() {
+    return isLossReported;
+  }
+
+  /** A token that this client has released is refused, too, but was not lost. */
+  void markLost() {
+    if (state.compareAndSet(State.HELD, State.LOST) && kind != Kind.ADOPTED) {
+      Errors.LOG.log(System.Logger.Level.WARNING, "lease lost: " + token);
+    }
+  }
+
+  /** Notes that a guarded connection has broken, or could not be opened. */
+  void markOutage() {
+    hasSeenOutage = true;
+  }
+
+  boolean hasSeenOutage() {
+    return hasSeenOutage;
+  }
+
+  /** Has the release wait for this thread's transaction, unless all leases have ended. */
+  void addTransaction(Object transaction) {
+    lock.lock();
+    try {
+      if (leases > 0) {
+        transactions.put(transaction, Thread.currentThread());
+      }
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** With {@code mayBeOpen}, the release leaves it to Postgres to find the transaction's end. */
+  void removeTransaction(Object transaction, boolean mayBeOpen) {
+    lock.lock();
+    try {
+      Thread thread = transactions.remove(transaction);
+      if (thread != null) {
+        unseenWriter = mayBeOpen ? thread : unseenWriter;
+        releaseIfUnused(false);
+      }
+    } catch (FencegateException e) {
+      Errors.warnOfFailedRelease(token, e);
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Whether its block has ended, and a transaction of this thread keeps it. */
+  boolean isKeptByThisThread() {
+    Thread thread = Thread.currentThread();
+    return state.get() == State.HELD
+        && !isInBlock
+        && (unseenWriter == thread || transactions.containsValue(thread));
+  }
+
+  /** Begins another block, if this thread's transaction keeps the grant. */
+  boolean resume() {
+    lock.lock();
+    try {
+      if (!isKeptByThisThread() || kind != Kind.OUTER && !renew()) {
+        return false;
+      }
+      leases++;
+      isInBlock = true;
+      return true;
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  void leaveBlock() {
+    isInBlock = false;
+    if (outcome.isJob() && holdLimit.hasPassed()) {
+      outcome.markFailed();
+    }
+  }
+
+  /**
+   * Ends one lease, and releases the fence unless something else keeps it.
+   *
+   * @param isOutage whether Postgres has just failed to respond, so the caller should not wait
+   *     again
+   */
+  void endLease(boolean isOutage) {
+    lock.lock();
+    try {
+      if (--leases == 0) {
+        // Also if a transaction is open: one that the program has forgotten must not keep the lock.
+        service.stopRenewing(this);
+        releaseIfUnused(isOutage);
+      }
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  private boolean isInUse() {
+    return leases > 0 || !transactions.isEmpty();
+  }
+
+  private void releaseIfUnused(boolean isOutage) {
+    if (isInUse()) {
+      return;
+    }
+    try {
+      if (isOutage || !sendRelease(unseenWriter == null)) {
+        service.releaseLater(this);
+      }
+    } catch (NoAnswerException e) {
+      service.releaseLater(this);
+      throw e;
+    } finally {
+      List<OutsideLock> held = List.copyOf(outsideLocks);
+      outsideLocks.clear();
+      held.forEach(outsideLock -> External.release(outsideLock, release == Release.REPLACED));
+    }
+  }
+
+  /** Returns false if it has to be called again. */
+  boolean repeatRelease() {
+    lock.lock();
+    try {
+      return isInUse() || sendRelease(unseenWriter == null);
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Releases the fence while its holder may still work. The holder's thread stays guarded. */
+  void revoke() {
+    lock.lock();
+    try {
+      if (outcome.isJob() && isInUse()) {
+        outcome.markFailed();
+      }
+      sendRelease(true);
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Returns false if a transaction is in the way. */
+  private boolean sendRelease(boolean endsWriters) {
+    if (release != null) {
+      return true;
+    }
+    // Before the request: a renewal that fails because of it must not count as a loss.
+    boolean wasHeld = state.compareAndSet(State.HELD, State.RELEASED);
+    Release response = service.release(this, endsWriters);
+    if (response == Release.IN_USE) {
+      if (wasHeld) {
+        state.set(State.HELD);
+      }
+      return false;
+    }
+    release = response;
+    if (response != Release.DONE) {
+      state.set(State.LOST);
+    }
+    return true;
+  }
+}

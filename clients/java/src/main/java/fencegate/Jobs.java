@@ -1,0 +1,142 @@
+package fencegate;
+
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.FutureTask;
+
+/** Runs the jobs of {@code once} and {@code lead}, and decides how they have ended. */
+final class Jobs {
+  private static final long WATCH_INTERVAL_MILLIS = 50;
+  private static final Duration RETRY_PAUSE = Duration.ofSeconds(1);
+
+  /** Waits for the leader's lock. */
+  interface Campaign {
+    Lease await() throws InterruptedException;
+  }
+
+  private Jobs() {}
+
+  /**
+   * Runs a job, and closes its lease. The history shows a success only if the job has returned
+   * without an interrupt, within maxHold, and no transaction that it left open was rolled back.
+   */
+  static <E extends Exception> void run(Lease lease, Job<E> job) throws E {
+    lease.grants().forEach(grant -> grant.outcome.markJob());
+    try (lease) {
+      boolean hasSucceeded = false;
+      try {
+        job.run(lease);
+        hasSucceeded = !Thread.currentThread().isInterrupted();
+      } finally {
+        if (!hasSucceeded) {
+          lease.markFailed();
+        }
+      }
+    }
+  }
+
+  /** Runs the job whenever the campaign has won the lock, and interrupts it at a loss. */
+  static <E extends Exception> void lead(Postgres service, Campaign campaign, Job<E> job)
+      throws E, InterruptedException {
+    while (!service.isClosed()) {
+      Lease lease;
+      try {
+        lease = campaign.await();
+      } catch (NoAnswerException e) {
+        pauseAfter(e);
+        continue;
+      } catch (IllegalStateException e) {
+        if (service.isClosed()) {
+          return;
+        }
+        throw e;
+      }
+      Throwable failure;
+      boolean isLost;
+      try {
+        FutureTask<Void> term = new FutureTask<>(inBlockOf(lease, job));
+        isLost = supervise(lease, term);
+        failure = failureOf(term);
+        if (failure != null && !isLost) {
+          lease.markFailed();
+        }
+      } finally {
+        release(lease);
+      }
+      if (failure instanceof Error error) {
+        throw error;
+      } else if (isLost) {
+        continue;
+      } else if (failure == null) {
+        return;
+      } else if (!isOutage(lease, failure)) {
+        @SuppressWarnings("unchecked") // The job throws E, or an unchecked exception.
+        E error = (E) failure;
+        throw error;
+      }
+      pauseAfter(failure);
+    }
+  }
+
+  /** The job's thread counts as the holder, so it gets an error if it asks for its own lock. */
+  private static Callable<Void> inBlockOf(Lease lease, Job<?> job) {
+    return lease.wrap(
+        () -> {
+          Context.replace(Context.current().withAcquired(lease));
+          job.run(lease);
+          return null;
+        });
+  }
+
+  /** Runs the term until it ends, or the lease is lost. Returns whether it was lost. */
+  private static boolean supervise(Lease lease, Runnable term) throws InterruptedException {
+    // In a thread of its own, the job's interruption cannot be mistaken for the caller's.
+    Thread worker = Threads.start("leader", term);
+    try {
+      boolean isLost;
+      do {
+        worker.join(WATCH_INTERVAL_MILLIS);
+        isLost = lease.mayBeLost();
+      } while (worker.isAlive() && !isLost);
+      return isLost;
+    } finally {
+      worker.interrupt();
+      // Two terms of one process must not overlap.
+      worker.join();
+    }
+  }
+
+  private static Throwable failureOf(FutureTask<Void> term) throws InterruptedException {
+    try {
+      term.get();
+      return null;
+    } catch (ExecutionException e) {
+      return e.getCause();
+    }
+  }
+
+  /** Only the client's and the guard's own connections count, not others that the job has. */
+  private static boolean isOutage(Lease lease, Throwable failure) {
+    boolean wasSeen = lease.grants().stream().anyMatch(Grant::hasSeenOutage);
+    return Errors.causes(failure)
+        .anyMatch(
+            cause ->
+                cause instanceof NoAnswerException
+                    || wasSeen && cause instanceof SQLException e && Errors.isDisconnection(e));
+  }
+
+  private static void release(Lease lease) {
+    try {
+      lease.release();
+    } catch (FencegateException e) {
+      Errors.warnOfFailedRelease(lease, e);
+    }
+  }
+
+  private static void pauseAfter(Throwable outage) throws InterruptedException {
+    Errors.LOG.log(System.Logger.Level.WARNING, "outage, campaigning again: " + outage);
+    Thread.sleep(RETRY_PAUSE.toMillis());
+  }
+}

@@ -1,0 +1,210 @@
+package fencegate;
+
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.UUID;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Predicate;
+
+/**
+ * The lock service of one client: its connections, its background work, and the grants it holds.
+ */
+final class Postgres implements LeaseService {
+  private static final int MAX_REQUEST_CONNECTIONS = 3;
+
+  private static final String TAKE =
+      "select fencegate.take(?, ?::bigint, ?, ?, ?, label => ?, nonce => ?)";
+
+  /** The number is null unless the release was refused. */
+  private static final String RELEASE =
+      """
+      select case when not fencegate.release(?, ?, end_writers => ?, unused => ?, failed => ?)
+                  then (fencegate.fence_state(?)).number end, ?""";
+
+  private static final String TRANSACTION_STATES =
+      "select array(select coalesce(pg_xact_status(id::xid8), '') from unnest(?::text[]) id)";
+
+  final Pool pool;
+  final Listener listener;
+  final Outer outer;
+  private final Renewer renewer;
+  private final Releaser releaser = new Releaser();
+  private final Refusals refusals;
+
+  /** The newest grant of each fence, until its release has got a response. */
+  private final Map<String, Grant> held = new ConcurrentHashMap<>();
+
+  private volatile boolean isClosed;
+
+  /** Takes the text of the variable {@link Outer#VARIABLE}, or null. */
+  Postgres(Connector connector, String outerLeases) {
+    pool = new Pool(connector, MAX_REQUEST_CONNECTIONS);
+    listener = new Listener(pool);
+    outer = new Outer(this, outerLeases);
+    renewer = new Renewer(connector);
+    refusals = new Refusals(pool);
+  }
+
+  /** Has {@link #close} release the grant. */
+  Grant register(Grant grant) {
+    held.put(grant.token.fence(), grant);
+    return grant;
+  }
+
+  /** Resumes the grant of one of these fences, if a transaction of this thread keeps it. */
+  Optional<Grant> resume(List<String> fences) {
+    return fences.stream()
+        .map(held::get)
+        .filter(grant -> grant != null && grant.isKeptByThisThread() && grant.resume())
+        .findFirst();
+  }
+
+  /** Replaces the fence's token for the holder of an external lock. The number may be null. */
+  Grant take(String fence, Long number, OutsideLock lock) {
+    while (true) {
+      // The state is read before the renewal, so Postgres refuses a call that is delayed after it.
+      Object[] state = pool.query("select * from fencegate.fence_state(?)", fence);
+      if (!External.renew(lock)) {
+        throw new LeaseLostException(fence, "the lock \"" + fence + "\" was lost", false, null);
+      }
+      // A second token would end the first one, and the transaction that has it.
+      requireNotHeld(List.of(fence));
+      Grant grant = resume(List.of(fence)).orElse(null);
+      if (grant == null) {
+        UUID nonce = UUID.randomUUID();
+        Object[] row =
+            pool.query(TAKE, fence, number, state[0], state[1], state[2], DefaultLabel.TEXT, nonce);
+        if (!(row[0] instanceof String token)) {
+          continue;
+        }
+        grant = register(new Grant(this, new Token(fence, token), Grant.Kind.TAKEN, null));
+      }
+      if (isClosed) {
+        grant.revoke();
+        requireOpen();
+      }
+      grant.addOutsideLock(lock);
+      startRenewing(grant);
+      return grant;
+    }
+  }
+
+  /** Throws if a block of this thread has one of these locks. */
+  void requireNotHeld(List<String> fences) {
+    for (Lease lease : Context.current().acquired()) {
+      if (lease.service() == this && lease.isInTheWayOf(fences)) {
+        throw new IllegalStateException(
+            "this thread already holds the lock \"%s\": close its lease first"
+                .formatted(lease.name()));
+      }
+    }
+  }
+
+  @Override
+  public void startRenewing(Grant grant) {
+    if (grant.kind == Grant.Kind.ACQUIRED) {
+      renewer.add(grant);
+    }
+  }
+
+  @Override
+  public void stopRenewing(Grant grant) {
+    renewer.remove(grant);
+  }
+
+  @Override
+  public boolean renew(Token token) {
+    return (Boolean) pool.query(Renewer.RENEW, token.fence(), token.text())[0];
+  }
+
+  @Override
+  public void verify(Token token) {
+    pool.query(ENTER, token.fence(), token.text());
+  }
+
+  @Override
+  public Release release(Grant grant, boolean endsWriters) {
+    boolean isOwn = grant.kind == Grant.Kind.ACQUIRED || grant.kind == Grant.Kind.TAKEN;
+    Release response = isOwn ? releaseFence(grant.token, grant.outcome, endsWriters) : Release.DONE;
+    if (response != Release.IN_USE) {
+      held.remove(grant.token.fence(), grant);
+    }
+    return response;
+  }
+
+  private Release releaseFence(Token token, Outcome outcome, boolean endsWriters) {
+    if (!outcome.transactionIds().isEmpty()) {
+      Object ids = outcome.transactionIds().toArray(String[]::new);
+      List<String> states = List.of((String[]) pool.query(TRANSACTION_STATES, ids)[0]);
+      if (!endsWriters && states.contains("in progress")) {
+        return Release.IN_USE;
+      }
+      if (states.stream().anyMatch(Predicate.not("committed"::equals))) {
+        Errors.LOG.log(System.Logger.Level.WARNING, "job failed: writes not committed: " + token);
+        outcome.markFailed();
+      }
+    }
+    Object[] row;
+    try {
+      row =
+          pool.query(
+              RELEASE,
+              token.fence(),
+              token.text(),
+              endsWriters,
+              outcome.isUnused(),
+              outcome.hasFailed(),
+              token.fence(),
+              Pool.IS_REPEATED);
+    } catch (FencegateException e) {
+      if (Errors.hasState(e, Errors.IN_USE)) {
+        return Release.IN_USE;
+      }
+      throw e;
+    }
+    if (!(row[0] instanceof Long newest)) {
+      return Release.DONE;
+    }
+    if (newest != token.number()) {
+      return Release.REPLACED;
+    }
+    // The first of two requests may have released the fence.
+    return (Boolean) row[1] ? Release.DONE : Release.FORCED;
+  }
+
+  @Override
+  public void releaseLater(Grant grant) {
+    releaser.add(grant);
+  }
+
+  @Override
+  public void reportRefusal(Token token, boolean isRenewable) {
+    refusals.add(token, isRenewable ? "not-renewed" : "stale");
+  }
+
+  boolean isClosed() {
+    return isClosed;
+  }
+
+  void requireOpen() {
+    if (isClosed) {
+      throw new IllegalStateException("this Fencegate is closed");
+    }
+  }
+
+  /** Releases all grants, and closes the connections. */
+  void close() {
+    isClosed = true;
+    releaser.close();
+    try {
+      held.values().forEach(Grant::revoke);
+      refusals.report();
+    } catch (FencegateException e) {
+      Errors.LOG.log(System.Logger.Level.WARNING, "leases are left to expire: " + e.getMessage());
+    } finally {
+      renewer.close();
+      pool.close();
+    }
+  }
+}

@@ -1,0 +1,75 @@
+package fencegate;
+
+import static fencegate.Fixtures.*;
+import static org.junit.jupiter.api.Assertions.*;
+
+import java.net.URLClassLoader;
+import java.time.Duration;
+import java.util.concurrent.FutureTask;
+import org.junit.jupiter.api.Test;
+
+/**
+ * Threads changed with Java 21. tools/test-java also runs this on the newest Java that it finds.
+ */
+@SuppressWarnings("try") // A lease guards its block without being named in it.
+class NewerJavaTest {
+  private final String fence = name();
+
+  /** Starts a virtual thread where there are such. */
+  private static Thread start(Runnable task) throws ReflectiveOperationException {
+    return Runtime.version().feature() < 21
+        ? Threads.start("test", task)
+        : (Thread) Thread.class.getMethod("startVirtualThread", Runnable.class).invoke(null, task);
+  }
+
+  @Test
+  void threadThatIsInterruptedDuringItsRequestLeavesNoLock() throws Exception {
+    var options = LockOptions.defaults().withTtl(Duration.ofMinutes(10));
+    var request =
+        new FutureTask<>(
+            () -> assertThrows(InterruptedException.class, () -> LOCKS.lock(fence, options)));
+    sql("begin; lock table fencegate.current_token in exclusive mode");
+    try {
+      Thread thread = start(request);
+      eventually(
+          () ->
+              sql(
+                      "select 1 from pg_locks where relation = 'fencegate.current_token'::regclass and not granted")
+                  != null);
+      thread.interrupt();
+    } finally {
+      sql("commit");
+    }
+    request.get();
+    assertFalse(isHeld(fence));
+  }
+
+  @Test
+  void interruptedThreadReleases() throws Exception {
+    var holder =
+        new FutureTask<>(
+            () -> {
+              try (var lease = LOCKS.lock(fence)) {
+                Thread.currentThread().interrupt();
+              }
+              return Thread.interrupted() && !isHeld(fence);
+            });
+    start(holder);
+    assertTrue(holder.get());
+  }
+
+  @Test
+  void leaderHasTheClassLoaderOfItsCaller() throws Exception {
+    try (var loader = new URLClassLoader(new java.net.URL[0])) {
+      inThread(
+              () -> {
+                Thread.currentThread().setContextClassLoader(loader);
+                LOCKS.lead(
+                    fence,
+                    lease -> assertSame(loader, Thread.currentThread().getContextClassLoader()));
+                return null;
+              })
+          .get();
+    }
+  }
+}

@@ -1,0 +1,261 @@
+package fencegate.boot;
+
+import static fencegate.Fixtures.*;
+import static org.junit.jupiter.api.Assertions.*;
+
+import com.zaxxer.hikari.HikariDataSource;
+import fencegate.Fencegate;
+import fencegate.Lease;
+import fencegate.LeaseLostException;
+import java.lang.reflect.Proxy;
+import java.sql.Connection;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executors;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Supplier;
+import javax.sql.DataSource;
+import net.javacrumbs.shedlock.core.LockProvider;
+import net.javacrumbs.shedlock.provider.jdbctemplate.JdbcTemplateLockProvider;
+import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
+import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
+import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.springframework.boot.SpringBootVersion;
+import org.springframework.boot.WebApplicationType;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
+import org.springframework.context.annotation.Primary;
+import org.springframework.context.support.GenericApplicationContext;
+import org.springframework.core.task.TaskDecorator;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.scheduling.annotation.EnableAsync;
+
+/** Applications that have the dependency, and no code for fencegate. */
+@SuppressWarnings("try") // A lease guards its block without being named in it.
+class AutoConfigurationTest {
+  private static final boolean IS_BOOT_3 = SpringBootVersion.getVersion().startsWith("3.");
+
+  private final String fence = name();
+
+  @EnableAutoConfiguration(
+      excludeName = {
+        "org.springframework.boot.autoconfigure.orm.jpa.HibernateJpaAutoConfiguration",
+        "org.springframework.boot.autoconfigure.data.jpa.JpaRepositoriesAutoConfiguration",
+        "org.springframework.boot.hibernate.autoconfigure.HibernateJpaAutoConfiguration",
+        "org.springframework.boot.data.jpa.autoconfigure.DataJpaRepositoriesAutoConfiguration"
+      })
+  static class Application {}
+
+  @BeforeAll
+  static void createTable() throws Exception {
+    sql(
+        "create table if not exists shedlock (name text primary key, lock_until timestamp, locked_at timestamp, locked_by text)");
+  }
+
+  private static SpringApplicationBuilder application(Class<?>... parts) {
+    return new SpringApplicationBuilder(Application.class)
+        .sources(parts)
+        .web(WebApplicationType.NONE)
+        .properties(
+            "spring.datasource.url=" + URL,
+            "spring.main.banner-mode=off",
+            "spring.flyway.enabled=false",
+            "fencegate.migration.enabled=false");
+  }
+
+  /** Creates a database and two roles: one that owns it, and one that may create nothing. */
+  private String emptyDatabase() throws Exception {
+    sql("create role %s login; create role %1$s_owner login", fence);
+    sql("create database %s owner %1$s_owner", fence);
+    return URL.replaceFirst("/postgres\\?.*", "/" + fence);
+  }
+
+  private void assertGuards(ConfigurableApplicationContext application) throws Exception {
+    var jdbc = application.getBean(JdbcTemplate.class);
+    Lease lease = application.getBean(Fencegate.class).lock(fence);
+    Runnable query = lease.wrap(() -> jdbc.execute("select 1"));
+    query.run();
+    lease.close();
+    assertThrows(LeaseLostException.class, query::run);
+  }
+
+  @Test
+  void poolKeepsItsClassAndIsNotNeededForLocks() throws Exception {
+    try (var application = application().run("--spring.datasource.hikari.maximum-pool-size=1")) {
+      assertGuards(application);
+      try (Connection only = application.getBean(HikariDataSource.class).getConnection()) {
+        assertTrue(application.getBean(Fencegate.class).lock(name()).release());
+      }
+    }
+  }
+
+  /** {@code @ServiceConnection} and Docker Compose register such a bean. */
+  @Test
+  void migratesTheDatabaseOfTheConnectionDetails() throws Exception {
+    String module = IS_BOOT_3 ? "autoconfigure.jdbc" : "jdbc.autoconfigure";
+    Class<?> type = Class.forName("org.springframework.boot." + module + ".JdbcConnectionDetails");
+    var answers =
+        Map.<String, Object>of(
+            "getJdbcUrl",
+            emptyDatabase(),
+            "getUsername",
+            fence + "_owner",
+            "getDriverClassName",
+            "org.postgresql.Driver",
+            "hashCode",
+            0);
+    Object details =
+        Proxy.newProxyInstance(
+            type.getClassLoader(),
+            new Class<?>[] {type},
+            (self, method, arguments) -> answers.get(method.getName()));
+    var builder =
+        new SpringApplicationBuilder(Application.class)
+            .web(WebApplicationType.NONE)
+            .initializers(
+                (GenericApplicationContext context) ->
+                    context.getBeanFactory().registerSingleton("details", details));
+    try (var application =
+        builder.run("--spring.flyway.enabled=false", "--spring.main.banner-mode=off")) {
+      assertGuards(application);
+    }
+  }
+
+  @Test
+  void migratesAsFlywaysUserBeforeFlyway() throws Exception {
+    var builder =
+        application()
+            .properties(
+                "spring.datasource.url=" + emptyDatabase(),
+                "spring.datasource.username=" + fence,
+                "spring.flyway.enabled=true",
+                "spring.flyway.user=" + fence + "_owner",
+                "spring.flyway.password=",
+                "fencegate.migration.enabled=true");
+    for (int start = 0; start < 2; start++) {
+      try (var application = builder.build().run()) {
+        assertGuards(application);
+        var jdbc = application.getBean(JdbcTemplate.class);
+        assertThrows(Exception.class, () -> jdbc.execute("insert into ledger values (1)"));
+        try (var lease = application.getBean(Fencegate.class).lock("ledger")) {
+          jdbc.execute("insert into ledger values (1)");
+        }
+      }
+    }
+  }
+
+  @Test
+  void startsWithoutTheRightToMigrate() throws Exception {
+    var builder =
+        application()
+            .properties(
+                "spring.datasource.url=" + emptyDatabase(),
+                "spring.datasource.username=" + fence,
+                "fencegate.migration.enabled=true");
+    try (var application = builder.run()) {
+      var error =
+          assertThrows(
+              RuntimeException.class, () -> application.getBean(Fencegate.class).lock(fence));
+      assertTrue(error.getMessage().contains("schema fencegate is missing"), error.getMessage());
+    }
+  }
+
+  static class TwoPools {
+    @Bean
+    DataSource reports() {
+      return pool(URL, 1);
+    }
+
+    @Bean
+    @Primary
+    DataSource shop() {
+      return pool(URL, 1);
+    }
+  }
+
+  @Test
+  void guardsOnlyThePrimaryDataSource() throws Exception {
+    try (var application =
+        application(TwoPools.class).run("--spring.main.lazy-initialization=true")) {
+      try (var stale = application.getBean(Fencegate.class).adopt(fence, "1-" + "0".repeat(32))) {
+        assertThrows(LeaseLostException.class, stale::check);
+        new JdbcTemplate(application.getBean("reports", DataSource.class)).execute("select 1");
+      }
+      assertGuards(application);
+    }
+  }
+
+  static class OwnClient {
+    @Bean
+    Fencegate locks() {
+      return new Fencegate(URL);
+    }
+  }
+
+  @Test
+  void stepsBackForTheApplicationsOwnClient() {
+    try (var application = application(OwnClient.class).run()) {
+      assertEquals(List.of("locks"), List.of(application.getBeanNamesForType(Fencegate.class)));
+      assertEquals(HikariDataSource.class, application.getBean(DataSource.class).getClass());
+    }
+  }
+
+  static class Jobs {
+    @SchedulerLock(name = "report")
+    public <T> T locked(Supplier<T> work) {
+      return work.get();
+    }
+
+    @Async
+    public <T> CompletableFuture<T> inAnotherThread(Supplier<T> work) {
+      return CompletableFuture.completedFuture(work.get());
+    }
+  }
+
+  @EnableAsync
+  @EnableSchedulerLock(defaultLockAtMostFor = "1m")
+  @Import(Jobs.class)
+  static class KeepAlive {
+    static final AtomicInteger DECORATED = new AtomicInteger();
+
+    @Bean
+    JdbcTemplateLockProvider table(DataSource source) {
+      return new JdbcTemplateLockProvider(source);
+    }
+
+    @Bean
+    @Primary
+    LockProvider keepAlive(JdbcTemplateLockProvider table) {
+      return new KeepAliveLockProvider(table, Executors.newScheduledThreadPool(0));
+    }
+
+    @Bean
+    TaskDecorator counting() {
+      return task -> {
+        DECORATED.incrementAndGet();
+        return task;
+      };
+    }
+  }
+
+  @Test
+  void jobBehindKeepAlivePassesItsLeaseToAsync() throws Exception {
+    try (var application =
+        application(KeepAlive.class)
+            .run("--fencegate.shedlock.prefix=" + fence + ".", "--fencegate.async=true")) {
+      Jobs jobs = application.getBean(Jobs.class);
+      Lease lease = jobs.locked(() -> jobs.inAnotherThread(Lease::current).join().orElseThrow());
+      assertEquals("Lease[" + fence + ".report 1]", lease.toString());
+      assertFalse(isHeld(lease.name()));
+      assertTrue(jobs.inAnotherThread(Lease::current).join().isEmpty());
+      assertEquals(2, KeepAlive.DECORATED.get());
+    }
+  }
+}

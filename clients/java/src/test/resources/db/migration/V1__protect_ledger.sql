@@ -1,0 +1,3 @@
+create table ledger (amount int);
+grant insert on ledger to public;
+select fencegate.protect('ledger', 'ledger');
