@@ -12,8 +12,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from ._connection import connect_to
-from ._errors import sqlstate
+from ._connection.connection import connect_to
+from ._lease.errors import sqlstate
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 _REMEDIES = {

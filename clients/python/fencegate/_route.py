@@ -8,14 +8,14 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
-from ._blocks import Adopted
-from ._errors import Error, LeaseLost, sqlstate
-from ._lease import Lease
+from ._client.blocks import Adopted
+from ._lease.errors import Error, LeaseLost, refusal_reason
+from ._lease.lease import Lease
+from ._lease.token import Token, is_token
 from ._threads import wait_in_thread
-from ._token import Token, is_token
 
 if TYPE_CHECKING:
-    from ._client import Client
+    from ._client.client import Client
 
 _PROBLEMS = {
     "token-required": (428, "A fencing token is required"),
@@ -88,12 +88,12 @@ def _answering(block: Adopted) -> Iterator[None]:
     try:
         yield
     except LeaseLost as error:
-        if f'"{block.name}"' not in str(error):  # The handler has lost a lock of its own.
+        if block.name not in error.fences:  # The handler has lost a lock of its own.
             raise
         fields = {"fence": block.name}
         if " " not in block._token:
             fields["presented"] = str(block._token.number)
-        if sqlstate(error) == "ZF002":
+        if refusal_reason(error) == "not-renewed":
             detail = "was not renewed since the database server was restarted: renew it, then try again"
             raise Refusal("token-not-renewed", f"the lease of {block.name} {detail}", **fields) from error
         detail = f"the token of {block.name} is stale: acquire the fence again"

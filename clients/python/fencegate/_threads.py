@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import logging
 import os
 import sys
 import threading
@@ -11,8 +12,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Generic, TypeVar, cast
-
-from ._errors import logger
 
 Result = TypeVar("Result")
 
@@ -96,7 +95,7 @@ class Worker:
             try:
                 pause = self._step()
             except Exception:
-                logger.exception("a background thread has failed, and goes on")
+                logging.getLogger("fencegate").exception("a background thread has failed, and goes on")
             if pause is None and clock() > self._used + IDLE_THREAD_TIMEOUT:
                 self._running.release()
                 # Work that was added in this moment has found the thread running.

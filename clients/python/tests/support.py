@@ -26,17 +26,37 @@ Sql = Callable[..., Any]
 Steal = Callable[[str], None]
 
 
-def make_engine(driver: str = "psycopg", *, autocommit: bool = False, url: str = URL) -> Any:
+def make_engine(driver: str = "psycopg", *, autocommit: bool = False, url: str = URL, **options: Any) -> Any:
     """Its pool has one connection, so each user gets what the last one has left behind."""
     create = create_async_engine if driver in ("asyncpg", "psycopg_async") else sa.create_engine
-    options = {"isolation_level": "AUTOCOMMIT"} if autocommit else {}
+    options |= {"isolation_level": "AUTOCOMMIT"} if autocommit else {}
     address = url.replace("postgres:", f"postgresql+{driver}:")
     return create(address, pool_size=1, max_overflow=0, future=True, **options)
+
+
+def make_pooled_engine(driver: str, autocommit: bool, url: str = os.environ["PGBOUNCER_URL"]) -> Any:
+    """With the settings that the driver needs behind PgBouncer."""
+    names = {"prepared_statement_name_func": lambda: f"test_{uuid.uuid4().hex}"}
+    arguments = {
+        "psycopg2": {},
+        "asyncpg": {"statement_cache_size": 0, "prepared_statement_cache_size": 0, **names},
+    }.get(driver, {"prepare_threshold": None})
+    return make_engine(driver, autocommit=autocommit, url=url, connect_args=arguments)
 
 
 def pay(engine: Any, number: int = 7) -> None:
     with engine.begin() as connection:
         connection.exec_driver_sql(f"update invoice set paid = true where id = {number}")
+
+
+def describe(result: Any) -> object:
+    """What a program can see of a result, in a form that two runs can compare."""
+    if isinstance(result, sa.engine.CursorResult):
+        return result.rowcount, result.returns_rows and (list(result.keys()), result.all())
+    if hasattr(result, "statusmessage"):  # A cursor
+        columns = result.description and [column.name for column in result.description]
+        return result.statusmessage, result.rowcount, columns, columns and result.fetchall()
+    return type(result).__name__ if hasattr(result, "oid") else result  # Large objects get new numbers.
 
 
 def python(program: str, **variables: str) -> "subprocess.Popen[str]":
@@ -73,6 +93,13 @@ class Network:
 
     def silence(self) -> None:
         self._silent.update(self.connections)
+
+    def refuse(self) -> None:
+        """Closes all connections, and new ones for as long as `is_down` is true."""
+        self.is_down = True
+        for connection in self.connections:
+            with contextlib.suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
 
     @contextlib.contextmanager
     def cut_off(self) -> Iterator[None]:

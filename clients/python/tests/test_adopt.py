@@ -1,7 +1,10 @@
 """Writes under the lease of another process: `adopt`, routes, and the number of another service's lock."""
 
 import asyncio
+import multiprocessing
+import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 from typing import Any
 
 import pytest
@@ -9,7 +12,7 @@ import sqlalchemy as sa
 from conftest import URL
 from django.http import HttpResponse
 from django.test import RequestFactory
-from fastapi import Depends, FastAPI
+from fastapi import APIRouter, Depends, FastAPI
 from fastapi.testclient import TestClient
 from support import Sql, Steal, make_engine, pay
 from test_django import Invoice, connection
@@ -164,3 +167,47 @@ def test_route(make_route: Any, kind: str, fence: str, sql: Sql, caplog: pytest.
     assert sql(PAID) == [1]
     assert first.release()
     next(routes, None)
+
+
+@pytest.mark.parametrize("place", ["endpoint", "dependency", "prefix"])
+@pytest.mark.parametrize(
+    ("kind", "value", "spellings"),
+    [(int, 7, ["007", "+7", "7.0"]), (uuid.UUID, uuid.UUID(int=0xABC), [f"{0xABC:032X}"])],
+)
+def test_spellings_of_one_row_are_one_fence(
+    fence: str, place: str, kind: Any, value: Any, spellings: Any
+) -> None:
+    locks, app, router = Client(URL), FastAPI(), APIRouter()
+    guard = fencegate.fastapi.require_token(locks, fence + ":{key}")
+
+    def typed(key: kind) -> None:
+        pass
+
+    def indirect(_: None = Depends(typed)) -> None:
+        pass
+
+    path, prefix = ("/pay", "/{key}") if place == "prefix" else ("/{key}/pay", "")
+    router.post(path, dependencies=[guard])(indirect if place == "dependency" else typed)
+    app.include_router(router, prefix=prefix)
+    post = TestClient(app).post
+    with locks.lock(f"{fence}:{value}") as lease:
+        for spelling in spellings:
+            assert post(f"/{spelling}/pay", headers=lease.headers).status_code == 200
+            with locks.lock(f"{fence}:{spelling}") as rival:
+                assert post(f"/{spelling}/pay", headers=rival.headers).status_code == 412
+
+
+def pay_in_another_process(fence: str, token: str, number: int) -> None:
+    engine = make_engine()
+    with Client(engine).adopt(fence, token):
+        pay(engine, number)
+
+
+def test_process_pool_that_does_not_fork(fence: str, steal: Steal, sql: Sql) -> None:
+    """As by default since Python 3.14. Its workers inherit no lease, and `wrap` cannot reach them."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        with pytest.raises(LeaseLost) as caught, Client(URL).lock(fence) as lease:
+            pool.submit(pay_in_another_process, fence, lease.token, 1).result()
+            steal(fence)
+            pool.submit(pay_in_another_process, fence, lease.token, 2).result()
+    assert (caught.value.fences, sql(PAID)) == ((fence,), [1])

@@ -20,7 +20,8 @@ from conftest import URL, eventually
 from support import Network, Sql, make_engine, python
 
 import fencegate
-from fencegate import Client, LockHeld, _acquisition
+from fencegate import Client, LockHeld
+from fencegate._service import acquisition
 
 DRIVERS = ["psycopg", "psycopg2", "psycopg_async", "asyncpg"]
 HELD = "select count(*) from fencegate.fences where held and starts_with(name, %s)"
@@ -110,8 +111,8 @@ def test_waiter_polls_less_only_while_it_listens(
     fence: str, is_pooled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pauses: list[float] = []
-    pause, advice = _acquisition.Acquisition.pause, 0.05
-    monkeypatch.setattr(_acquisition.Acquisition, "pause", lambda self, s: (pauses.append(s), pause(self, s)))
+    pause, advice = acquisition.Acquisition.pause, 0.05
+    monkeypatch.setattr(acquisition.Acquisition, "pause", lambda self, s: (pauses.append(s), pause(self, s)))
     with Client(URL).lock(fence), ThreadPoolExecutor() as pool:
         locks = Client(os.environ["PGBOUNCER_URL"] if is_pooled else URL)
         assert isinstance(pool.submit(locks.lock(fence, wait=2).acquire).exception(), LockHeld)
@@ -133,8 +134,8 @@ def test_first_waiter_gets_a_released_fence_and_leaves_the_queue(fence: str, sql
 def test_notification_ends_a_pause(
     fence: str, driver: str, sql: Sql, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pause = _acquisition.Acquisition.pause
-    monkeypatch.setattr(_acquisition.Acquisition, "pause", lambda self, _: pause(self, 40))
+    pause = acquisition.Acquisition.pause
+    monkeypatch.setattr(acquisition.Acquisition, "pause", lambda self, _: pause(self, 40))
     network = Network()
     locks = Client(make_engine(driver, url=network.url))
     listeners = "select count(*) from pg_stat_activity where query ilike 'listen%%' and state = 'idle'"
@@ -237,7 +238,7 @@ def test_lock_that_waits_for_itself(
 ) -> None:
     with Client(URL).lock(fence), pytest.raises(LockHeld, match="already holds"):
         Client(make_engine()).lock(fence).acquire()
-    monkeypatch.setattr(_acquisition, "SELF_WAIT_WARNING", 0)
+    monkeypatch.setattr(acquisition, "SELF_WAIT_WARNING", 0)
     lease = Client(URL).lock(fence).acquire()
 
     def release_after_the_warning() -> None:

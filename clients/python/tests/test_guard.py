@@ -19,7 +19,6 @@ from test_django import connection as django_connection
 
 import fencegate
 from fencegate import Client, LeaseLost
-from fencegate._statement import Statement, classify
 from fencegate.django import PrimaryRouter
 
 pytestmark = pytest.mark.usefixtures("unpaid")
@@ -31,28 +30,6 @@ def engine(request: pytest.FixtureRequest) -> Iterator[Any]:
     engine = make_engine(request.param)
     yield engine
     engine.dispose()
-
-
-@pytest.mark.parametrize(
-    ("text", "statement"),
-    [
-        ("/* a */ SET transaction read only; -- b\n lock table a;", Statement(is_control=True)),
-        ("set a = ';'; update a set b = 1", Statement(preamble="set a = ';'; ")),
-        ("set a = %s; update a set b = 1", Statement()),
-        ("show 'b'';'; commit; update a set b = 1", Statement(spans_transactions=True)),
-        (b"(select ';commit', \"; end\", $a$; end; $$ $a$, e'\\';end') ;", Statement(is_query=True)),
-        ("select a$b$; commit; delete from a; select 1 c$b$", Statement(spans_transactions=True)),
-        ("select 1 --'\r; commit; delete from a --'", Statement(spans_transactions=True)),
-        ("do $$ begin perform 1; end $$", Statement(is_procedure=True)),
-        ("settle", Statement()),
-        # Where these end depends on the server.
-        ("set a = '\\'; delete from a; --'", Statement(spans_transactions=True)),
-        ("/* /* */ set */ delete from a", Statement(spans_transactions=True)),
-        (None, Statement(spans_transactions=True)),
-    ],
-)
-def test_what_the_guard_reads_from_a_statement(text: str | bytes | None, statement: Statement) -> None:
-    assert classify(text) == statement
 
 
 def test_set_transaction_and_lock_table_come_before_the_snapshot(engine: Any, fence: str, sql: Sql) -> None:

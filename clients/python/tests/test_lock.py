@@ -145,6 +145,7 @@ def test_release_before_the_commit_is_refused(url, fence):
     with psycopg.connect(url) as connection:
         with pytest.raises(RuntimeError, match="commit before you release"), Client(url).lock(fence) as lease:
             lease.enter(connection)
+            connection.execute("update invoice set paid = true where id = 6")
         # The connection lives on, and so does the lock.
         connection.execute("update invoice set paid = true where id = 7")
         connection.commit()
@@ -156,6 +157,7 @@ def test_release_before_the_commit_is_refused(url, fence):
 def test_forgotten_commit_does_not_keep_the_lock(url, fence):
     with pytest.raises(RuntimeError, match="commit before"), psycopg.connect(url) as connection, Client(url).lock(fence) as lease:
         lease.enter(connection)
+        connection.execute("update invoice set paid = true where id = 6")
     with Client(url).lock(fence, wait=10):
         pass
 
@@ -169,7 +171,7 @@ def test_released_twice(url, fence):
 def test_writer_of_an_expired_lease_is_disconnected(url, fence, sql):
     with pytest.raises(LeaseLost), Client(url).lock(fence, ttl=0.5) as lease, psycopg.connect(url) as connection:
         lease.enter(connection)
-        lease._grant.is_over = True  # As if the process were paused.
+        lease._grant.lose()  # As if the process were paused.
         eventually(lambda: sql("select fencegate.acquire(%s)", fence))
         connection.execute("update invoice set paid = true")
 

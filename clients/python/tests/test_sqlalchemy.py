@@ -85,15 +85,6 @@ def test_release_before_the_commit_is_refused(engine, fence):
         pass
 
 
-def test_read_after_the_commit(engine, fence):
-    "it begins another transaction, and the error says so"
-    with Session(engine) as session:
-        with pytest.raises(RuntimeError, match="A read after a commit begins a new transaction"), Client(engine).lock(fence):
-            invoice = session.get(Invoice, 7)
-            session.commit()
-            session.refresh(invoice)
-
-
 def test_savepoints(engine, fence, steal):
     "a rollback to a savepoint gives up what was entered after it"
     with Client(engine).lock("billed"), Session(engine) as session, session.begin():

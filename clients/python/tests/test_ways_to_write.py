@@ -1,5 +1,6 @@
 """The table of ways to write. Each runs without a lock, with a held one, and with a lost one.
 
+The first two runs have to return the same. test_same_behaviour.py compares errors and unusual results.
 The table `written` is not protected, so only the client's guard can refuse a write. The rows decide.
 """
 
@@ -24,7 +25,7 @@ from psycopg import sql as compose
 from psycopg2 import extensions
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
-from support import make_engine, python
+from support import describe, make_engine, python
 from test_django import connection as django_connection
 from test_django import transaction as django_transaction
 
@@ -60,8 +61,9 @@ STATEMENTS = {
     "writing with": f"with w as ({INSERT} returning n) select * from w",
     "select into": "select 1 n into made",
     "create table": "create table made (n int)",
-    "explain analyze": "explain analyze create table made as select 1",
+    "explain analyze": "explain (analyze, timing off, summary off) create table made as select 1",
     "refresh": "refresh materialized view refreshed",
+    "large object": "select lo_put(7, 0, 'new')",
     "do": f"do $$ begin {INSERT}; end $$",
 }
 SCRIPTS = {
@@ -93,6 +95,12 @@ def server_cursor(connection: Any) -> None:
         cursor.fetchall()
 
 
+def server_cursor_that_writes_a_large_object(connection: Any) -> None:
+    with connection.cursor("named", withhold=True) as cursor:
+        cursor.execute(STATEMENTS["large object"])
+        cursor.fetchall()
+
+
 def pipeline(connection: Any) -> None:
     with connection.pipeline() as sending:
         connection.execute("select 1")
@@ -111,6 +119,12 @@ def with_connection(connection: Any) -> None:
         cursor.execute(INSERT)
         connection.rollback()
         cursor.execute(INSERT)
+
+
+class OwnCursor(extensions.cursor):
+    def execute(self, sql: str, args: object = None) -> object:
+        extensions.cursor.execute(self, sql, args)
+        return self.rowcount
 
 
 class OwnLargeObject(extensions.lobject):
@@ -133,6 +147,7 @@ PSYCOPG: dict[str, Way] = {
     "stream": lambda c: list(c.cursor().stream("select write_row()")),
     "copy": copy,
     "server cursor": server_cursor,
+    "server cursor that writes a large object": server_cursor_that_writes_a_large_object,
     "pipeline": pipeline,
     "transaction block": transaction_block,
 }
@@ -147,13 +162,15 @@ PSYCOPG2: dict[str, Way] = {
     "copy_from": lambda c: c.cursor().copy_from(io.StringIO("1\n"), "written"),
     "copy_expert": lambda c: c.cursor().copy_expert(COPY, io.StringIO("1\n")),
     "server cursor": server_cursor,
+    "server cursor that writes a large object": server_cursor_that_writes_a_large_object,
     "with connection": with_connection,
     "plain cursor": lambda c: c.cursor(cursor_factory=extensions.cursor).execute(INSERT),
-    "constructed cursor": lambda c: extensions.cursor(c).execute(INSERT),
-    "new cursor class": lambda c: type("Cursor", (extensions.cursor,), {})(c).execute(INSERT),
+    "own cursor class": lambda c: c.cursor(cursor_factory=OwnCursor).execute(INSERT),
 }
-# psycopg2 allows them only in a transaction.
-LARGE_OBJECTS: dict[str, Way] = {
+# psycopg2 allows large objects only in a transaction. Cursors made by hand are guarded only by its commit.
+ONLY_IN_A_TRANSACTION: dict[str, Way] = {
+    "constructed cursor": lambda c: extensions.cursor(c).execute(INSERT),
+    "constructed cursor of another class": lambda c: OwnCursor(c).execute(INSERT),
     "new large object": lambda c: c.lobject(),
     "imported large object": lambda c: c.lobject(new_file=__file__),
     "constructed large object": lambda c: extensions.lobject(c),
@@ -240,20 +257,28 @@ class Judge:
             self.faults.append(f"{way}, {mode}: {changes} changes, {error!r}")
 
     def run(self, locks: Client, way: str, write: Callable[[], object]) -> None:
+        results = []
         for mode in ("free", "held", "lost"):
             block = contextlib.nullcontext() if mode == "free" else locks.lock(self.fence, wait=10)
             with self.expecting(way, mode), block:
                 if mode == "lost":
                     self.lose()
-                write()
+                results.append(write())
+        self.compare(way, results)
+
+    def compare(self, way: str, results: list[object]) -> None:
+        if results[:1] != results[1:2]:
+            self.faults.append(f"{way} returns {results[:1]} without a lock, and {results[1:2]} in it")
 
     async def run_async(self, locks: Client, way: str, write: Callable[[], Awaitable[object]]) -> None:
+        results = []
         for mode in ("free", "held", "lost"):
             with self.expecting(way, mode):
                 async with contextlib.nullcontext() if mode == "free" else locks.lock(self.fence, wait=10):
                     if mode == "lost":
                         self.lose()
-                    await write()
+                    results.append(await write())
+        self.compare(way, results)
 
 
 @pytest.fixture
@@ -275,14 +300,15 @@ def test_sqlalchemy(judge: Judge, driver: str, autocommit: bool) -> None:
     engine = make_engine(driver, autocommit=autocommit)
     locks = Client(engine)
 
-    def by_engine(text: str) -> None:
+    def by_engine(text: str) -> object:
         with engine.begin() as connection:
-            connection.exec_driver_sql(text)
+            return describe(connection.exec_driver_sql(text))
 
-    def by_driver(way: Way) -> None:
+    def by_driver(way: Way) -> object:
         with contextlib.closing(engine.raw_connection()) as connection:
-            way(connection.driver_connection)
+            result = describe(way(connection.driver_connection))
             connection.commit()
+            return result
 
     def by_session() -> None:
         with Session(engine) as session, session.begin():
@@ -290,7 +316,7 @@ def test_sqlalchemy(judge: Judge, driver: str, autocommit: bool) -> None:
 
     for name, text in statements(autocommit=autocommit).items():
         judge.run(locks, name, lambda: by_engine(text))  # noqa: B023
-    ways = PSYCOPG if driver == "psycopg" else PSYCOPG2 | ({} if autocommit else LARGE_OBJECTS)
+    ways = PSYCOPG if driver == "psycopg" else PSYCOPG2 | ({} if autocommit else ONLY_IN_A_TRANSACTION)
     for name, way in ways.items():
         judge.run(locks, name, lambda: by_driver(way))  # noqa: B023
     judge.run(locks, "session", by_session)
@@ -304,14 +330,14 @@ def test_sqlalchemy_async(judge: Judge, driver: str, autocommit: bool) -> None:
     engine = make_engine(driver, autocommit=autocommit)
     locks = Client(engine)
 
-    async def by_engine(text: str) -> None:
+    async def by_engine(text: str) -> object:
         async with engine.begin() as connection:
-            await connection.exec_driver_sql(text)
+            return describe(await connection.exec_driver_sql(text))
 
-    async def by_driver(way: AsyncWay) -> None:
+    async def by_driver(way: AsyncWay) -> object:
         async with engine.begin() as connection:
             await connection.exec_driver_sql("set application_name = 'test'")  # It begins the transaction.
-            await way((await connection.get_raw_connection()).driver_connection)
+            return describe(await way((await connection.get_raw_connection()).driver_connection))
 
     async def main() -> None:
         # SQLAlchemy prepares each statement for asyncpg, and that takes no scripts.
@@ -331,9 +357,9 @@ def test_django(judge: Judge, autocommit: bool) -> None:
     locks = Client(django_connection)
     django_connection.close()  # An earlier test may have restarted Postgres.
 
-    def write(way: Way) -> None:
+    def write(way: Way) -> object:
         with contextlib.nullcontext() if autocommit else django_transaction.atomic():
-            way(django_connection)
+            return describe(way(django_connection))
 
     ways: dict[str, Way] = {
         name: lambda c, text=text: c.cursor().execute(text)
@@ -357,9 +383,8 @@ def test_django(judge: Judge, autocommit: bool) -> None:
     assert judge.faults == []
 
 
-@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
-def test_driver_connection_that_is_older_than_the_client(judge: Judge, driver: str) -> None:
-    engine = make_engine(driver)
+def test_cursor_of_psycopg_that_is_older_than_the_client(judge: Judge) -> None:
+    engine = make_engine("psycopg")
     with contextlib.closing(engine.raw_connection()) as connection:
         cursor = connection.cursor()
         judge.run(Client(engine), "cursor", lambda: (cursor.execute(INSERT), connection.commit()))
@@ -384,27 +409,71 @@ with fencegate.Client(connection).lock({judge.fence!r}) as lease:
     assert judge.admin.execute(CHANGES).fetchone() == (0,)
 
 
-@pytest.mark.parametrize("write", ["lobject(connection)", "Own(connection)", "opened.write('new')"])
-def test_large_objects_that_are_older_than_the_client(judge: Judge, write: str) -> None:
+def test_idle_connection_of_psycopg2_that_is_older_than_the_client(judge: Judge) -> None:
+    engine = make_engine("psycopg2", autocommit=True)
+    engine.connect().close()
+    locks = Client(engine)
+
+    def write(way: Way) -> None:
+        with contextlib.closing(engine.raw_connection()) as connection:
+            way(connection.driver_connection)
+
+    judge.run(locks, "dict cursor", lambda: write(PSYCOPG2["dict cursor"]))
+    assert judge.faults == []
+
+
+@pytest.mark.parametrize("factory", [None, psycopg2.extras.DictConnection], ids=["plain", "subclass"])
+def test_connection_of_psycopg2_from_a_function(judge: Judge, factory: Any, caplog: Any) -> None:
+    """A plain one is guarded by `cursor()` and by SQLAlchemy's commit."""
+    engine = sa.create_engine(
+        "postgresql+psycopg2://", creator=lambda: psycopg2.connect(URL, connection_factory=factory)
+    )
+    locks = Client(engine)
+
+    def write(way: Way) -> None:
+        with engine.begin() as connection:
+            way(connection.connection.driver_connection)
+
+    for name, way in (PSYCOPG2 | ONLY_IN_A_TRANSACTION).items():
+        judge.run(locks, name, lambda: write(way))  # noqa: B023
+    engine.dispose()
+    assert judge.faults == []
+    assert caplog.text.count("may write unguarded") == (factory is None)
+
+
+@pytest.mark.parametrize("is_older", [False, True], ids=["new", "older than the client"])
+def test_django_with_psycopg2(judge: Judge, is_older: bool) -> None:
     program = f"""
-from psycopg2.extensions import lobject
-import fencegate, psycopg2, sqlalchemy
-class Own(lobject): pass
-engine = sqlalchemy.create_engine("postgresql+psycopg2://", creator=lambda: psycopg2.connect({URL!r}))
-pooled = engine.raw_connection()
-connection = pooled.driver_connection
-opened = connection.lobject(7, "w")
-with fencegate.Client(engine).lock({judge.fence!r}) as lease:
-    lease.release()
-    try:
-        {write}
-    except fencegate.LeaseLost:
-        print("refused")
-connection.commit()
+import contextlib, logging, sys
+sys.modules["psycopg"] = None  # Django prefers it.
+logging.disable()
+import django.conf, fencegate, psycopg2.extras
+from django.db import connection, transaction
+options = psycopg2.extensions.parse_dsn({URL!r})
+database = dict(ENGINE="django.db.backends.postgresql", NAME=options.pop("dbname"), OPTIONS=options)
+django.conf.settings.configure(DATABASES=dict(default=database))
+if {is_older}:
+    connection.ensure_connection()
+locks = fencegate.Client(connection)
+connection.ensure_connection()
+dicts = lambda: connection.connection.cursor(cursor_factory=psycopg2.extras.DictCursor).execute({INSERT!r})
+ways = [
+    lambda: connection.cursor().execute({INSERT!r}),
+    lambda: connection.chunked_cursor().execute("select lo_put(7, 0, 'new')"),
+    transaction.atomic(dicts),
+    transaction.atomic(lambda: connection.connection.lobject(7, "w").write("new")),
+    *([] if {is_older} else [dicts]),
+]
+for way in ways:
+    with locks.lock({judge.fence!r}) as lease, contextlib.suppress(fencegate.LeaseLost):
+        lease.release()
+        way()
+        print("not refused")
+print(connection.get_autocommit(), connection.connection.info.transaction_status)
 """
     judge.admin.execute(RESET)
     output = python(program).communicate()[0]
-    assert (judge.admin.execute(CHANGES).fetchone(), output) == ((0,), "refused\n")
+    assert (judge.admin.execute(CHANGES).fetchone(), output) == ((0,), "True 0\n")
 
 
 def failed_commit(connection: Any) -> None:
@@ -557,13 +626,17 @@ def test_behind_a_pooler(judge: Judge, driver: str, caplog: pytest.LogCaptureFix
     assert caplog.text.count("is checked only at its start") == len(ONLY_IN_AUTOCOMMIT)
 
 
+@pytest.mark.parametrize("cache", [100, 0], ids=["cache", "no cache"])
 @pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
-def test_asyncpg_behind_a_pooler(judge: Judge, autocommit: bool) -> None:
-    """With the settings that SQLAlchemy recommends for PgBouncer."""
+def test_asyncpg_behind_a_pooler(judge: Judge, autocommit: bool, cache: int) -> None:
+    """With the settings that SQLAlchemy and asyncpg recommend for PgBouncer."""
     engine = create_async_engine(
         os.environ["PGBOUNCER_URL"].replace("postgres:", "postgresql+asyncpg:"),
-        poolclass=sa.pool.NullPool,
-        connect_args={"prepared_statement_name_func": lambda: f"test_{uuid.uuid4().hex}"},
+        connect_args={
+            "prepared_statement_name_func": lambda: f"test_{uuid.uuid4().hex}",
+            "prepared_statement_cache_size": 0,
+            "statement_cache_size": cache,
+        },
     )
 
     async def write() -> None:
@@ -573,5 +646,10 @@ def test_asyncpg_behind_a_pooler(judge: Judge, autocommit: bool) -> None:
             else:
                 await connection.exec_driver_sql(INSERT)
 
-    asyncio.run(judge.run_async(Client(engine), "insert", write))
+    async def main() -> None:
+        for _ in range(3):
+            await judge.run_async(Client(engine), "insert", write)
+        await engine.dispose()
+
+    asyncio.run(main())
     assert judge.faults == []

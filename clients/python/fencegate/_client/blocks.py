@@ -1,0 +1,271 @@
+"""The `with` blocks that a client makes."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import re
+import string
+from collections.abc import Callable, Mapping, Sequence
+from types import TracebackType
+from typing import Any, TypeVar, cast
+
+from .._connection.connection import REQUEST_TIMEOUT, Parameters
+from .._lease.context import begin_block, current, end_block
+from .._lease.errors import LeaseLost, NoAnswer, OpenTransaction, is_database_error, logger, message
+from .._lease.lease import Lease
+from .._lease.token import Token, is_token
+from .._service.acquisition import Acquisition
+from .._service.external import ExternalGrant, prepare_take, take
+from .._service.postgres import Postgres
+from .._service.service import AdoptedGrant, LockService, Options
+from .._threads import wait_in_thread
+from .watch import Watch
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+Kind = type[BaseException] | None
+Raised = BaseException | None
+Trace = TracebackType | None
+
+
+class Block:
+    """What all `with` blocks share: their leases are known to `held`, and their errors name the cause."""
+
+    def __init__(self, service: LockService, names: Sequence[str]) -> None:
+        for name in names:
+            if not isinstance(name, str):
+                raise TypeError(f"the name of a lock is a string, not {name!r}")
+            if "\0" in name:
+                raise ValueError(f"the name of a lock has no control characters: {name!r}")
+        self.name = ", ".join(names)
+        self._names = tuple(dict.fromkeys(names))
+        self._service = service
+        self._lease: Lease | None = None
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r}>"
+
+    def _prepare(self) -> None:
+        self._require_unused()
+        if self._service.database:
+            self._service.database.prepare()
+
+    async def _prepare_async(self) -> None:
+        self._require_unused()
+        if self._service.database:
+            await self._service.database.prepare_async()
+
+    def _require_unused(self) -> None:
+        if self._lease:
+            raise RuntimeError(f"{self!r} is in use: each `with` needs a lock of its own from the client")
+
+    def _begin(self, lease: Lease) -> Lease:
+        self._lease = lease
+        begin_block(lease)
+        return lease
+
+    def _end(self) -> Lease:
+        lease, self._lease = cast(Lease, self._lease), None
+        end_block(lease)
+        return lease
+
+    def __exit__(self, kind: Kind, error: Raised, trace: Trace) -> None:
+        self._finish(self._end(), error)
+
+    async def __aexit__(self, kind: Kind, error: Raised, trace: Trace) -> None:
+        lease = self._end()
+        await wait_in_thread(lambda: self._finish(lease, error))
+
+    def _finish(self, lease: Lease, error: Raised) -> None:
+        """Releases the block's lease. Raises LeaseLost if that is the cause of its error, or news to it."""
+        try:
+            is_lost = not lease._release(failed=self._has_failed(lease, error))
+        except Exception as failure:
+            if isinstance(failure, OpenTransaction):
+                lease._release_later(failed=True)  # The error probably ends the transaction, too.
+                if error is None:
+                    raise
+            logger.warning("could not release the lock %r yet: %s", lease.name, message(failure))
+            return
+        # The server ends the transaction of a former holder: a broken connection has the same cause.
+        if is_lost and (error is None or is_database_error(error)):
+            raise lease._loss() from error
+        if error is not None and is_database_error(error):
+            _raise_if_taken_over(lease)
+
+    def _has_failed(self, lease: Lease, error: Raised) -> bool:
+        """Decides what the history shows. An exit or a cancellation is how a leader ends cleanly."""
+        if isinstance(error, SystemExit):
+            return error.code not in (None, 0)
+        return isinstance(error, Exception)
+
+
+def _raise_if_taken_over(lease: Lease) -> None:
+    """For a lease that another process holds. No release tells whether it is over."""
+    try:
+        lease._verify_shared_fences()
+    except LeaseLost:
+        raise
+    except Exception:
+        return
+
+
+class Lock(Block):
+    """A lock for `with`, `async with`, or each call of a function that it decorates. See `Client.lock`."""
+
+    def __init__(self, service: LockService, names: Sequence[str], options: Options) -> None:
+        super().__init__(service, names)
+        self._options = options
+
+    def acquire(self) -> Lease:
+        """Waits for the lock, and returns a lease that the caller has to keep and release. Prefer `with`."""
+        return Acquisition(self._service, self._names, self._options, is_block=False).run()
+
+    def _has_failed(self, lease: Lease, error: Raised) -> bool:
+        """A job has succeeded only if its work returned, and was not told to stop."""
+        if self._options.once is None:
+            return super()._has_failed(lease, error)
+        return error is not None or lease._was_interrupted()
+
+    def __enter__(self) -> Lease:
+        self._prepare()
+        return self._begin(Acquisition(self._service, self._names, self._options).run())
+
+    async def __aenter__(self) -> Lease:
+        await self._prepare_async()
+        acquisition = Acquisition(self._service, self._names, self._options)
+        try:
+            lease = await wait_in_thread(acquisition.run)
+        except BaseException:
+            acquisition.cancel()
+            raise
+        self._watch = Watch(lease, self._options.ttl)
+        return self._begin(lease)
+
+    async def __aexit__(self, kind: Kind, error: Raised, trace: Trace) -> None:
+        if self._watch.end():
+            # The task was cancelled because the lock was lost.
+            lease = self._end()
+            await wait_in_thread(lambda: self._finish(lease, lease._loss()))
+            raise lease._loss() from None
+        await super().__aexit__(kind, error, trace)
+
+    def __call__(self, function: Function) -> Function:
+        """Decorates a function, async or not. The name may have its arguments: "billing:{customer}"."""
+        lock = self._for_calls_of(function)
+
+        @functools.wraps(function)
+        def call(*arguments: Any, **options: Any) -> Any:
+            with lock(arguments, options):
+                return function(*arguments, **options)
+
+        @functools.wraps(function)
+        async def call_async(*arguments: Any, **options: Any) -> Any:
+            async with lock(arguments, options):
+                return await function(*arguments, **options)
+
+        return cast(Function, call_async if inspect.iscoroutinefunction(function) else call)
+
+    def _for_calls_of(
+        self, function: Callable[..., Any]
+    ) -> Callable[[Sequence[Any], Mapping[str, Any]], Lock]:
+        """Returns a function from the arguments of a call to its lock."""
+        signature, title = inspect.signature(function), getattr(function, "__name__", "the function")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"{title} is a generator: use `with` inside it, or it runs without the lock")
+        for _, field, _, _ in string.Formatter().parse(self.name):
+            argument = re.split(r"[.\[]", field or "")[0]
+            if field is not None and argument not in signature.parameters:
+                raise TypeError(
+                    f"{title} has no argument {argument!r}, which the lock's name {self.name!r} has"
+                )
+
+        def lock(arguments: Sequence[Any], options: Mapping[str, Any]) -> Lock:
+            bound = signature.bind(*arguments, **options)
+            bound.apply_defaults()
+            return Lock(
+                self._service, [name.format(**bound.arguments) for name in self._names], self._options
+            )
+
+        return lock
+
+
+class Taken(Block):
+    """The lease of a lock that another service keeps. Made by `Client.take`, for `with` and `async with`."""
+
+    _service: Postgres
+
+    def __init__(
+        self, service: Postgres, name: str, renew: Callable[[], Any] | None, number: int | None
+    ) -> None:
+        super().__init__(service, [name])
+        self._renew, self._number = renew, number
+
+    def _take(self, prepared: Parameters, caller: object) -> Lease | None:
+        token = take(self._service, prepared)
+        if token is None:
+            return None
+        # A thread cannot await `renew`. After a restart, the token then counts for as long as it is current.
+        renew = (lambda: None) if inspect.iscoroutinefunction(self._renew) else self._renew
+        grant = ExternalGrant(self._service, self.name, token, renew)
+        grant.caller = caller
+        return Lease({self.name: token}, grant)
+
+    def __enter__(self) -> Lease:
+        self._prepare()
+        lease, caller = None, current()
+        while lease is None:
+            prepared = prepare_take(self._service, self.name, self._number, caller)
+            if self._renew:
+                self._renew()  # In this thread: redis-py keeps the token of a lock for each thread.
+            lease = self._take(prepared, caller)
+        return self._begin(lease)
+
+    async def __aenter__(self) -> Lease:
+        await self._prepare_async()
+        lease, caller = None, current()
+        while lease is None:
+            prepared = await wait_in_thread(
+                lambda: prepare_take(self._service, self.name, self._number, caller)
+            )
+            await self._renew_async()
+            lease = await wait_in_thread(functools.partial(self._take, prepared, caller))
+        return self._begin(lease)
+
+    async def _renew_async(self) -> None:
+        if inspect.isawaitable(renewed := self._renew and self._renew()):
+            try:
+                await asyncio.wait_for(renewed, REQUEST_TIMEOUT)
+            except asyncio.TimeoutError as error:
+                raise NoAnswer(
+                    f'`renew` of the lock "{self.name}" has timed out: check its lock service'
+                ) from error
+
+
+class Adopted(Block):
+    """The lease of another process. Made by `Client.adopt`, for `with` and `async with`."""
+
+    _service: Postgres
+
+    def __init__(self, service: Postgres, name: str, token: str) -> None:
+        super().__init__(service, [name])
+        if not isinstance(token, str):
+            raise TypeError(f"a token is a string, not {type(token).__name__}")
+        self._token = Token(token.strip())
+        if not is_token(self._token):
+            raise ValueError(
+                "this is no token: pass `lease.token` as it is, a number, a hyphen and 32 hex digits"
+            )
+
+    def __enter__(self) -> Lease:
+        self._require_unused()
+        return self._begin(Lease({self.name: self._token}, AdoptedGrant(self._service.database)))
+
+    async def __aenter__(self) -> Lease:
+        return self.__enter__()
+
+    async def __aexit__(self, kind: Kind, error: Raised, trace: Trace) -> None:
+        if error is None:  # Nothing blocks.
+            return self.__exit__(kind, error, trace)
+        await super().__aexit__(kind, error, trace)

@@ -1,0 +1,197 @@
+"""The client: it checks the program's arguments, and makes the blocks."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import os
+import weakref
+from collections.abc import Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
+
+from .._connection.connection import BlockingConnection, connect_to
+from .._service.database import Database
+from .._service.postgres import Postgres
+from .._service.service import LockService
+from . import jobs
+from .blocks import Adopted, Lock, Taken
+from .jobs import Once
+from .options import Seconds, lock_options, positive_seconds, require_job_options
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from sqlalchemy import Engine
+    from sqlalchemy.ext.asyncio import AsyncEngine
+
+    class DjangoConnection(Protocol):
+        """`django.db.connection`, or one of `django.db.connections`."""
+
+        alias: str
+        settings_dict: dict[str, Any]
+
+    Source = str | Callable[[], Any] | Engine | AsyncEngine | DjangoConnection
+
+Result = TypeVar("Result")
+Arguments = ParamSpec("Arguments")
+Later = Coroutine[Any, Any, Result]
+
+_services: weakref.WeakValueDictionary[Database, Postgres] = weakref.WeakValueDictionary()
+
+
+class OnceDecorator(Protocol):
+    @overload
+    def __call__(  # type: ignore[overload-overlap]
+        self, function: Callable[Arguments, Later[Result]]
+    ) -> Callable[Arguments, Later[Once[Result]]]: ...
+
+    @overload
+    def __call__(self, function: Callable[Arguments, Result]) -> Callable[Arguments, Once[Result]]: ...
+
+
+class Client:
+    """Gives out locks for `database`, which `python -m fencegate migrate` has prepared.
+
+    database: SQLAlchemy's engine or Django's `connection`. While a thread or task holds a lock, its writes
+        through them are refused if the lock was lost. Or a URL, or a function that returns a new connection:
+        then each transaction needs `lease.enter`.
+    gateway: the URL of a gateway that grants the leases, from etcd for example, or a list of such URLs.
+    api_key: for the gateway. By default, the variable FENCEGATE_API_KEY.
+    ssl: the file with the certificate of the gateway's authority, or an SSLContext.
+
+    Create one client per process or module. It connects at its first lock, and again after a fork.
+    """
+
+    def __init__(
+        self,
+        database: Source | None = None,
+        *,
+        gateway: str | Sequence[str] | None = None,
+        api_key: str | None = None,
+        ssl: str | os.PathLike[str] | SSLContext | None = None,
+    ) -> None:
+        self._service: LockService
+        self._postgres: Postgres | None
+        if gateway is None:
+            if api_key is not None or ssl is not None:
+                raise TypeError("api_key and ssl are for a gateway: pass gateway=URL, too")
+            self._service = self._postgres = _postgres(_database(database))
+        else:
+            from .._service.gateway import Gateway
+
+            guarded = None if database is None else _database(database)
+            self._service = Gateway(guarded, gateway, api_key, ssl)
+            self._postgres = _postgres(guarded) if guarded else None
+
+    def close(self) -> None:
+        """Closes the client's idle connections. The next lock opens new ones."""
+        self._service.close()
+
+    def lock(
+        self,
+        name: str,
+        *others: str,
+        ttl: Seconds = 30,
+        wait: Seconds | None = None,
+        label: object = None,
+        limit: int | None = None,
+        once: Seconds | None = None,
+        max_hold: Seconds | None = None,
+    ) -> Lock:
+        """A lock for `with`, `async with`, or as a decorator. With several names, all of these locks or none.
+
+        ttl: how long the lock outlives a process that stalls or dies. It is renewed while it is held.
+        wait: how long to wait for another holder before LockHeld is raised. By default, forever.
+        label: shown to operators. By default the program, the host and the process.
+        limit: lets this many clients hold the lock, each in a slot of its own.
+        once: no client gets the lock again within this time from its acquisition.
+        max_hold: after this time, the lock is no longer renewed.
+        """
+        options = lock_options(ttl, wait, label, limit, once, max_hold)
+        if limit is not None and (others or once is not None):
+            raise ValueError("limit works with one name, and without once")
+        return Lock(self._service, (name, *others), options)
+
+    def take(self, name: str, *, renew: Callable[[], Any] | None = None, number: int | None = None) -> Taken:
+        """Makes the database refuse the earlier holders of a lock that this program holds elsewhere.
+
+        renew: renews that lock, or raises an error if it is lost: `lock.reacquire` for redis-py. It may be a
+            coroutine function.
+        number: the lock's own rising number, such as a czxid of ZooKeeper. It becomes the token's.
+        """
+        if renew is None and number is None:
+            raise TypeError(
+                "take needs renew or number: without both, a late call would replace a newer holder"
+            )
+        if number is not None and (isinstance(number, bool) or not isinstance(number, int) or number < 1):
+            raise ValueError(f"number is a whole number above 0, not {number!r}")
+        return Taken(self._require_database("take"), name, renew, number)
+
+    def adopt(self, name: str, token: str) -> Adopted:
+        """Guards a block by the lease of another process. It neither renews nor releases that lease.
+
+        token: its `lease.token`, also that of several locks.
+        """
+        return Adopted(self._require_database("adopt"), name, token)
+
+    @overload
+    def once(self, name: str, period: Seconds, **options: Any) -> OnceDecorator: ...
+
+    @overload
+    def once(
+        self, name: str, period: Seconds, work: Callable[..., Later[Result]], **options: Any
+    ) -> Later[Once[Result]]: ...
+
+    @overload
+    def once(
+        self, name: str, period: Seconds, work: Callable[..., Result], **options: Any
+    ) -> Once[Result]: ...
+
+    def once(self, name: str, period: Seconds, work: Any = None, **options: Any) -> Any:
+        """Runs `work` under the lock, unless a client has begun to within `period`. It never waits.
+
+        Without `work`, it is a decorator. Await the call if `work` is async. `work` gets the lease if it has
+        a parameter. `options` are ttl, label and max_hold.
+        """
+        require_job_options("once", options)
+        lock = self.lock(name, wait=0, once=positive_seconds("period", period), **options)
+        if work is None:
+            return functools.partial(jobs.decorate_once, lock)
+        run = jobs.once_async if inspect.iscoroutinefunction(work) else jobs.once
+        return run(lock, jobs.taking_lease(work))
+
+    def lead(self, name: str, work: Callable[..., Result], **options: Any) -> Result:
+        """Waits for the lock, and runs `work(lease)`. After a loss or a failed connection, it begins again.
+
+        It returns when `work` does, with the lock still held. Plain work has to end once `lease.lost` is
+        true. Async work is cancelled then; await the call. `options` are ttl, label and max_hold.
+        """
+        require_job_options("lead", options)
+        run: Any = jobs.lead_async if inspect.iscoroutinefunction(work) else jobs.lead
+        return run(self.lock(name, **options), jobs.taking_lease(work))  # type: ignore[no-any-return]
+
+    def _require_database(self, method: str) -> Postgres:
+        if self._postgres is None:
+            raise TypeError(f"{method} needs a database: Client(engine, gateway=URL)")
+        return self._postgres
+
+
+def _postgres(database: Database) -> Postgres:
+    """The clients of an engine or of a Django alias share one renewer."""
+    return _services.setdefault(database, Postgres(database))
+
+
+def _database(database: Any) -> Database:
+    if hasattr(database, "dialect"):
+        from .sqlalchemy import guard_engine
+
+        return guard_engine(database)
+    if hasattr(database, "settings_dict"):
+        from .django import guard_alias
+
+        return guard_alias(database.alias)
+    connect = connect_to(database) if isinstance(database, str) else database
+    if callable(connect):
+        return Database(lambda: BlockingConnection(connect()))
+    kind = type(database).__name__
+    raise TypeError(f"pass a URL, an engine, Django's connection, or a function that connects, not {kind}")

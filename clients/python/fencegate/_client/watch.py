@@ -1,0 +1,32 @@
+from __future__ import annotations
+
+import asyncio
+
+from .._lease.lease import Lease
+
+
+class Watch:
+    """Cancels the present task when its lease is lost, as asyncio.timeout does after its time."""
+
+    def __init__(self, lease: Lease, ttl: float) -> None:
+        self._interval = min(0.25, ttl / 10)
+        self._lease, self._task, self._has_cancelled = lease, asyncio.current_task(), False
+        self._look_later()
+
+    def _look_later(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(self._interval, self._look)
+
+    def _look(self) -> None:
+        if self._lease.lost and self._task:
+            self._has_cancelled = True
+            self._task.cancel()
+        else:
+            self._look_later()
+
+    def end(self) -> bool:
+        """Returns whether the task was cancelled for this reason, and for no other."""
+        self._timer.cancel()
+        if not self._has_cancelled:
+            return False
+        uncancel = getattr(self._task, "uncancel", None)  # Since Python 3.11
+        return uncancel is None or uncancel() == 0

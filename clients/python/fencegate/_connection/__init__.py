@@ -1,0 +1,1 @@
+"""The client's own connections to Postgres and to gateways."""

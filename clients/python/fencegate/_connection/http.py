@@ -1,0 +1,212 @@
+"""Requests to one of several gateways, with the standard library alone."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import socket
+import ssl
+import urllib.parse
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from .._lease.errors import Error, NoAnswer
+from .connection import Secret
+
+CONNECT_TIMEOUT = 5.0
+MAX_ANSWER_BYTES = 1 << 20
+MAX_IDLE_CONNECTIONS = 4
+MAX_REDIRECTS = 3
+
+
+class Address(NamedTuple):
+    is_https: bool
+    host: str
+    port: int
+    path: str
+
+    def __str__(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{'https' if self.is_https else 'http'}://{host}:{self.port}"
+
+
+def parse_address(url: str) -> Address:
+    """The message of its error leaves the URL out, which may have a password."""
+    with suppress(ValueError, AttributeError):
+        parts = urllib.parse.urlsplit(url.strip())
+        if parts.scheme in ("http", "https") and parts.hostname and "@" not in parts.netloc:
+            is_https = parts.scheme == "https"
+            return Address(
+                is_https, parts.hostname, parts.port or (443 if is_https else 80), parts.path.rstrip("/")
+            )
+    raise ValueError("this is no address of a gateway: write https://HOST:PORT, and pass a key as api_key")
+
+
+def tls_context(trusted: str | os.PathLike[str] | ssl.SSLContext | None) -> ssl.SSLContext:
+    if isinstance(trusted, ssl.SSLContext):
+        return trusted
+    try:
+        return ssl.create_default_context(cafile=None if trusted is None else os.fspath(trusted))
+    except (OSError, TypeError) as error:
+        raise ValueError(f"ssl is an SSLContext, or a file with certificates in PEM: {error}") from None
+
+
+@dataclass(repr=False)
+class Answer:
+    status: int
+    body: dict[str, Any]
+    retry_after: float | None
+    location: str | None
+
+    @property
+    def problem(self) -> str:
+        return str(self.body.get("type", "")).removeprefix("urn:fencegate:problem:")
+
+    @property
+    def is_retryable(self) -> bool:
+        """Without problem details, the answer is a proxy's. Requests for leases are safe to repeat."""
+        return self.body.get("retryable") is True or self.status in (502, 503, 504)
+
+    def error(self) -> Error:
+        detail = self.body.get("detail") or "check its URL"
+        kind = NoAnswer if self.is_retryable else Error
+        return kind(f"the gateway answered {self.status} {self.problem}".rstrip() + f": {detail}")
+
+
+class Transport:
+    """Keeps a few connections open, and moves on to the next gateway after a failure."""
+
+    def __init__(self, addresses: Sequence[Address], key: Secret | None, tls: ssl.SSLContext | None) -> None:
+        self._addresses, self._key, self._tls = addresses, key, tls
+        self._place = 0
+        self._idle: list[tuple[Address, http.client.HTTPConnection]] = []
+
+    def request(
+        self,
+        method: str,
+        path: str,
+        timeout: float,
+        *,
+        token: str | None = None,
+        body: Mapping[str, object] | None = None,
+        on_send: Callable[[Callable[[], None]], None] | None = None,
+    ) -> Answer:
+        """Raises NoAnswer if there is none. `on_send` gets a function that ends the wait for the answer."""
+        headers = {"Content-Type": "application/json"} if body else {}
+        if token:
+            headers["Fencing-Token"] = Secret(token)
+        if self._key:
+            headers["Authorization"] = Secret(f"Bearer {self._key}")
+        place = self._place
+        address, content = self._addresses[place], body and Secret(json.dumps(body))
+        try:
+            for _ in range(MAX_REDIRECTS + 1):
+                answer = self._send(
+                    address, (method, address.path + path, content, headers), timeout, on_send
+                )
+                if answer.status != 307:
+                    break
+                address = _redirected(address, answer.location or "", path)
+        except ssl.SSLCertVerificationError as error:
+            remedy = "pass the certificate of its authority as `ssl`"
+            raise Error(
+                f"the gateway at {address} is not trusted, {error.verify_message}: {remedy}"
+            ) from None
+        except (OSError, http.client.HTTPException) as error:
+            self._place = (place + 1) % len(self._addresses)
+            self.close()
+            raise NoAnswer(f"the gateway at {address} does not answer: {error}") from None
+        if answer.status >= 500:
+            self._place = (place + 1) % len(self._addresses)
+        return answer
+
+    def close(self) -> None:
+        with suppress(IndexError):
+            while True:
+                self._idle.pop()[1].close()
+
+    def _send(
+        self,
+        address: Address,
+        request: tuple[str, str, Any, dict[str, str]],
+        timeout: float,
+        on_send: Callable[[Callable[[], None]], None] | None,
+    ) -> Answer:
+        connection = self._reuse(address) or self._connect(address, timeout)
+        try:
+            connection.sock.settimeout(timeout)
+            if on_send:
+                on_send(lambda: _cut(connection.sock))
+            connection.request(*request)
+            response = connection.getresponse()
+            content = response.read(MAX_ANSWER_BYTES)
+        except BaseException:
+            connection.close()
+            raise
+        if response.isclosed() and not response.will_close and len(self._idle) < MAX_IDLE_CONNECTIONS:
+            self._idle.append((address, connection))
+        else:
+            connection.close()
+        pause = response.getheader("Retry-After", "")
+        retry_after = float(pause) if pause.isascii() and pause.isdigit() else None
+        return Answer(response.status, _object(content), retry_after, response.getheader("Location"))
+
+    def _reuse(self, address: Address) -> http.client.HTTPConnection | None:
+        with suppress(IndexError):
+            while True:
+                other, connection = self._idle.pop()
+                if other == address and _is_open(connection.sock):
+                    return connection
+                connection.close()
+        return None
+
+    def _connect(self, address: Address, timeout: float) -> http.client.HTTPConnection:
+        timeout = min(timeout, CONNECT_TIMEOUT)
+        connection = (
+            http.client.HTTPSConnection(address.host, address.port, timeout=timeout, context=self._tls)
+            if address.is_https
+            else http.client.HTTPConnection(address.host, address.port, timeout=timeout)
+        )
+        connection.connect()
+        return connection
+
+
+def _redirected(origin: Address, location: str, path: str) -> Address:
+    """With ZooKeeper, only the gateway that granted a lease can renew it. The token may go nowhere else."""
+    route = path.partition("?")[0]
+    with suppress(ValueError):
+        target = parse_address(location)
+        is_same_route = urllib.parse.unquote(target.path).endswith(urllib.parse.unquote(route))
+        if is_same_route and (target.is_https or not origin.is_https):
+            return target._replace(path=target.path[: target.path.rindex("/v1/fences/")])
+    raise Error(
+        f"the gateway at {origin} redirects to another path, or from https to http: check its settings"
+    )
+
+
+def _is_open(idle: socket.socket) -> bool:
+    """An idle connection has nothing to read, unless the server has closed it."""
+    try:
+        idle.settimeout(0)
+        idle.recv(1)
+    except OSError as error:
+        return isinstance(error, BlockingIOError | ssl.SSLWantReadError)
+    return False
+
+
+def _cut(connected: socket.socket | None) -> None:
+    if connected:
+        with suppress(OSError):
+            socket.socket.shutdown(
+                connected, socket.SHUT_RDWR
+            )  # Below TLS, whose state the reader still uses.
+
+
+def _object(content: bytes) -> dict[str, Any]:
+    with suppress(ValueError):
+        if isinstance(parsed := json.loads(content), dict):
+            return parsed
+    return {}

@@ -1,0 +1,107 @@
+"""A few connections with a limit. A connection that was interrupted or closed is never used again."""
+
+from __future__ import annotations
+
+import os
+import threading
+import weakref
+from collections.abc import Callable, Sequence
+from concurrent import futures
+
+from .._lease.errors import NoAnswer, lost_answer, sqlstate
+from .._threads import clock, in_thread
+from .connection import Connection, Parameters, Row
+
+# The least time for opening a connection, with TLS and authentication.
+MIN_CONNECT_TIMEOUT = 6.0
+
+
+class Pool:
+    def __init__(self, connect: Callable[[], Connection], limit: int) -> None:
+        self._connect = connect
+        self._slots = threading.Semaphore(limit)
+        self._idle: list[Connection] = []
+        self._answered = clock()
+        weakref.finalize(self, _close_all, self._idle, os.getpid()).atexit = False
+
+    def ask(self, sql: str, parameters: Parameters, timeout: float) -> Sequence[Row]:
+        """Waits for a connection as long as the requests ahead get answers."""
+        while not self._slots.acquire(timeout=timeout):
+            if clock() > self._answered + timeout:
+                raise NoAnswer(f"the database has answered no request for {timeout:.1f} seconds")
+        connection, is_intact = None, False
+        try:
+            connection = self._reuse() or open_connection(self._connect, timeout)
+            rows = connection.ask(sql, parameters, timeout)
+            is_intact = True
+            return rows
+        except Exception as error:
+            if lost_answer(error):
+                self.close()  # The others went the same way.
+            else:
+                is_intact = sqlstate(error) is not None and not needs_new_session(error)
+            raise
+        finally:
+            if connection and is_intact:
+                self._answered = clock()
+                self._idle.append(connection)
+            elif connection:
+                connection.close()
+            self._slots.release()
+
+    def close(self) -> None:
+        """Closes the idle connections."""
+        _close_all(self._idle, os.getpid())
+
+    def _reuse(self) -> Connection | None:
+        while connection := _pop(self._idle):
+            if connection.is_usable():
+                return connection
+            connection.close()
+        return None
+
+
+def needs_new_session(error: BaseException) -> bool:
+    """Whether the session has other settings or prepared statements than the connection has found."""
+    return sqlstate(error) in ("25000", "25006", "40001", "57014", "42P05")
+
+
+def open_connection(connect: Callable[[], Connection], timeout: float) -> Connection:
+    """Connects in another thread, because the program's way to connect may have no timeout."""
+    timeout = max(timeout, MIN_CONNECT_TIMEOUT)
+    opened: futures.Future[Connection] = futures.Future()
+
+    def run() -> None:
+        connection = None
+        try:
+            connection = connect()
+            connection.configure(timeout)
+            opened.set_result(connection)
+        except BaseException as error:
+            if connection:
+                connection.close()
+            opened.set_exception(error)
+
+    try:
+        in_thread(run)
+    except RuntimeError:  # The interpreter exits.
+        run()
+    try:
+        if not futures.wait([opened], timeout).done:
+            raise NoAnswer(f"could not connect to the database within {timeout:.1f} seconds")
+    except BaseException:
+        opened.add_done_callback(lambda late: None if late.exception() else late.result().close())
+        raise
+    return opened.result()
+
+
+def _pop(idle: list[Connection]) -> Connection | None:
+    try:
+        return idle.pop()
+    except IndexError:
+        return None
+
+
+def _close_all(idle: list[Connection], process: int) -> None:
+    while process == os.getpid() and (connection := _pop(idle)):
+        connection.close()

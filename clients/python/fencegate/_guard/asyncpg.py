@@ -1,0 +1,133 @@
+"""Hooks the guard into asyncpg, by wrapping the methods that send a statement."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import asyncpg
+from asyncpg.cursor import BaseCursor
+from asyncpg.prepared_stmt import PreparedStatement
+
+from .._drivers import unwrap
+from .guard import MARK, Guard, GuardedStore, Text, sessions
+from .methods import Method, replace_method
+
+_execute, _fetchval = unwrap(asyncpg.Connection.execute), unwrap(asyncpg.Connection.fetchval)
+_prepare, _fetchval_prepared = unwrap(asyncpg.Connection.prepare), unwrap(PreparedStatement.fetchval)
+
+# Whether the connections of a database send the text of an unnamed statement with each execution.
+_parses_again: weakref.WeakKeyDictionary[GuardedStore, bool] = weakref.WeakKeyDictionary()
+# The unnamed statements of each open connection.
+_statements: dict[Any, dict[str, Any]] = {}
+
+
+def hook(connection: Any) -> None:
+    """The import of this file has hooked all connections."""
+
+
+def new_mutex(connection: Any) -> None:
+    """There is none: asyncpg refuses a statement while another one runs."""
+
+
+class AsyncpgGuard(Guard):
+    is_async = True
+
+    async def execute(self, sql: str, *parameters: object) -> Any:
+        if not sql.startswith("select"):
+            return await _execute(self.connection, sql)
+        sql %= tuple(f"${number + 1}" for number in range(len(parameters)))
+        if statement := _statements.get(self.connection, {}).get(sql):
+            return await _fetchval_prepared(statement, *parameters)
+        if not await self._is_pooled():
+            return await _fetchval(self.connection, sql, *parameters)
+        # Behind a pooler, a prepared statement lasts for one transaction.
+        is_alone = not self.is_in_transaction()
+        try:
+            if is_alone:
+                await _execute(self.connection, "begin")
+            return await _fetchval_prepared(await self._prepare_unnamed(sql), *parameters)
+        finally:
+            if is_alone:
+                await _execute(self.connection, "commit")
+
+    async def _prepare_unnamed(self, sql: str) -> Any:
+        """Keeps the statement if it can run on any session of the pooler, which saves a round trip.
+
+        It can with `statement_cache_size=0`, the setting that asyncpg recommends for poolers. No public
+        attribute tells the setting. So the guard tries whether an unnamed statement outlasts the next one.
+        """
+        connection, store = self.connection, self.session.store
+        if store not in _parses_again:
+            first = await _prepare(connection, "select true", name="")
+            await _prepare(connection, "select false", name="")
+            _parses_again[store] = await _fetchval_prepared(first)
+        statement = await _prepare(connection, sql, name="")
+        if _parses_again[store]:
+            connection.add_termination_listener(_forget_statements)
+            _statements.setdefault(connection, {})[sql] = statement
+        return statement
+
+    async def _is_pooled(self) -> bool:
+        if self.session.is_pooled is None:
+            status = await _execute(self.connection, f"select where pg_backend_pid() = {self.process_id()}")
+            self.session.is_pooled = status == "SELECT 0"
+        return self.session.is_pooled
+
+    async def close(self) -> None:
+        self.connection.terminate()
+
+    def is_in_transaction(self) -> bool:
+        return not self.connection.is_closed() and self.connection.is_in_transaction()
+
+    def is_marked(self) -> bool:
+        return not self.connection.is_closed() and getattr(self.connection.get_settings(), MARK, "") == "on"
+
+    def process_id(self) -> int:
+        return int(self.connection.get_server_pid())
+
+
+def _forget_statements(connection: Any) -> None:
+    _statements.pop(connection, None)
+
+
+def _guard_method(name: str) -> Callable[[Method], Method]:
+    # The others use up their input.
+    is_repeatable = name in ("execute", "fetch", "fetchrow", "fetchval")
+
+    def guard_method(original: Method) -> Method:
+        async def method(sender: Any, *arguments: Any, **options: Any) -> Any:
+            connection = getattr(sender, "_connection", sender)
+            session = sessions.get(connection)
+            if session is None:
+                return await original(sender, *arguments, **options)
+
+            def text() -> Text:
+                if name.startswith("copy"):
+                    return "copy"
+                if sender is not connection:
+                    return str(sender._query)
+                return arguments[0] if arguments else options.get("query", options.get("command"))
+
+            guard = AsyncpgGuard(connection, session)
+            if is_repeatable:
+                return await guard.run(text, lambda: original(sender, *arguments, **options))
+            async with guard.guarding(text):
+                return await original(sender, *arguments, **options)
+
+        return method
+
+    return guard_method
+
+
+_QUERIES = ["fetch", "fetchrow", "fetchval", "fetchmany", "executemany"]
+_COPIES = ["copy_from_table", "copy_from_query", "copy_to_table", "copy_records_to_table"]
+for _class, _names in (
+    (asyncpg.Connection, ["execute", *_QUERIES, *_COPIES]),
+    (PreparedStatement, _QUERIES),
+    (BaseCursor, ["_bind", "_bind_exec"]),
+):
+    for _name in _names:
+        if _name != "fetchmany" or hasattr(_class, _name):  # Since asyncpg 0.30
+            replace_method(_class, _name, _guard_method(_name))

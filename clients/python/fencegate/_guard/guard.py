@@ -1,0 +1,377 @@
+"""The guard: each statement on a connection of the program runs under the leases that its caller holds.
+
+    the statement                          what the guard does first
+    controls the transaction               nothing: `set transaction` and `lock` precede the first snapshot
+    is part of a transaction               enters the fences, once for that transaction
+    is in autocommit                       begins a transaction for it, and enters the fences
+    spans transactions, or allows none     lets the session enter the fences, until the statement ends
+
+The protocol is written once, as coroutines. With a blocking driver they never suspend: see `complete`.
+psycopg.py, psycopg2.py and asyncpg.py hook it into the drivers. pipeline.py saves round trips.
+"""
+
+from __future__ import annotations
+
+import weakref
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
+
+from .._lease.context import held
+from .._lease.enter import for_each
+from .._lease.errors import LeaseLost, logger, sqlstate
+from .._lease.grant import Store
+from .._lease.lease import Lease
+from .._threads import wait_in_thread
+from .methods import complete
+from .statement import Kind, Statement, classify
+
+Result = TypeVar("Result")
+Text = str | bytes | None
+# Fences, and their tokens.
+Tokens = tuple[list[str], list[str]]
+
+# Marks the transaction that has entered the fences. The setting has no effect on a running transaction, and
+# Postgres reports its changes to the driver. It reverts exactly when the token's lock is given up: at the end
+# of the transaction, or at a rollback to an earlier savepoint.
+MARK = "default_transaction_read_only"
+
+_TRY_ENTER = for_each(f"try_enter(fence, token) and set_config('{MARK}', 'on', true) = 'on'")
+_ENTER = for_each("enter(fence, token)")
+_ENTER_SESSION = for_each("enter_session(fence, token)")
+_LEAVE_SESSION = for_each("leave_session(fence, token)")
+_HAS_WRITTEN = "select pg_current_xact_id_if_assigned() is not null"
+_ABORT = "do $$ begin raise 'an earlier statement of this transaction failed'; end $$"
+
+_READ_ONLY = "25006"
+# The statement cannot run inside a transaction block, or has tried to commit.
+_NEEDS_AUTOCOMMIT = ("25001", "2D000")
+
+
+class GuardedStore(Store, Protocol):
+    """The database of a guarded connection, with what the application's framework knows."""
+
+    def is_guarded(self) -> bool: ...
+
+    def is_transaction_unknown(self) -> bool: ...
+
+
+@dataclass
+class Session:
+    """What the guard knows about a connection."""
+
+    store: GuardedStore
+    # Keeps the statements of other threads or tasks out of the guard's own transaction.
+    mutex: Any
+    # The fences and tokens of the leases that the marked transaction has entered.
+    entered: Sequence[Mapping[str, str]] = ()
+    is_pooled: bool | None = None
+
+
+sessions: weakref.WeakKeyDictionary[Any, Session] = weakref.WeakKeyDictionary()
+
+
+class Guard(ABC):
+    """The guard of one statement. Each driver has a subclass."""
+
+    is_async = False
+
+    def __init__(self, connection: Any, session: Session) -> None:
+        self.connection, self.session = connection, session
+        self._leases: Sequence[Lease] = ()
+        self._preamble = ""
+        # Whether the guard has begun a transaction for the statement.
+        self._has_begun = False
+        # Whether the session has adopted the tokens of an open transaction, along with its own.
+        self._has_copied_tokens = False
+
+    @abstractmethod
+    async def execute(self, sql: str, *parameters: object) -> Any:
+        """Runs a statement, whose parameters are written %s, past the guard. Returns its first value."""
+
+    @abstractmethod
+    async def close(self) -> None: ...
+
+    @abstractmethod
+    def is_in_transaction(self) -> bool: ...
+
+    @abstractmethod
+    def is_marked(self) -> bool:
+        """Whether the server has reported MARK as `on`."""
+
+    @abstractmethod
+    def process_id(self) -> int:
+        """The number that the handshake gave. A pooler makes one up."""
+
+    def is_autocommit(self) -> bool:
+        """Whether the next statement would be a transaction by itself."""
+        return not self.is_in_transaction()
+
+    def is_pipelined(self) -> bool:
+        """Whether statements are sent ahead. They share a transaction, and MARK may be outdated."""
+        return False
+
+    def has_driver_begun(self) -> bool:
+        """Whether the driver has begun a transaction of the application, along with the guard's `begin`."""
+        return False
+
+    async def begin_with(self, sql: str, *parameters: object) -> Any:
+        """Begins a transaction with this statement, and returns its first value."""
+        await self.execute("begin")
+        return await self.execute(sql, *parameters)
+
+    async def send_with_enter(self, tokens: Tokens, send: Callable[[], Awaitable[object]]) -> bool:
+        """Enters the fences and sends a plain statement, in one round trip. False if it has not run."""
+        return False
+
+    async def run(self, text: Callable[[], Text], send: Callable[[], Awaitable[Result]]) -> Result:
+        """Sends a statement under the guard. `send` may be called again, if the first try changed nothing."""
+        statement = await self._read(text)
+        if statement is None:
+            return await send()
+        if statement.is_plain and (results := await self._run_at_once(send)):
+            return results[0]
+        try:
+            async with self._guarding(statement):
+                return await send()
+        except Exception as error:
+            if not (self._owns_transaction() and sqlstate(error) in _NEEDS_AUTOCOMMIT):
+                raise
+        async with self._in_session():
+            return await send()
+
+    def run_blocking(self, text: Callable[[], Text], send: Callable[[], Result]) -> Result:
+        async def send_at_once() -> Result:
+            return send()
+
+        return complete(self.run(text, send_at_once))
+
+    @asynccontextmanager
+    async def guarding(self, text: Callable[[], Text]) -> AsyncIterator[None]:
+        """Guards the statement that the block sends."""
+        statement = await self._read(text)
+        if statement is None:
+            yield
+            return
+        async with self._guarding(statement):
+            yield
+
+    async def enter_before_commit(self) -> None:
+        """Guards the writes that the hooks have not seen."""
+        await self._read(lambda: "commit")
+        is_entered = all(lease.tokens in self.session.entered for lease in self._leases)
+        if not is_entered and await self.execute(_HAS_WRITTEN):
+            await self._enter()
+
+    async def _read(self, text: Callable[[], Text]) -> Statement | None:
+        """Finds the caller's leases of this database. Returns None if the statement needs no guard."""
+        leases, store = held(), self.session.store
+        if not leases or self.is_pipelined() or not (self.is_in_transaction() and self.is_marked()):
+            self.session.entered = ()
+        if not leases or not store.is_guarded():
+            return None
+        self._leases = [
+            lease
+            for lease in leases
+            if lease._store() is store or await self._call(store.is_same, lease._store())
+        ]
+        if not self._leases or (statement := classify(text())).kind is Kind.CONTROL:
+            return None
+        for lease in self._leases:
+            lease._note_transaction(self.connection)
+        self._preamble = statement.preamble
+        return statement
+
+    async def _run_at_once(self, send: Callable[[], Awaitable[Result]]) -> list[Result]:
+        """Returns the result in a list, or an empty one if the statement has to take the long way."""
+        results: list[Result] = []
+
+        async def keep_result() -> None:
+            results.append(await send())
+
+        # A refusal aborts the transaction, so only its first statement may share a round trip with `enter`.
+        if self.is_in_transaction() or any(lease._is_lost() for lease in self._leases):
+            return []
+        was_marked = self.is_marked()
+        if not await self.send_with_enter(_arrays(self._leases), keep_result):
+            return []
+        self._note_entered(was_marked)
+        return results
+
+    @asynccontextmanager
+    async def _guarding(self, statement: Statement) -> AsyncIterator[None]:
+        if statement.kind is Kind.SPANNING or (
+            statement.kind is Kind.PROCEDURE and self.is_autocommit() and await self._has_session()
+        ):
+            async with self._in_session():
+                yield
+        elif self.is_autocommit() and not self.is_pipelined():
+            async with self._in_transaction(statement):
+                yield
+        else:
+            try:
+                await self._enter()
+            except LeaseLost:
+                if self.session.store.is_transaction_unknown():
+                    await self.execute("rollback")  # So that the program can acquire the lock again at once.
+                raise
+            yield
+
+    async def _enter(self) -> None:
+        """Enters the fences in the present transaction, or raises LeaseLost."""
+        was_marked = self.is_marked()
+        if self._preamble and not (was_marked or self.is_autocommit()):
+            await self.execute(self._preamble)  # Entering takes the snapshot. The script repeats it.
+        for lease in self._leases:
+            if lease.tokens not in self.session.entered and not await self._try_enter(lease):
+                await self._enter_or_refuse(_ENTER, lease)
+        self._note_entered(was_marked)
+
+    def _note_entered(self, was_marked: bool) -> None:
+        # An older mark would outlast a rollback to a savepoint in between.
+        if not was_marked and not self.is_pipelined():
+            self.session.entered = [lease.tokens for lease in self._leases]
+
+    async def _try_enter(self, lease: Lease) -> bool:
+        """Raises no refusal, which would abort the transaction: after a restart, a renewal is the remedy."""
+        if lease._was_given_back():
+            return False
+        tokens = _arrays([lease])
+        if await self.execute(_TRY_ENTER, *tokens):
+            return True
+        return await self._call(lease._renew_after_restart) and bool(await self.execute(_TRY_ENTER, *tokens))
+
+    async def _enter_or_refuse(self, sql: str, lease: Lease) -> None:
+        """One fence after the other, so that a refusal tells which one it is."""
+        for fence, token in lease.tokens.items():
+            with lease._refusing(fence):
+                await self.execute(sql, [fence], [token])
+        if lease._was_given_back():
+            raise lease._loss()
+
+    @asynccontextmanager
+    async def _in_transaction(self, statement: Statement) -> AsyncIterator[None]:
+        """A transaction for one statement. A query under a stale token runs read-only."""
+        self._has_begun, stale = True, None
+        try:
+            if not await self._begin():
+                if statement.kind is Kind.QUERY and self._owns_transaction():
+                    stale = await self._first_stale()
+                else:
+                    await self._enter()
+            if stale:
+                await self.execute("commit; begin read only")
+            yield
+            # Postgres 15 writes large objects in a read-only transaction.
+            has_stale_write = stale and await self.execute(_HAS_WRITTEN)
+        except BaseException as error:
+            # As in autocommit, an error in the program undoes nothing. An aborted transaction rolls back.
+            with suppress(Exception):
+                await self._end("rollback" if stale else "commit")
+            if not (stale and sqlstate(error) == _READ_ONLY):
+                raise
+            await self._enter_or_refuse(_ENTER, stale)  # Names the cause.
+            raise stale._loss() from error
+        await self._end("rollback" if has_stale_write else "commit")
+        if stale and has_stale_write:
+            await self._enter_or_refuse(_ENTER, stale)
+            raise stale._loss()
+
+    async def _begin(self) -> bool:
+        """Begins a transaction. Returns whether it has entered all fences, too."""
+        if self._preamble or any(lease._is_lost() for lease in self._leases):
+            await self.execute("begin")
+            return False
+        was_marked = self.is_marked()
+        is_admitted = bool(await self.begin_with(_TRY_ENTER, *_arrays(self._leases)))
+        if is_admitted:
+            self._note_entered(was_marked)
+        return is_admitted
+
+    async def _first_stale(self) -> Lease | None:
+        for lease in self._leases:
+            if not await self._try_enter(lease):
+                return lease
+        return None
+
+    def _owns_transaction(self) -> bool:
+        return self._has_begun and not self.has_driver_begun()
+
+    async def _end(self, command: str) -> None:
+        try:
+            if self._owns_transaction():
+                await self.execute(command)
+        except BaseException as error:
+            # The transaction may still be open, and would swallow the later writes of the program.
+            if not sqlstate(error):
+                await self.close()
+            raise
+
+    async def _has_session(self) -> bool:
+        """Whether the session can enter fences. Behind a pooler, the next statement may get another one."""
+        question = "select pg_backend_pid() = %s and to_regproc('fencegate.enter_session') is not null"
+        return bool(await self.execute(question, self.process_id()))
+
+    @asynccontextmanager
+    async def _in_session(self) -> AsyncIterator[None]:
+        """The session holds the tokens' locks, so that a successor disconnects it."""
+        self._has_begun = False
+        await self._enter()
+        if not await self._has_session():
+            logger.warning(
+                "a statement that spans transactions is checked only at its start, and goes on if the lock "
+                "%r is lost: connect without a pooler, and run `python -m fencegate migrate` once",
+                self._leases[0].name,
+            )
+            yield
+            return
+        self._has_copied_tokens = self.is_in_transaction()
+        try:
+            for lease in self._leases:
+                await self._enter_or_refuse(_ENTER_SESSION, lease)
+            yield
+        except BaseException:
+            with suppress(Exception):
+                await self._leave_session()
+            raise
+        await self._leave_session()
+
+    async def _leave_session(self) -> None:
+        try:
+            try:
+                await self._leave()
+            except Exception as error:
+                if sqlstate(error) != "25P02":
+                    raise
+                # An aborted transaction runs nothing. The program gets another one to roll back.
+                await self.execute("rollback")
+                await self._leave()
+                await self.execute("begin")
+                with suppress(Exception):
+                    await self.execute(_ABORT)
+        except BaseException:
+            await self.close()  # Otherwise the lock could never be released.
+            raise
+
+    async def _leave(self) -> None:
+        self.session.entered = ()
+        was_open = self.is_in_transaction()
+        for lease in self._leases:
+            if was_open:  # The transaction takes over from the session.
+                await self.execute(_TRY_ENTER, *_arrays([lease]))
+            await self.execute(_LEAVE_SESSION, *_arrays([lease]))
+        if self._has_copied_tokens:
+            await self.execute("reset fencegate.token")
+        if self.is_in_transaction() and not was_open:  # The driver has begun it.
+            await self.execute("commit")
+
+    async def _call(self, function: Callable[..., Result], *arguments: Any) -> Result:
+        """Calls a function that blocks."""
+        return await wait_in_thread(lambda: function(*arguments)) if self.is_async else function(*arguments)
+
+
+def _arrays(leases: Sequence[Lease]) -> Tokens:
+    fences = [fence for lease in leases for fence in lease.tokens]
+    return fences, [token for lease in leases for token in lease.tokens.values()]

@@ -1,0 +1,38 @@
+"""Puts a connection of any driver under the guard."""
+
+from __future__ import annotations
+
+import functools
+import gc
+import importlib
+from types import ModuleType
+from typing import Any
+
+from .._drivers import unwrap
+from .._lease.context import held
+from .guard import GuardedStore, Session, sessions
+
+
+def guard_connection(connection: Any, store: GuardedStore) -> None:
+    """Guards all later statements on a connection of a driver."""
+    connection = unwrap(connection)
+    if driver := _driver(connection.__class__):
+        driver.hook(connection)
+        if connection not in sessions:
+            sessions.setdefault(connection, Session(store, driver.new_mutex(connection)))
+    elif held():
+        raise TypeError(f"cannot guard a {type(connection).__name__}: use psycopg, psycopg2 or asyncpg")
+
+
+@functools.lru_cache
+def _driver(kind: type) -> ModuleType | None:
+    """Imports the file for this class of connections, which hooks the guard into the driver."""
+    packages = {base.__module__.partition(".")[0] for base in kind.__mro__}
+    for driver in packages & {"psycopg", "psycopg2", "asyncpg"}:
+        return importlib.import_module(f".{driver}", __package__)
+    return None
+
+
+def instances(kind: type) -> list[Any]:
+    """Finds the objects of a class. No library lists the connections that the program has at present."""
+    return [referrer for referrer in gc.get_referrers(kind) if type(referrer) is kind]

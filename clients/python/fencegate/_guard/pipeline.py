@@ -1,0 +1,112 @@
+"""psycopg 3: `enter` and the first statement of a transaction share a pipeline, and so one round trip.
+
+The statement keeps its own text and cursor. After a refusal the server skips it, and nothing has changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Any
+
+import psycopg
+from psycopg.pq import TransactionStatus
+
+from .._drivers import tuple_cursor, unwrap
+from .._lease.errors import refusal_reason
+from .guard import MARK, Session
+
+_ENTER = f"""
+    select pg_backend_pid(), set_config('{MARK}', 'on', true), bool_and(fencegate.enter(fence, token))
+      from unnest(cast(%s as text[]), cast(%s as text[])) held(fence, token)"""
+
+# Older versions remember a preparation that has failed in a pipeline, until the next rollback.
+_FORGETS_FAILED_PREPARATIONS = tuple(map(int, psycopg.__version__.split(".")[:2])) >= (3, 3)
+
+
+class Pipeline:
+    """The round trip of one statement, on a connection that blocks or on an async one."""
+
+    def __init__(self, connection: Any, session: Session) -> None:
+        self._connection, self._session = connection, session
+        self._is_async = isinstance(connection, psycopg.AsyncConnection)
+        self._enter, self._control = tuple_cursor(connection), tuple_cursor(connection)
+        self._error: BaseException | None = None
+
+    async def send(self, tokens: tuple[list[str], list[str]], send: Callable[[], Awaitable[object]]) -> bool:
+        """Returns false if a token was refused."""
+        is_alone, is_direct = self._connection.autocommit, self._session.is_pooled is False
+        try:
+            with self._collecting():
+                async with self._pipeline():
+                    with self._collecting():
+                        # Without a transaction block, a deferred constraint would fail at the pipeline's
+                        # end, and psycopg could not leave the pipeline.
+                        if is_alone:
+                            await self._execute(self._control, "begin")
+                        await self._execute(self._enter, _ENTER, tokens, prepare=None if is_direct else False)
+                        await send()
+                        # psycopg ends with a Flush. After a commit, that can pin a pooler's connection.
+                        if is_alone and is_direct:
+                            await self._execute(self._control, "commit")
+        except BaseException:
+            with suppress(Exception):
+                await self._end()
+            raise
+        await self._end()
+        if self._error and not self._is_refused():
+            raise self._error
+        if self._error is None and self._session.is_pooled is None:
+            row = await self._call(self._enter.fetchone)
+            self._session.is_pooled = row[0] != self._connection.info.backend_pid
+        return self._error is None
+
+    async def _end(self) -> None:
+        """Leaves the connection as the statement alone would have left it."""
+        connection = self._connection
+        status = connection.info.transaction_status
+        if status == TransactionStatus.ACTIVE or (
+            connection.pgconn.pipeline_status and not connection.closed
+        ):
+            # A signal's handler has raised an error, which psycopg's failure to leave the pipeline hides.
+            self._error = self._error and (self._error.__context__ or self._error)
+            connection.pgconn.finish()
+        elif self._is_refused():
+            await self._call(connection.rollback)
+        elif connection.autocommit and status in (TransactionStatus.INTRANS, TransactionStatus.INERROR):
+            # A commit also ends an aborted transaction. After a rollback, psycopg sends `deallocate all`.
+            is_commit = status == TransactionStatus.INTRANS or _FORGETS_FAILED_PREPARATIONS
+            try:
+                await self._call(connection.commit if is_commit else connection.rollback)
+            finally:
+                # An open transaction would swallow the later writes of the application.
+                if connection.info.transaction_status != TransactionStatus.IDLE:
+                    connection.pgconn.finish()
+
+    def _is_refused(self) -> bool:
+        """A protected table raises the same codes, but only after `enter` has returned."""
+        return refusal_reason(self._error) is not None and self._enter.pgresult is None
+
+    @contextmanager
+    def _collecting(self) -> Iterator[None]:
+        """Keeps the first error. It arrives in the pipeline or at its end, and others may follow from it."""
+        try:
+            yield
+        except psycopg.Error as error:
+            self._error = self._error or error
+
+    @asynccontextmanager
+    async def _pipeline(self) -> AsyncIterator[None]:
+        if self._is_async:
+            async with self._connection.pipeline():
+                yield
+        else:
+            with self._connection.pipeline():
+                yield
+
+    async def _execute(self, cursor: Any, *arguments: object, prepare: bool | None = False) -> None:
+        await self._call(unwrap(type(cursor).execute), cursor, *arguments, prepare=prepare)
+
+    async def _call(self, method: Callable[..., Any], *arguments: object, **options: object) -> Any:
+        result = method(*arguments, **options)
+        return await result if self._is_async else result

@@ -1,0 +1,199 @@
+"""Hooks the guard into psycopg 3.
+
+It wraps the methods of the cursor classes, because a program can make a cursor without asking its
+connection. On connections that are not guarded, they call the original at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import aclosing, asynccontextmanager, contextmanager
+from typing import Any
+
+import psycopg
+from psycopg import sql
+from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
+
+from .._drivers import unwrap
+from .guard import MARK, Guard, Text, Tokens, sessions
+from .methods import Method, blocking, replace_method
+from .pipeline import Pipeline
+
+# Datadog replaces these two classes by proxies.
+_Cursor, _AsyncCursor = unwrap(psycopg.Cursor), unwrap(psycopg.AsyncCursor)
+_execute, _execute_async = unwrap(_Cursor.execute), unwrap(_AsyncCursor.execute)
+_HAS_PIPELINE = psycopg.Pipeline.is_supported()
+
+
+def hook(connection: Any) -> None:
+    """The import of this file has hooked all connections."""
+
+
+def new_mutex(connection: Any) -> object:
+    return asyncio.Lock() if isinstance(connection, psycopg.AsyncConnection) else threading.RLock()
+
+
+class PsycopgGuard(Guard):
+    async def execute(self, sql: Any, *parameters: object) -> Any:
+        with _Cursor(self.connection, row_factory=tuple_row) as cursor:
+            _execute(cursor, sql, parameters or None, prepare=None if parameters else False)
+            return cursor.fetchall()[0][0] if sql.startswith("select") else None
+
+    async def send_with_enter(self, tokens: Tokens, send: Callable[[], Awaitable[object]]) -> bool:
+        return _HAS_PIPELINE and await Pipeline(self.connection, self.session).send(tokens, send)
+
+    async def close(self) -> None:
+        self.connection.pgconn.finish()
+
+    def is_in_transaction(self) -> bool:
+        return self.is_pipelined() or self.connection.pgconn.transaction_status != TransactionStatus.IDLE
+
+    def is_autocommit(self) -> bool:
+        return self.connection.autocommit and (self.is_pipelined() or not self.is_in_transaction())
+
+    def is_pipelined(self) -> bool:
+        return bool(self.connection.pgconn.pipeline_status)
+
+    def is_marked(self) -> bool:
+        return not self.connection.closed and self.connection.pgconn.parameter_status(MARK.encode()) == b"on"
+
+    def process_id(self) -> int:
+        return int(self.connection.pgconn.backend_pid)
+
+
+class AsyncPsycopgGuard(PsycopgGuard):
+    is_async = True
+
+    async def execute(self, sql: Any, *parameters: object) -> Any:
+        async with _AsyncCursor(self.connection, row_factory=tuple_row) as cursor:
+            await _execute_async(cursor, sql, parameters or None, prepare=None if parameters else False)
+            return (await cursor.fetchall())[0][0] if sql.startswith("select") else None
+
+
+def _text(cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Text:
+    if isinstance(cursor, psycopg.ServerCursor | psycopg.AsyncServerCursor):
+        return "declare"
+    query = arguments[0] if arguments else options.get("query", options.get("statement"))
+    if isinstance(query, str | bytes):
+        return query
+    if isinstance(query, sql.Composable):
+        return query.as_string(cursor)
+    # A template string. Older versions of psycopg know none.
+    return sql.as_string(query, cursor) if hasattr(query, "interpolations") else None
+
+
+@contextmanager
+def _guarding(cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Iterator[None]:
+    session = sessions.get(cursor.connection)
+    if session is None:
+        yield
+        return
+    guard = PsycopgGuard(cursor.connection, session)
+    with session.mutex, blocking(guard.guarding(lambda: _text(cursor, arguments, options))):
+        yield
+
+
+@asynccontextmanager
+async def _guarding_async(
+    cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]
+) -> AsyncIterator[None]:
+    session = sessions.get(cursor.connection)
+    if session is None:
+        yield
+        return
+    guard = AsyncPsycopgGuard(cursor.connection, session)
+    async with session.mutex, guard.guarding(lambda: _text(cursor, arguments, options)):
+        yield
+
+
+def _guard_execute(original: Method) -> Method:
+    def execute(cursor: Any, *arguments: Any, **options: Any) -> Any:
+        session = sessions.get(cursor.connection)
+        if session is None or cursor.closed:
+            return original(cursor, *arguments, **options)
+        with session.mutex:
+            return PsycopgGuard(cursor.connection, session).run_blocking(
+                lambda: _text(cursor, arguments, options), lambda: original(cursor, *arguments, **options)
+            )
+
+    return execute
+
+
+def _guard_execute_async(original: Method) -> Method:
+    async def execute(cursor: Any, *arguments: Any, **options: Any) -> Any:
+        session = sessions.get(cursor.connection)
+        if session is None or cursor.closed:
+            return await original(cursor, *arguments, **options)
+        async with session.mutex:
+            return await AsyncPsycopgGuard(cursor.connection, session).run(
+                lambda: _text(cursor, arguments, options), lambda: original(cursor, *arguments, **options)
+            )
+
+    return execute
+
+
+# The others cannot be repeated: they use up their input, or have given rows to the program.
+def _guard_executemany(original: Method) -> Method:
+    def executemany(cursor: Any, *arguments: Any, **options: Any) -> Any:
+        with _guarding(cursor, arguments, options):
+            return original(cursor, *arguments, **options)
+
+    return executemany
+
+
+def _guard_executemany_async(original: Method) -> Method:
+    async def executemany(cursor: Any, *arguments: Any, **options: Any) -> Any:
+        async with _guarding_async(cursor, arguments, options):
+            return await original(cursor, *arguments, **options)
+
+    return executemany
+
+
+def _guard_stream(original: Method) -> Method:
+    def stream(cursor: Any, *arguments: Any, **options: Any) -> Iterator[Any]:
+        with _guarding(cursor, arguments, options):
+            yield from original(cursor, *arguments, **options)
+
+    return stream
+
+
+def _guard_stream_async(original: Method) -> Method:
+    async def stream(cursor: Any, *arguments: Any, **options: Any) -> AsyncIterator[Any]:
+        rows = original(cursor, *arguments, **options)
+        async with _guarding_async(cursor, arguments, options), aclosing(rows):
+            async for row in rows:
+                yield row
+
+    return stream
+
+
+def _guard_copy(original: Method) -> Method:
+    def copy(cursor: Any, *arguments: Any, **options: Any) -> Iterator[Any]:
+        with _guarding(cursor, arguments, options), original(cursor, *arguments, **options) as stream:
+            yield stream
+
+    return contextmanager(copy)
+
+
+def _guard_copy_async(original: Method) -> Method:
+    async def copy(cursor: Any, *arguments: Any, **options: Any) -> AsyncIterator[Any]:
+        stream = original(cursor, *arguments, **options)
+        async with _guarding_async(cursor, arguments, options), stream as opened:
+            yield opened
+
+    return asynccontextmanager(copy)
+
+
+replace_method(_Cursor, "execute", _guard_execute)
+replace_method(_Cursor, "executemany", _guard_executemany)
+replace_method(_Cursor, "stream", _guard_stream)
+replace_method(_Cursor, "copy", _guard_copy)
+replace_method(psycopg.ServerCursor, "execute", _guard_execute)
+replace_method(_AsyncCursor, "execute", _guard_execute_async)
+replace_method(_AsyncCursor, "executemany", _guard_executemany_async)
+replace_method(_AsyncCursor, "stream", _guard_stream_async)
+replace_method(_AsyncCursor, "copy", _guard_copy_async)
+replace_method(psycopg.AsyncServerCursor, "execute", _guard_execute_async)

@@ -1,0 +1,118 @@
+"""The little that the guard reads from the text of a statement. Text never decides what writes."""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+_BOUNDARIES = frozenset({"begin", "start", "commit", "end", "rollback", "abort", "prepare transaction"})
+_CONTROLS = _BOUNDARIES | {
+    *("savepoint", "release", "set", "reset", "show", "lock", "listen", "unlisten", "discard")
+}
+_PREAMBLES = frozenset({"set", "lock"})
+# Not `declare`: a cursor `with hold` runs its query at the commit, after the guard has looked for writes.
+_QUERIES = frozenset({"select", "with", "values", "table", "(", "copy", "fetch", "move", "close"})
+_PROCEDURES = frozenset({"call", "do"})
+_PLAIN = frozenset({"select", "with", "values", "table", "(", "insert", "update", "delete", "merge"})
+_TWO_WORDS = frozenset({"prepare transaction", "commit prepared", "rollback prepared"})
+
+# `unclear` is the start of a string whose end depends on a setting of the server.
+_TOKEN = re.compile(
+    r"""
+      (?P<comment> --[^\n\r]* | /\* )
+    | [eE](?:'[^'\\]*(?:\\.[^'\\]*)*')+
+    | '[^'\\]*(?:\\[^'][^'\\]*)*'
+    | "[^"]*"
+    | (?P<tag> \$(?:[A-Za-z_\x80-\U0010ffff][\w\x80-\U0010ffff]*)?\$ ) .*? (?:(?P=tag)|\Z)
+    | [A-Za-z_\x80-\U0010ffff][\w$\x80-\U0010ffff]*
+    | (?P<unclear> ' )
+    | \S
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+_COMMENT_SIGN = re.compile(r"/\*|\*/")
+
+
+class Kind(enum.Enum):
+    # It only controls the transaction or the session, and may have to come before the first snapshot.
+    CONTROL = enum.auto()
+    # Several commands, which begin or end transactions between them.
+    SPANNING = enum.auto()
+    # A single call of a procedure, which may commit.
+    PROCEDURE = enum.auto()
+    # Only queries: they may run in a read-only transaction.
+    QUERY = enum.auto()
+    OTHER = enum.auto()
+
+
+class Statement(NamedTuple):
+    kind: Kind
+    # A single select, insert, update, delete or merge. It behaves alike in a pipeline and outside.
+    is_plain: bool = False
+    # The `set` and `lock` commands with which a script begins. They have to precede the first snapshot.
+    preamble: str = ""
+
+
+class _Command(NamedTuple):
+    name: str
+    start: int
+
+
+def classify(text: str | bytes | None) -> Statement:
+    """Text that cannot be read gets the strictest guard."""
+    if isinstance(text, bytes):
+        text = text.decode("latin-1")
+    if not isinstance(text, str) or (commands := _commands(text)) is None:
+        return Statement(Kind.SPANNING)
+    names = [command.name for command in commands]
+    if _CONTROLS.issuperset(names):
+        return Statement(Kind.CONTROL)
+    kind = Kind.QUERY if _QUERIES.issuperset(names) else Kind.OTHER
+    if len(names) == 1:
+        return Statement(Kind.PROCEDURE if names[0] in _PROCEDURES else kind, is_plain=names[0] in _PLAIN)
+    preamble = text[: next(command for command in commands if command.name not in _PREAMBLES).start]
+    is_literal = preamble.isascii() and "%" not in preamble  # No parameters, and no doubt of encoding.
+    return Statement(
+        kind if _BOUNDARIES.isdisjoint(names) else Kind.SPANNING,
+        preamble=preamble if names[0] in _PREAMBLES and is_literal else "",
+    )
+
+
+def _commands(text: str) -> list[_Command] | None:
+    """Returns the commands in the text, or None if it is unclear where they begin."""
+    commands: list[_Command] = []
+    place = 0  # Of the token in its command.
+    last_separator = text.rstrip("; \t\r\n").rfind(";")
+    for token in _tokens(text):
+        if token.lastgroup == "unclear":
+            if token.start() > last_separator and place > 0:
+                break
+            return None
+        if token[0] == ";":
+            place = 0
+            continue
+        if place == 0:
+            commands.append(_Command(token[0].lower(), token.start()))
+        elif place == 1 and (name := f"{commands[-1].name} {token[0].lower()}") in _TWO_WORDS:
+            commands[-1] = commands[-1]._replace(name=name)
+        place += 1
+        if place > 1 and token.end() > last_separator:
+            break
+    return commands
+
+
+def _tokens(text: str) -> Iterator[re.Match[str]]:
+    """Leaves out comments, which may be nested."""
+    position = 0
+    while token := _TOKEN.search(text, position):
+        position = token.end()
+        if token.lastgroup != "comment":
+            yield token
+        elif token[0] == "/*":
+            depth = 1
+            while depth and (sign := _COMMENT_SIGN.search(text, position)):
+                depth, position = depth + (1 if sign[0] == "/*" else -1), sign.end()
+            if depth:  # Postgres refuses the whole text.
+                return

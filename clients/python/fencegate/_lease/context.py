@@ -1,0 +1,124 @@
+"""Which leases the running code holds. Tasks and greenlets inherit them, threads do not."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import os
+import sys
+import threading
+import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from .lease import Lease
+
+_held: contextvars.ContextVar[tuple[Lease, ...]] = contextvars.ContextVar("fencegate", default=())
+
+
+@dataclass
+class _Block:
+    """The `with` block of a lease."""
+
+    holder: object = None
+    # The inherited leases that had been released when the block began.
+    outlived: tuple[Lease, ...] = ()
+    has_ended_elsewhere: bool = False
+
+
+_blocks: weakref.WeakKeyDictionary[Lease, _Block] = weakref.WeakKeyDictionary()
+_NO_BLOCK = _Block()
+
+
+def held() -> tuple[Lease, ...]:
+    """The leases of this thread or task, from its `with` blocks. Threads that it starts inherit none."""
+    leases = _open_blocks()
+    if len(leases) < 2:
+        return leases
+    return tuple(
+        lease
+        for place, lease in enumerate(leases)
+        if not any(_replaces(newer, lease) for newer in leases[place + 1 :])
+    )
+
+
+def holder_of(lease: Lease) -> object:
+    """The thread or task that has begun the block of a lease, as `current` names it."""
+    return _blocks.get(lease, _NO_BLOCK).holder
+
+
+def _replaces(newer: Lease, older: Lease) -> bool:
+    """Whether a task or forked process has acquired `newer` after the end of a lease that it inherited."""
+    if older in _blocks.get(newer, _NO_BLOCK).outlived:
+        return True
+    is_same_lock = newer._store() is older._store() and newer.tokens.keys() >= older.tokens.keys()
+    return is_same_lock and holder_of(newer) != holder_of(older) and newer._is_own()
+
+
+@contextmanager
+def unguarded() -> Iterator[None]:
+    """Runs a block without the current locks. Start schedulers and workers that outlive a lock in it."""
+    with holding(()):
+        yield
+
+
+@contextmanager
+def holding(leases: tuple[Lease, ...]) -> Iterator[None]:
+    """Runs a block with exactly these leases."""
+    before = _held.set(leases)
+    try:
+        yield
+    finally:
+        _held.reset(before)
+
+
+def begin_block(lease: Lease) -> None:
+    leases, holder = _open_blocks(), current()
+    # A scheduler that was woken inside a lock passes that lock on to all of its later jobs.
+    outlived = tuple(other for other in leases if holder_of(other) != holder and other._was_given_back())
+    _blocks[lease] = _Block(holder, outlived)
+    _held.set((*leases, lease))
+    if "gevent" in sys.modules:
+        _let_greenlets_inherit()
+
+
+def end_block(lease: Lease) -> None:
+    _blocks[lease].has_ended_elsewhere = holder_of(lease) != current()
+    _held.set(tuple(other for other in _held.get() if other is not lease))
+
+
+def _open_blocks() -> tuple[Lease, ...]:
+    """Leaves out own leases whose blocks ended in another context: the event loop closes generators there."""
+    leases = _held.get()
+    return leases and tuple(
+        lease
+        for lease in leases
+        if not (_blocks.get(lease, _NO_BLOCK).has_ended_elsewhere and holder_of(lease) == current())
+    )
+
+
+def current() -> object:
+    """The running task, or else the thread. Tasks and forks have their parent's leases, but hold none."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:
+        task = None
+    # The numbers of tasks and threads are used again.
+    return os.getpid(), weakref.ref(task or threading.current_thread())
+
+
+@functools.cache
+def _let_greenlets_inherit() -> None:
+    sys.modules["gevent"].Greenlet.add_spawn_callback(_inherit)
+
+
+def _inherit(greenlet: Any) -> None:
+    # After monkey patching, a thread is a greenlet. The workers of a thread pool outlive the lock.
+    is_thread = isinstance(getattr(greenlet._run, "__self__", None), threading.Thread)
+    if (leases := held()) and not is_thread:
+        greenlet.gr_context = (greenlet.gr_context or contextvars.Context()).copy()
+        greenlet.gr_context.run(_held.set, leases)

@@ -1,0 +1,82 @@
+"""fencegate's errors, and what it reads from those of the drivers."""
+
+from __future__ import annotations
+
+import logging
+
+logger = logging.getLogger("fencegate")
+
+# The reasons for which Postgres refuses a token, by SQLSTATE.
+REFUSALS = {"ZF001": "stale", "ZF002": "not-renewed"}
+
+
+class Error(Exception):
+    """The base class of fencegate's errors. Errors of your database driver keep their class."""
+
+
+class LockHeld(Error, TimeoutError):
+    """Another client held the lock during all of `wait`."""
+
+
+class LeaseLost(Error):
+    """The lock was lost, and the transaction that noticed it changed nothing.
+
+    Begin again: acquire the lock, then read, then write.
+    """
+
+    # The names of the locks that were lost.
+    fences: tuple[str, ...] = ()
+
+    def __init__(self, *arguments: object, fences: tuple[str, ...] = ()) -> None:
+        super().__init__(*arguments)
+        self.fences = fences
+
+
+class OpenTransaction(Error, RuntimeError):
+    """A lock cannot be released yet: a transaction has written under it, and is still open."""
+
+
+class NoAnswer(Error, ConnectionError):
+    """A server did not respond in time. The request may have been executed all the same."""
+
+
+class OldSchema(Error):
+    """The database lacks a function that the client has called."""
+
+
+def sqlstate(error: BaseException | None) -> str | None:
+    """The SQLSTATE of an error from any driver, SQLAlchemy or Django."""
+    while error is not None:
+        state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+        if state:
+            return str(state)
+        error = getattr(error, "orig", None) or error.__cause__
+    return None
+
+
+def refusal_reason(error: BaseException | None) -> str | None:
+    """Returns `stale` or `not-renewed` if the error is the refusal of a token."""
+    return REFUSALS.get(sqlstate(error) or "")
+
+
+def message(error: BaseException) -> str:
+    """The first line of a driver's error. The others may have the statement."""
+    return str(getattr(error, "orig", None) or error).partition("\n")[0]
+
+
+def is_database_error(error: BaseException) -> bool:
+    """Whether a driver raised it. All of them use the class names of PEP 249, except asyncpg."""
+    names = {base.__name__ for base in type(error).__mro__}
+    return bool(names & {"DatabaseError", "InterfaceError", "PostgresError"})
+
+
+def lost_answer(error: BaseException) -> bool:
+    """Whether the connection broke. Then the statement may have been executed all the same."""
+    state = sqlstate(error)
+    if state:
+        # 08: connection failures. 57P: the server stops or starts. 53300: it has too many connections.
+        # 26000: a pooler has lost the statement.
+        return state.startswith(("08", "57P", "53300", "26000"))
+    if isinstance(error, TimeoutError) and error.errno is None:
+        return False  # A time limit of the program.
+    return isinstance(error, OSError) or type(error).__name__ in ("OperationalError", "InterfaceError")

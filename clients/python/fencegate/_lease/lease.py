@@ -1,0 +1,219 @@
+"""A lease: the tokens of a lock, and what this process knows about its end.
+
+Methods with an underscore are for the other rooms. Attributes with one are private to this file.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import math
+import os
+import time
+import weakref
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, TypeVar, cast, overload
+
+from .._drivers import is_in_transaction
+from .._threads import clock, wait_in_thread
+from .context import held, holding
+from .enter import AsyncConnection, call, driver_connection
+from .errors import LeaseLost, message, refusal_reason
+from .grant import Grant, State, Store
+from .token import Token
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+_AFTER_THE_BLOCK = "Its block has ended: lock again, or run lockless work in `fencegate.unguarded()`"
+
+
+class Lease:
+    """The ownership of a lock, or of several, from `Lock.acquire` or `with`, until it is released or lost."""
+
+    def __init__(self, tokens: Mapping[str, str], grant: Grant) -> None:
+        self.name = ", ".join(sorted(tokens))
+        self.tokens = {fence: Token(token) for fence, token in tokens.items()}
+        self.token = Token(" ".join(tokens.values()))
+        self._grant = grant
+        self._process = os.getpid()
+        self._was_seen_lost = False
+        # The connections on which a transaction has entered the fences.
+        self._connections: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
+        grant.keep_for(self)
+
+    def __repr__(self) -> str:
+        return f"<Lease {self.name!r} {self.token.number}{' lost' if self._is_lost() else ''}>"
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The HTTP header that lets another service write under this lease."""
+        return {"Fencing-Token": self.token}
+
+    @property
+    def lost(self) -> bool:
+        """Whether another client may have the lock. Answers at once. A forked process does not know."""
+        is_lost = self._is_lost()
+        self._was_seen_lost |= is_lost
+        return is_lost
+
+    def check(self) -> None:
+        """Raises LeaseLost if another client may have the lock. Call it before effects such as an email."""
+        if self.lost:
+            raise self._loss()
+        self._verify_shared_fences()
+
+    def wait(self, seconds: float | None = None) -> bool:
+        """Sleeps until the lock is lost, or for this time. Returns whether it is lost."""
+        end = math.inf if seconds is None else clock() + seconds
+        while not self.lost:
+            if clock() >= end:
+                return False
+            time.sleep(max(0, min(0.05, end - clock())))
+        return True
+
+    def wrap(self, function: Function) -> Function:
+        """Returns a function that runs under this lock and the caller's other locks, in any thread."""
+        leases = held() if self in held() else (*held(), self)
+
+        @functools.wraps(function)
+        def call(*arguments: Any, **options: Any) -> Any:
+            with holding(leases):
+                return function(*arguments, **options)
+
+        @functools.wraps(function)
+        async def call_async(*arguments: Any, **options: Any) -> Any:
+            with holding(leases):
+                return await function(*arguments, **options)
+
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(
+                "wrap the function that iterates, not the generator: it would run without the lock"
+            )
+        return cast(Function, call_async if inspect.iscoroutinefunction(function) else call)
+
+    @overload
+    def enter(self, connection: AsyncConnection) -> Awaitable[None]: ...  # type: ignore[overload-overlap]
+
+    @overload
+    def enter(self, connection: object) -> None: ...
+
+    def enter(self, connection: Any) -> Any:
+        """Lets the open transaction of `connection` write under this lease, and keeps successors waiting.
+
+        Raises LeaseLost if another client has had the lock since. `connection` comes from psycopg, psycopg2,
+        asyncpg, SQLAlchemy (a session, too) or Django. With an async connection, await the call.
+        """
+        if hasattr(connection, "run_sync"):  # SQLAlchemy: AsyncConnection, AsyncSession
+            return connection.run_sync(self.enter)
+        if hasattr(connection, "in_nested_transaction") and connection.in_nested_transaction():
+            raise RuntimeError(
+                "enter the fence before the savepoint: a rollback to it would give the fence up"
+            )
+        # It raises no error, which would abort the transaction: after a restart, a renewal is the remedy.
+        is_admitted = call(connection, "try_enter", self.tokens)
+        if hasattr(is_admitted, "__await__"):
+            return self._enter_async(connection, is_admitted)
+        if not is_admitted:
+            self._renew_after_restart()
+            for fence, token in self.tokens.items():
+                with self._refusing(fence):
+                    call(connection, "enter", {fence: token})
+        self._finish_enter(driver_connection(connection))
+        return None
+
+    async def _enter_async(self, connection: Any, is_admitted: Awaitable[bool]) -> None:
+        if not await is_admitted:
+            await wait_in_thread(self._renew_after_restart)
+            for fence, token in self.tokens.items():
+                with self._refusing(fence):
+                    await call(connection, "enter", {fence: token})
+        self._finish_enter(driver_connection(connection))
+
+    def _finish_enter(self, connection: Any) -> None:
+        # With bind parameters, Postgres cannot tell that nothing follows `enter`.
+        if not is_in_transaction(connection):
+            raise RuntimeError("the connection is in autocommit: begin a transaction, then enter the fence")
+        if self._was_given_back():
+            raise self._loss()
+        self._note_transaction(connection)
+
+    def release(self, *, failed: bool = False) -> bool:
+        """Gives the lock back. Returns false if another client has had it since.
+
+        failed: the history of the fence shows that the work has failed.
+
+        Raises RuntimeError if a transaction that has written under the lock is still open. Commit it, and
+        release again. If an open transaction has only read, the lock is free when that transaction ends.
+        """
+        return self._release(failed=failed)
+
+    def _release(self, *, failed: bool = False, unused: bool = False) -> bool:
+        if self._process != os.getpid():  # After a fork it belongs to the parent.
+            return True
+        connections = (reference() for reference in self._connections.keyrefs())
+        may_be_in_use = any(is_in_transaction(known) for known in connections if known is not None)
+        return self._grant.release(failed=failed, unused=unused, may_be_in_use=may_be_in_use)
+
+    def _release_later(self, *, failed: bool) -> None:
+        self._grant.release_later(failed=failed)
+
+    def _note_transaction(self, connection: object) -> None:
+        """Tells the release where a transaction may still be open."""
+        if type(connection).__weakrefoffset__:  # The proxies of asyncpg's pool allow no weak references.
+            self._connections[connection] = None
+
+    def _store(self) -> Store | None:
+        return self._grant.store
+
+    def _is_own(self) -> bool:
+        """Whether this process has acquired a fence of the lease."""
+        return bool(self._grant.fences)
+
+    def _is_lost(self) -> bool:
+        return self._process == os.getpid() and self._grant.may_be_lost()
+
+    def _was_given_back(self) -> bool:
+        """Whether this process has released it. Postgres admits the token until the release is through."""
+        return self._grant.state is State.RELEASED and self._is_own()
+
+    def _was_interrupted(self) -> bool:
+        """Whether the work was told to stop. A late renewal may have saved the lease since."""
+        return self._was_seen_lost or clock() >= self._grant.limit
+
+    def _renew_after_restart(self) -> bool:
+        """Returns whether a refused token may be admitted now."""
+        grant = self._grant
+        return grant.state is not State.RELEASED and clock() < grant.limit and grant.renew_after_restart()
+
+    def _verify_shared_fences(self) -> None:
+        """Raises LeaseLost if the database refuses a fence that another process renews."""
+        if store := self._store():
+            for fence in self.tokens.keys() - self._grant.fences:
+                with self._refusing(fence):
+                    store.verify(fence, self.tokens[fence])
+
+    @contextmanager
+    def _refusing(self, fence: str) -> Iterator[None]:
+        """Turns the database's refusal of this fence's token into LeaseLost."""
+        try:
+            yield
+        except Exception as error:
+            reason = refusal_reason(error)
+            if reason is None:
+                raise
+            if store := self._store():
+                store.report_refusal(fence, reason, self.tokens[fence].number)
+            # The renewer finds out about its own fences. A refusal may also come from an old snapshot.
+            if reason == "stale" and fence not in self._grant.fences:
+                self._grant.lose()
+            remedy = f". {_AFTER_THE_BLOCK}" if self._was_given_back() else ""
+            raise LeaseLost(message(error) + remedy, fences=(fence,)) from error
+
+    def _loss(self) -> LeaseLost:
+        text = f'the lock "{self.name}" was lost'
+        if clock() >= self._grant.limit:
+            text += ": it was held for longer than max_hold"
+        elif self._was_given_back() and not self._was_seen_lost:
+            text = f'the lock "{self.name}" was released. {_AFTER_THE_BLOCK}'
+        return LeaseLost(text, fences=tuple(self.tokens))

@@ -1,0 +1,1 @@
+"""Acquisition, renewal and release of leases, by Postgres or by a gateway."""

@@ -1,0 +1,199 @@
+"""Waiting for a lock."""
+
+from __future__ import annotations
+
+import math
+import threading
+import uuid
+import weakref
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+
+from .._connection.connection import Secret
+from .._lease.context import current, held, holder_of
+from .._lease.errors import LockHeld, logger
+from .._lease.grant import Grant
+from .._lease.lease import Lease
+from .._threads import clock, in_thread
+from .local_queue import local_queue
+from .outer import OuterGrant, outer_tokens
+from .refusals import default_label
+from .service import LockService, Options, OwnGrant
+
+# After this time, a waiter whose own thread or parent has the lock says so.
+SELF_WAIT_WARNING = 5.0
+
+# The leases that this process has acquired: by which service, and which thread or task has called it.
+_acquired: weakref.WeakKeyDictionary[Lease, tuple[LockService, object]] = weakref.WeakKeyDictionary()
+
+
+class Acquisition:
+    """A wait for a lock. Made by the thread or task that wants it, and run in any thread."""
+
+    def __init__(
+        self, service: LockService, fences: Sequence[str], options: Options, *, is_block: bool = True
+    ) -> None:
+        self.fences, self.options, self._is_block = fences, options, is_block
+        self.label = default_label() if options.label is None else options.label
+        self.nonce = Secret(uuid.uuid4())
+        self._interrupt: Callable[[], None] | None = None
+        self._service, self._caller, self._context = service, current(), held()
+        self._give_up, self._warn_at = clock() + options.wait, clock() + SELF_WAIT_WARNING
+        self._mutex = threading.Lock()
+        self._alarm = threading.Event()
+        self._lease: Lease | None = None
+        self.is_cancelled = False
+
+    def run(self) -> Lease:
+        """Returns the lease, or raises LockHeld."""
+        for lease in self._context:
+            if holder_of(lease) == self._caller and self._is_in_the_way(lease):
+                raise LockHeld(f'this thread or task already holds the lock "{lease.name}"')
+        tokens, grant = self._acquire()
+        grant.limit = clock() + self.options.max_hold
+        lease = Lease(tokens, grant)
+        with self._mutex:
+            if not self.is_cancelled:
+                self._lease = lease
+                _acquired[lease] = self._service, self._caller
+                return lease
+        lease._release(unused=True)
+        raise self.lock_held()
+
+    def cancel(self) -> None:
+        """Ends the wait, from another thread. A lease that was granted in the same moment is released."""
+        with self._mutex:
+            self.is_cancelled = True
+            lease, self._lease = self._lease, None
+        self.wake()
+        if interrupt := self._interrupt:
+            interrupt()
+        if lease:
+            in_thread(lambda: lease._release(unused=True))
+
+    def on_cancel(self, interrupt: Callable[[], None] | None) -> None:
+        """Sets the function that ends the present request."""
+        self._interrupt = interrupt
+
+    def remaining(self) -> float:
+        """For how many more seconds the caller waits."""
+        return 0 if self.is_cancelled else max(0, self._give_up - clock())
+
+    def pause(self, seconds: float) -> None:
+        self._warn_of_self_wait()
+        self._alarm.wait(min(seconds, self.remaining()))
+        self._alarm.clear()
+
+    def wake(self) -> None:
+        self._alarm.set()
+
+    def lock_held(self) -> LockHeld:
+        if self.options.limit:
+            return LockHeld(f'other clients hold all {self.options.limit} slots of "{self.fences[0]}"')
+        return LockHeld(f'another client holds the lock "{", ".join(self.fences)}"')
+
+    def give_back(self, ask_again: Callable[[], OwnGrant | None]) -> None:
+        """Releases the lease that an abandoned request may have got. Others would wait for its whole ttl."""
+
+        def run() -> None:
+            with suppress(Exception):
+                if grant := ask_again():
+                    grant.service.release(grant, unused=True)
+
+        with suppress(RuntimeError):
+            in_thread(run)
+
+    def time_until_warning(self) -> float:
+        return max(0, self._warn_at - clock()) if self._own_lease() else math.inf
+
+    def _warn_of_self_wait(self) -> None:
+        """Such a wait may be right: another thread can release the lease. So it is no error."""
+        if clock() >= self._warn_at:
+            self._warn_at = math.inf
+            if lease := self._own_lease():
+                cause = "this thread, or the block that started it, holds it"
+                logger.warning("the wait for the lock %r may never end: %s", lease.name, cause)
+
+    def _own_lease(self) -> Lease | None:
+        acquired = (reference() for reference in _acquired.keyrefs())
+        own = (lease for lease in acquired if lease and _acquired[lease][1] == self._caller)
+        with suppress(Exception):  # Comparing two databases takes a request.
+            return next(filter(self._is_in_the_way, (*self._context, *own)), None)
+        return None
+
+    def _is_in_the_way(self, lease: Lease) -> bool:
+        if self.options.limit or lease not in _acquired:
+            return False
+        if lease.tokens.keys().isdisjoint(self.fences) or lease._is_lost():
+            return False
+        database = self._service.database
+        return _acquired[lease][0] is self._service or bool(database and database.is_same(lease._store()))
+
+    def _acquire(self) -> tuple[dict[str, str], Grant]:
+        wanted, database = self.fences, self._service.database
+        outer = (
+            outer_tokens(database, self._candidates(), is_slot=bool(self.options.limit)) if database else {}
+        )
+        if not (database and outer):
+            grant = self._acquire_own()
+            return dict(zip(grant.fences, grant.tokens, strict=True)), grant
+        # All threads of the job share the lease of `fencegate run`, and have to take turns here.
+        with ExitStack() as turns:
+            for fence in sorted(outer):
+                turns.callback(self._wait_for_turn(fence).release)
+            self.fences = [] if self.options.limit else [fence for fence in wanted if fence not in outer]
+            rest = self._acquire_own() if self.fences else None
+            shared = OuterGrant(database, outer, rest, turns.pop_all().close)
+        tokens = {**outer, **dict(zip(rest.fences, rest.tokens, strict=True))} if rest else outer
+        return tokens if self.options.limit else {fence: tokens[fence] for fence in wanted}, shared
+
+    def _candidates(self) -> Sequence[str]:
+        """The fences that the lease may have: with a limit, one of the slots."""
+        limit = self.options.limit
+        return [f"{self.fences[0]}.slot-{number + 1}" for number in range(limit)] if limit else self.fences
+
+    def _acquire_own(self) -> OwnGrant:
+        grant = self._resume() or self._ask_in_turn()
+        grant.caller, grant.is_job = self._caller, self._is_block and self.options.once is not None
+        return grant
+
+    def _resume(self) -> OwnGrant | None:
+        """Goes on with the caller's last lease, if the caller's own reading transaction delays its release.
+
+        A new lease would have to wait for that transaction, and then disconnect it.
+        """
+        releaser, fences = self._service.releaser.get(), self.fences
+        for last in releaser.hurry(self._candidates(), self._caller):
+            if self.options.limit:
+                fences = last.fences
+            if set(last.fences) == set(fences) and self.options.once is None and releaser.withdraw(last):
+                tokens = dict(zip(last.fences, last.tokens, strict=True))
+                grant = OwnGrant(self._service, fences, [tokens[name] for name in fences], last.ttl, 0)
+                if grant.renew_after_restart():
+                    return grant
+                last.release_later(failed=False)
+            elif not self.options.limit:
+                releaser.wait_for(last, self.remaining())
+        return None
+
+    def _ask_in_turn(self) -> OwnGrant:
+        try:
+            turn = self._wait_for_turn((self._service, self.options.limit, *sorted(self.fences)))
+        except LockHeld:
+            if self.is_cancelled:
+                raise
+            if self.options.limit:  # There may be a slot for each thread that asks.
+                return self._service.acquire(self)
+            raise self._service.lock_held(self) from None
+        try:
+            return self._service.acquire(self)
+        finally:
+            turn.release()
+
+    def _wait_for_turn(self, key: object) -> threading.Lock:
+        queue = local_queue(key)
+        while not queue.acquire(timeout=min(0.5, self.remaining())):
+            if self.remaining() == 0:
+                raise self.lock_held()
+            self._warn_of_self_wait()
+        return queue

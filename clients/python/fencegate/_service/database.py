@@ -1,0 +1,163 @@
+"""A database, on connections that are not the program's: its pool may be exhausted when a renewal is due."""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+from collections.abc import Callable, Iterable
+
+from .._connection.connection import REQUEST_TIMEOUT, Connection, Parameters, Row, array
+from .._connection.pool import Pool, needs_new_session, open_connection
+from .._lease.enter import for_each
+from .._lease.errors import Error, OldSchema, lost_answer, refusal_reason, sqlstate
+from .._lease.grant import Store
+from .._threads import PerProcess
+from .refusals import Refusals
+
+# For acquisitions and releases. Renewals and notifications have one more each.
+MAX_CONNECTIONS = 3
+
+_VERIFY = for_each("enter(fence, token)", "{fences}", "{tokens}")
+# For the open transactions that have the advisory lock of a token: whether one has written. Null if there is
+# none. Row locks give a transaction an id, too, and the guard takes one above read committed.
+_HAS_WRITTEN = """
+    with locks as materialized (select * from pg_locks where granted)
+    select bool_or(has_written)
+      from (select bool_or(locktype = 'transactionid')
+                   and (bool_or(locktype in ('relation', 'object')
+                                and mode not in ('AccessShareLock', 'RowShareLock'))
+                        or not bool_or(mode = 'RowShareLock')) has_written
+              from locks
+             group by virtualtransaction
+            having bool_or(locktype = 'advisory' and mode = 'ShareLock' and objsubid = 1
+                           and (classid::bigint << 32 | objid::bigint) = any ({keys}::bigint[]))) open"""
+
+
+class Usage(enum.Enum):
+    """What the open transactions have done under a lease."""
+
+    NONE = enum.auto()
+    READ = enum.auto()
+    WRITTEN = enum.auto()
+
+
+class Database:
+    """SQLAlchemy and Django have subclasses, which guard the connections of the program."""
+
+    def __init__(self, connect: Callable[[], Connection]) -> None:
+        self._connect = connect
+        self._requests = PerProcess(lambda: Pool(connect, MAX_CONNECTIONS))
+        self._renewals = PerProcess(lambda: Pool(connect, 1))
+        self._refusals = PerProcess(lambda: Refusals(connect))
+        self._identity: Row | None = None
+
+    def prepare(self) -> None:
+        """Called before a block acquires a lock, in the thread that will write."""
+
+    async def prepare_async(self) -> None:
+        """The same for `async with`."""
+
+    def is_guarded(self) -> bool:
+        """Whether the statements of this thread can be guarded."""
+        return True
+
+    def is_transaction_unknown(self) -> bool:
+        """Whether the program has begun the open transaction by SQL, so that its library never ends it."""
+        return False
+
+    def is_same(self, other: Store | None) -> bool:
+        """Whether both lead to one database, whatever their addresses are."""
+        if not isinstance(other, Database) or other is self:
+            return other is self
+        (name, system), (other_name, other_system) = self._identify(), other._identify()
+        # In doubt they are the same: then a wrong lease refuses a write, and none goes unguarded.
+        return name == other_name and (system == other_system or None in (system, other_system))
+
+    def _identify(self) -> Row:
+        identity = self._identity
+        if identity is None:
+            try:
+                identity = self.ask(
+                    "select current_database()::text, (pg_control_system()).system_identifier", {}
+                )
+            except Exception as error:
+                if sqlstate(error) not in ("42501", "0A000"):  # A managed server may deny the function.
+                    raise
+                identity = self.ask("select current_database()::text, null", {})
+            self._identity = identity
+        return identity
+
+    def verify(self, fence: str, token: str) -> None:
+        """Raises the driver's error unless the database admits the token now."""
+        self.ask(_VERIFY, {"fences": array([fence]), "tokens": array([token])})
+
+    def refusal(self, fence: str, token: str) -> str | None:
+        """Returns why the database refuses the token now: `stale` or `not-renewed`."""
+        try:
+            self.verify(fence, token)
+        except Exception as error:
+            if reason := refusal_reason(error):
+                return reason
+            raise
+        return None
+
+    def report_refusal(self, fence: str, reason: str, number: int) -> None:
+        self._refusals.get().add(fence, reason, number)
+
+    def usage(self, tokens: Iterable[str]) -> Usage:
+        # As fencegate.token_lock does, which only the owner of the schema may call.
+        hashes = (hashlib.sha256(token.encode()).digest() for token in tokens)
+        keys = (str(int.from_bytes(digest[:8], "big", signed=True)) for digest in hashes)
+        (has_written,) = self.ask(_HAS_WRITTEN, {"keys": array(keys)})
+        return Usage.NONE if has_written is None else Usage.WRITTEN if has_written else Usage.READ
+
+    def open(self) -> Connection:
+        """Returns a connection outside the pools."""
+        return open_connection(self._connect, REQUEST_TIMEOUT)
+
+    def close(self) -> None:
+        """Closes the idle connections."""
+        self._refusals.get().report()
+        self._requests.get().close()
+        self._renewals.get().close()
+        self._identity = None
+
+    def ask(
+        self,
+        sql: str,
+        parameters: Parameters,
+        timeout: float = REQUEST_TIMEOUT,
+        *,
+        repeated: str | None = None,
+        is_renewal: bool = False,
+    ) -> Row:
+        """Returns the first row. If the connection fails, it asks once more, with `repeated` if given."""
+        try:
+            return self.ask_once(sql, parameters, timeout, is_renewal=is_renewal)
+        except Exception as error:
+            if needs_new_session(error):
+                repeated = None
+            elif lost_answer(error):
+                self._identity = None  # The address may lead to another server now.
+            else:
+                raise
+        return self.ask_once(repeated or sql, parameters, 2 * timeout, is_renewal=is_renewal)
+
+    def ask_once(self, sql: str, parameters: Parameters, timeout: float, *, is_renewal: bool = False) -> Row:
+        try:
+            rows = (self._renewals if is_renewal else self._requests).get().ask(sql, parameters, timeout)
+        except Exception as error:
+            explained = self._explain(error)
+            if explained is error:
+                raise
+            raise explained from error
+        # psycopg 3 returns text as bytes if the database has the encoding SQL_ASCII.
+        return [value.decode() if isinstance(value, bytes) else value for row in rows[:1] for value in row]
+
+    def _explain(self, error: Exception) -> Exception:
+        if sqlstate(error) in ("3F000", "42883", "42P01", "42703"):
+            cause = "the database lacks fencegate's functions, or has old ones"
+            return OldSchema(f"{cause}: run `python -m fencegate migrate`")
+        if sqlstate(error) == "42501":
+            return Error("this role may not use fencegate: run `grant usage on schema fencegate to ROLE`")
+        return error

@@ -1,0 +1,226 @@
+"""Leases that a gateway grants, from etcd or ZooKeeper for example. docs/clients.md has the rules."""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import secrets
+import time
+import urllib.parse
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from ssl import SSLContext
+
+from .._connection.connection import REQUEST_TIMEOUT, Secret
+from .._connection.http import Answer, Transport, parse_address, tls_context
+from .._lease.errors import Error, LockHeld, NoAnswer, logger
+from .._lease.grant import State
+from .._lease.token import Token, is_token
+from .._threads import PerProcess, clock
+from .acquisition import Acquisition
+from .database import Database
+from .postgres import describe_holder
+from .service import LONGEST_SILENCE, LockService, OwnGrant
+
+# Gateways refuse longer waits.
+MAX_WAIT = 300.0
+# The time for an answer, beside a long wait.
+ANSWER_TIMEOUT = 30.0
+FIRST_PAUSE, MAX_PAUSE = 0.05, 1.0
+
+_HELD = ("lock-held", "lock-external")
+_OVER = ("lease-lost", "token-stale")
+
+
+class Gateway(LockService):
+    def __init__(
+        self,
+        database: Database | None,
+        urls: str | Sequence[str],
+        api_key: str | None,
+        trusted: str | os.PathLike[str] | SSLContext | None,
+    ) -> None:
+        super().__init__(database)
+        addresses = [parse_address(url) for url in (urls.split(",") if isinstance(urls, str) else urls)]
+        if not addresses:
+            raise ValueError("gateway is a URL, or a list of at least one")
+        key = Secret((os.environ.get("FENCEGATE_API_KEY", "") if api_key is None else api_key).strip())
+        if not re.fullmatch(r"[!-~]*", key):
+            raise ValueError("api_key has spaces or special characters: pass only the key")
+        needs_tls = trusted is not None or any(address.is_https for address in addresses)
+        transport = functools.partial(Transport, addresses, key, tls_context(trusted) if needs_tls else None)
+        self._requests, self._renewals = PerProcess(transport), PerProcess(transport)
+        # Each gateway gets its chance, and one that closed an idle connection gets another.
+        self._tries = len(addresses) + 1
+
+    def close(self) -> None:
+        self._requests.get().close()
+        self._renewals.get().close()
+        super().close()
+
+    def acquire(self, acquisition: Acquisition) -> OwnGrant:
+        """In sorted order, so that two clients cannot wait for each other. After a failure it holds none."""
+        grants: dict[str, OwnGrant] = {}
+        renewer, fences = self.renewer.get(), sorted(acquisition.fences)
+        try:
+            while len(grants) < len(fences):
+                fence = fences[len(grants)]
+                grants[fence] = self._acquire_one(acquisition, fence)
+                if len(fences) > 1:
+                    renewer.add(grants[fence])
+                if any(
+                    grant.state is State.LOST for grant in grants.values()
+                ):  # Lost during the wait for a later one.
+                    self._give_back(grants)
+        except BaseException:
+            self._give_back(grants)
+            raise
+        for grant in grants.values():
+            renewer.remove(grant)
+        ordered = [grants[fence] for fence in acquisition.fences]
+        deadline, ttl = min(grant.deadline for grant in ordered), acquisition.options.ttl
+        return OwnGrant(
+            self,
+            [grant.fences[0] for grant in ordered],
+            [grant.tokens[0] for grant in ordered],
+            ttl,
+            deadline,
+        )
+
+    def lock_held(self, acquisition: Acquisition) -> LockHeld:
+        return describe_holder(self.database, acquisition) if self.database else acquisition.lock_held()
+
+    def _give_back(self, grants: dict[str, OwnGrant]) -> None:
+        while grants:
+            grant = grants.popitem()[1]
+            self.renewer.get().remove(grant)
+            with suppress(Error):
+                self.release(grant, unused=True)
+
+    def _acquire_one(self, acquisition: Acquisition, fence: str) -> OwnGrant:
+        while True:
+            ask = functools.partial(self._ask, acquisition, fence, Secret(secrets.token_hex(16)))
+            try:
+                grant = self._wait(acquisition, ask)
+            except BaseException as error:
+                if acquisition.is_cancelled or not isinstance(error, Error):
+                    # The gateway may grant the lease in this moment.
+                    acquisition.give_back(lambda: ask(1)[1])  # noqa: B023
+                raise
+            if grant:
+                return grant
+            if acquisition.remaining() == 0:
+                raise acquisition.lock_held()
+
+    def _wait(
+        self, acquisition: Acquisition, ask: Callable[[float], tuple[Answer, OwnGrant | None]]
+    ) -> OwnGrant | None:
+        """Repeats a request with one nonce. Returns None if the lease was over when it arrived."""
+        failing_since, failures, pause = clock(), 0, FIRST_PAUSE
+        while not acquisition.is_cancelled:
+            wait, retry_after = min(acquisition.remaining(), MAX_WAIT), None
+            # A request cannot be interrupted for a warning.
+            wait = min(wait, acquisition.time_until_warning())
+            try:
+                answer, grant = ask(wait)
+                if grant:
+                    return grant if self._is_fresh(grant) else None
+                retry_after = answer.retry_after
+                if answer.problem not in _HELD:
+                    raise answer.error()
+                if acquisition.remaining() == 0:
+                    raise LockHeld(f"{acquisition.lock_held()}: {answer.body.get('detail')}")
+                failures = 0
+            except NoAnswer as error:
+                failing_since, failures = failing_since if failures else clock(), failures + 1
+                is_late = acquisition.remaining() == 0 or clock() > failing_since + LONGEST_SILENCE
+                if failures >= self._tries and is_late:
+                    raise
+                if failures == self._tries:
+                    logger.warning("still asking for the lock %r: %s", ", ".join(acquisition.fences), error)
+            acquisition.pause(pause if retry_after is None else retry_after)
+            pause = min(2 * pause, MAX_PAUSE)
+        raise acquisition.lock_held()
+
+    def _ask(
+        self, acquisition: Acquisition, fence: str, nonce: str, wait: float
+    ) -> tuple[Answer, OwnGrant | None]:
+        options = acquisition.options
+        durations = {"ttl": options.ttl, "wait": wait, "once": options.once}
+        body: dict[str, object] = {
+            name: round(value, 3) for name, value in durations.items() if value is not None
+        }
+        body |= {"label": acquisition.label, "nonce": nonce} | (
+            {"limit": options.limit} if options.limit else {}
+        )
+        sent, timeout = clock(), wait + min(wait + REQUEST_TIMEOUT, ANSWER_TIMEOUT)
+        try:
+            answer = self._requests.get().request(
+                "POST", _path(fence), timeout, body=body, on_send=acquisition.on_cancel
+            )
+        finally:
+            acquisition.on_cancel(None)
+        if answer.status != 201:
+            return answer, None
+        token = Token(answer.body.get("token", ""))
+        if not is_token(token):
+            raise Error("the answer has no token: check the URL of the gateway")
+        deadline = sent + answer.body["expires_in_ms"] / 1000
+        return answer, OwnGrant(self, [answer.body["fence"]], [token], options.ttl, deadline)
+
+    def _is_fresh(self, grant: OwnGrant) -> bool:
+        """The ttl counts from before the request. After a long wait, only a renewal tells that it lasts."""
+        sent = clock()
+        if grant.deadline - sent >= grant.ttl * 2 / 3:
+            return True
+        grant.deadline = sent + grant.ttl
+        return self.renew(grant, REQUEST_TIMEOUT, in_background=False)
+
+    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> bool:
+        transport = (self._renewals if in_background else self._requests).get()
+        for fence, token in zip(grant.fences, grant.tokens, strict=True):
+            answer = transport.request("PUT", _path(fence), timeout, token=token)
+            if answer.problem in _OVER:
+                return False
+            if answer.status != 200:
+                raise answer.error()
+        return True
+
+    def release(
+        self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False
+    ) -> bool:
+        was_held, failure = True, None
+        if not (unused or at_exit):
+            # A release succeeds with a stale token, too. Only a renewal tells whether the lease has lasted.
+            with suppress(Error):
+                was_held = self.renew(grant, REQUEST_TIMEOUT, in_background=False)
+        query = "?unused=true" if unused else "?failed=true" if failed else ""
+        for fence, token in zip(grant.fences, grant.tokens, strict=True):
+            try:
+                self._release_one(fence, token, query, 1 if at_exit else REQUEST_TIMEOUT)
+            except Error as error:
+                failure = error
+        if failure and was_held:
+            raise failure
+        return was_held
+
+    def _release_one(self, fence: str, token: str, query: str, timeout: float) -> None:
+        failures = 0
+        while True:
+            try:
+                answer = self._requests.get().request("DELETE", _path(fence) + query, timeout, token=token)
+                if answer.status == 204 or answer.problem in _OVER:
+                    return
+                if not (answer.problem == "query-malformed" and query):
+                    raise answer.error()
+                query = ""  # An older gateway keeps no history.
+            except NoAnswer:
+                failures += 1
+                if failures > self._tries:
+                    raise
+                time.sleep(FIRST_PAUSE * failures)
+
+
+def _path(fence: str) -> str:
+    return f"/v1/fences/{urllib.parse.quote(fence, safe='')}/lease"

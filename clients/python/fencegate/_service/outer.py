@@ -1,0 +1,74 @@
+"""The leases of the `fencegate run` processes around this one. A job would wait for them forever."""
+
+from __future__ import annotations
+
+import os
+import time
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+
+from .._lease.token import Token, is_token
+from .._threads import clock
+from .database import Database
+from .service import AdoptedGrant, OwnGrant
+
+# fence/token/fence/token, the innermost last. Names and tokens contain no slash.
+LEASES_VARIABLE = "FENCEGATE_LEASES"
+# How long a job waits for `fencegate run` to renew its lease after a restart of Postgres.
+OUTER_RENEWAL_TIMEOUT = 3.0
+
+
+def outer_tokens(database: Database, fences: Sequence[str], *, is_slot: bool) -> dict[str, str]:
+    """Returns the tokens that are current in this database: the same name may be a fence in another one."""
+    parts = os.environ.get(LEASES_VARIABLE, "").split("/")
+    found: dict[str, str] = {}
+    for fence, token in zip(parts[::2], map(Token, parts[1::2]), strict=False):
+        if fence in fences and is_token(token) and database.refusal(fence, token) != "stale":
+            found = {fence: token} if is_slot else {**found, fence: token}
+    return found
+
+
+class OuterGrant(AdoptedGrant):
+    """Fences of `fencegate run`, and the rest of a lock's fences, which this process has acquired."""
+
+    def __init__(
+        self,
+        database: Database,
+        tokens: Mapping[str, str],
+        rest: OwnGrant | None,
+        end_turn: Callable[[], None],
+    ) -> None:
+        """end_turn: lets the next thread of the job have the lock."""
+        super().__init__(database)
+        self._tokens, self._rest, self._end_turn = tokens, rest, weakref.finalize(self, end_turn)
+        self.fences = rest.fences if rest else ()
+
+    def keep_for(self, lease: object) -> None:
+        if self._rest:
+            self._rest.limit = self.limit
+            self._rest.keep_for(lease)
+
+    def may_be_lost(self) -> bool:
+        return super().may_be_lost() or bool(self._rest and self._rest.may_be_lost())
+
+    def renew_after_restart(self) -> bool:
+        end = clock() + OUTER_RENEWAL_TIMEOUT
+        for fence, token in self._tokens.items():
+            while self.store.refusal(fence, token) == "not-renewed" and clock() < end:
+                time.sleep(0.1)
+        return self._rest is None or self._rest.renew_after_restart()
+
+    def release(self, *, failed: bool = False, unused: bool = False, may_be_in_use: bool = False) -> bool:
+        self.lose()
+        try:
+            if self._rest and not self._rest.release(
+                failed=failed, unused=unused, may_be_in_use=may_be_in_use
+            ):
+                return False
+            return super().release()
+        finally:
+            self._end_turn()
+
+    def release_later(self, *, failed: bool) -> None:
+        if self._rest:
+            self._rest.release_later(failed=failed)

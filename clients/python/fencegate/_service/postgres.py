@@ -1,0 +1,176 @@
+"""Leases that Postgres grants, by the functions of the schema fencegate."""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+
+from .._connection.connection import REQUEST_TIMEOUT, Parameters, Secret, array
+from .._connection.listener import Listener
+from .._lease.enter import for_each
+from .._lease.errors import LockHeld, OldSchema, logger, lost_answer, sqlstate
+from .._threads import PerProcess, clock
+from .acquisition import Acquisition
+from .database import Database
+from .service import LONGEST_SILENCE, LockService, OwnGrant
+
+_OPTIONS = "{ttl}::interval, {label}, {nonce}::uuid, {waits}::boolean"
+_ANSWER = "select null, array_to_string(tokens, ' '), date_part('epoch', pause)"
+_ACQUIRE = f"{_ANSWER} from fencegate.acquire_many({{fences}}::text[], {_OPTIONS})"
+_ACQUIRE_ONCE = f"""
+    {_ANSWER} from fencegate.acquire_many({{fences}}::text[], {_OPTIONS}, once => {{once}}::interval)"""
+_ACQUIRE_SLOT = f"""
+    select fence, token, date_part('epoch', pause)
+      from fencegate.acquire_slot(({{fences}}::text[])[1], {{limit}}::int, {_OPTIONS})"""
+_RENEW = for_each("renew(fence, token)", "{fences}", "{tokens}")
+_RENEW_MANY = "select fencegate.renew_many({fences}::text[], {tokens}::text[])"
+_HOLDER = """
+    select name, held, service, label, date_part('epoch', expires_at - clock_timestamp()),
+           date_part('epoch', reserved_until - clock_timestamp())
+      from fencegate.fences
+     where name = any ({fences}::text[]) and (held or reserved_until > clock_timestamp()) limit 1"""
+
+# How long the client assumes that an old schema stays old.
+OLD_SCHEMA_TIMEOUT = 60.0
+_HELD_ELSEWHERE = "ZF007"
+
+
+class Postgres(LockService):
+    database: Database
+
+    def __init__(self, database: Database) -> None:
+        super().__init__(database)
+        self._listener = PerProcess(lambda: Listener(database.open))
+        self._is_old_until = -math.inf
+
+    def acquire(self, acquisition: Acquisition) -> OwnGrant:
+        """All requests have one nonce: by that Postgres keeps a place in the queue, and repeats an answer."""
+        listener = self._listener.get()
+        try:
+            with listener.subscribed(acquisition.nonce, acquisition.wake):
+                return self._wait(acquisition, listener)
+        except BaseException as error:
+            if not (isinstance(error, LockHeld | OldSchema) or sqlstate(error) or lost_answer(error)):
+                # A time limit has interrupted the request, which may still be granted.
+                acquisition.give_back(lambda: self._ask(acquisition, waits=False)[0])
+            raise
+
+    def _wait(self, acquisition: Acquisition, listener: Listener) -> OwnGrant:
+        answered, has_warned = None, False
+        while True:
+            is_last = acquisition.remaining() == 0  # That request gives up the place in the queue.
+            try:
+                grant, pause = self._ask(acquisition, waits=not is_last)
+                answered = clock()
+            except Exception as error:
+                if sqlstate(error) == _HELD_ELSEWHERE:
+                    if not (has_warned or is_last):
+                        logger.warning("waiting: %s", self.lock_held(acquisition))
+                    answered, has_warned = clock(), True
+                elif answered is None or not lost_answer(error) or clock() > answered + LONGEST_SILENCE:
+                    raise
+                grant, pause = None, 0.5
+            if grant:
+                return grant
+            if is_last:
+                raise self.lock_held(acquisition)
+            listener.start()
+            # Two slots that are released at once notify the same waiter. The next one has to poll.
+            acquisition.pause(pause if acquisition.options.limit else listener.stretch(pause))
+
+    def _ask(self, acquisition: Acquisition, *, waits: bool) -> tuple[OwnGrant | None, float]:
+        options = acquisition.options
+        parameters = {
+            "fences": array(acquisition.fences),
+            "ttl": f"{options.ttl:f} s",
+            "label": acquisition.label,
+            "nonce": acquisition.nonce,
+            "waits": str(waits),
+            "limit": str(options.limit),
+            "once": f"{options.once or 0:f} s",
+        }
+        sql = _ACQUIRE_SLOT if options.limit else _ACQUIRE_ONCE if options.once else _ACQUIRE
+        sent, timeout = clock(), min(acquisition.remaining() + 3, REQUEST_TIMEOUT)
+        slot, tokens, pause = self.database.ask(sql, parameters, timeout)
+        if not tokens:
+            return None, pause or 0
+        return OwnGrant(
+            self, [slot] if slot else acquisition.fences, tokens.split(), options.ttl, sent + options.ttl
+        ), 0
+
+    def lock_held(self, acquisition: Acquisition) -> LockHeld:
+        return describe_holder(self.database, acquisition)
+
+    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> bool:
+        if in_background:
+            return bool(self.database.ask_once(_RENEW, tokens_of(grant), timeout, is_renewal=True)[0])
+        return bool(self.database.ask(_RENEW, tokens_of(grant), timeout)[0])
+
+    def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Collection[OwnGrant]:
+        grants = [grant for grant in grants if len(grant.fences) == 1]
+        if not grants or clock() < self._is_old_until:
+            return ()
+        fences, tokens = (grant.fences[0] for grant in grants), (grant.tokens[0] for grant in grants)
+        parameters = {"fences": array(fences), "tokens": array(tokens)}
+        try:
+            (places,) = self.database.ask(_RENEW_MANY, parameters, timeout, is_renewal=True)
+        except OldSchema:
+            self._is_old_until = clock() + OLD_SCHEMA_TIMEOUT
+            return ()
+        return {grants[place - 1] for place in places}
+
+    def release(
+        self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False
+    ) -> bool:
+        is_single = len(grant.fences) == 1
+        parameters = (
+            {"fence": grant.fences[0], "token": Secret(grant.tokens[0])} if is_single else tokens_of(grant)
+        )
+        sql, repeated = _release(is_single, at_exit, unused, failed)
+        try:
+            return bool(
+                self.database.ask(sql, parameters, 2 if at_exit else REQUEST_TIMEOUT, repeated=repeated)[0]
+            )
+        except OldSchema:
+            if not failed:
+                raise
+        return self.release(grant, unused=unused, at_exit=at_exit)
+
+
+def tokens_of(grant: OwnGrant) -> Parameters:
+    return {"fences": array(grant.fences), "tokens": array(grant.tokens)}
+
+
+@functools.cache
+def _release(is_single: bool, end_writers: bool, unused: bool, failed: bool) -> tuple[str, str]:
+    """Returns the statement, and the one for a repetition."""
+    fence, token = ("{fence}", "{token}") if is_single else ("fence", "token")
+    call = f"release({fence}, {token}, {end_writers}, {unused}{', failed => true' if failed else ''})"
+    # The first request may have released the lock. Then the second one finds no lease, and no newer token.
+    again = f"{call} or (fencegate.fence_state({fence})).number = split_part({token}, '-', 1)::bigint"
+    if is_single:
+        return f"select fencegate.{call}", f"select fencegate.{again}"
+    return for_each(call, "{fences}", "{tokens}"), for_each(again, "{fences}", "{tokens}")
+
+
+def describe_holder(database: Database, acquisition: Acquisition) -> LockHeld:
+    """Names the holder, if the database tells it."""
+    if not acquisition.options.limit:
+        with suppress(Exception):
+            holder = database.ask_once(_HOLDER, {"fences": array(acquisition.fences)}, 1)
+            return LockHeld(_describe(*holder))
+    return acquisition.lock_held()
+
+
+def _describe(
+    name: str, is_held: bool, service: str | None, label: str | None, lasts: float | None, reserved: float
+) -> str:
+    if not is_held:
+        return f'the lock "{name}" is reserved for {reserved:.0f} more seconds: it was acquired with `once`'
+    held = f'another client holds the lock "{name}"' + (f": {label!r}" if label else "")
+    if lasts is not None:
+        return f"{held}, for {max(lasts, 0):.0f} more seconds unless it renews the lease"
+    remedy = "If that client is gone, end its lease with fencegate.force_release"
+    return f"{held}, through {service or 'another lock service'} and without an expiry. {remedy}"

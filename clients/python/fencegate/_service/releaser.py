@@ -1,0 +1,214 @@
+"""Releases of leases: at once, in the background, and at the exit of the process.
+
+    a transaction under the lease    the release
+    none is open                     is sent at once. In an outage, it is repeated until the lease expires
+    is open, and has only read       succeeds, and is sent when the transaction ends
+    is open, and has written         fails. Only the application may commit or roll back
+
+A lease is not renewed while its release is postponed. When it expires, a rival disconnects the transaction.
+"""
+
+from __future__ import annotations
+
+import atexit
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from .._connection.connection import REQUEST_TIMEOUT
+from .._lease.errors import LockHeld, OpenTransaction, logger, lost_answer, message, sqlstate
+from .._lease.grant import State
+from .._threads import clock, in_thread
+from .database import Usage
+
+if TYPE_CHECKING:
+    from .service import LockService, OwnGrant
+
+# The pause between two tries is a quarter of the time since the first one, within these bounds.
+MIN_PAUSE, MAX_PAUSE = 0.01, 0.5
+# How long a caller waits for the transaction of its last lease. Another thread may be about to end it.
+OWN_TRANSACTION_TIMEOUT = 2.0
+EXIT_TIMEOUT = 5.0
+
+_OBJECT_IN_USE = "55006"
+
+_services: weakref.WeakSet[LockService] = weakref.WeakSet()
+exiting = threading.Event()
+
+
+@dataclass
+class _Postponed:
+    failed: bool
+    unused: bool
+    since: float = field(default_factory=clock)
+    due: float = field(default_factory=lambda: clock() + MIN_PAUSE)
+    # What the last try has found. None after a failed request.
+    usage: Usage | None = None
+    has_warned: bool = False
+
+
+class Releaser:
+    """The releases of one service in one process. One thread repeats those that are postponed."""
+
+    def __init__(self) -> None:
+        self._postponed: dict[OwnGrant, _Postponed] = {}
+        self._finished: weakref.WeakSet[OwnGrant] = weakref.WeakSet()
+        self._running = threading.Lock()
+        self._alarm = threading.Event()
+
+    def release(self, grant: OwnGrant, *, failed: bool, unused: bool, may_be_in_use: bool) -> bool:
+        with grant.releasing:
+            if grant in self._finished or grant.state is State.RELEASED:
+                return True
+            try:
+                # Postgres would wait for half a second before it reports the open transaction.
+                if may_be_in_use and _usage(grant) is Usage.READ:
+                    return self._release_after_reader(grant, failed)
+                return self._release_now(grant, failed, unused)
+            except Exception as error:
+                if lost_answer(error):
+                    self.postpone(grant, failed=failed, unused=unused)
+                raise
+
+    def postpone(self, grant: OwnGrant, *, failed: bool, unused: bool = False) -> None:
+        self._postponed[grant] = _Postponed(failed, unused)
+        self._alarm.set()
+        if self._running.acquire(blocking=False):
+            try:
+                in_thread(self._run, "fencegate releaser")
+            except RuntimeError:  # The interpreter exits, and that releases the lease.
+                self._running.release()
+
+    def hurry(self, fences: Sequence[str], caller: object) -> list[OwnGrant]:
+        """Tries the postponed releases of these fences now. Returns the caller's that are still in use."""
+        grants = [grant for grant in list(self._postponed) if not set(grant.fences).isdisjoint(fences)]
+        return [grant for grant in grants if self._is_in_use(grant) and grant.caller == caller]
+
+    def withdraw(self, grant: OwnGrant) -> bool:
+        """Gives up a postponed release, if the lease can go on. Returns whether it can."""
+        with grant.releasing:
+            postponed = self._postponed.get(grant)
+            if postponed is None or postponed.usage is not Usage.READ or grant.is_job:
+                return False
+            self._finish(grant)
+            return True
+
+    def wait_for(self, grant: OwnGrant, seconds: float) -> None:
+        """Waits until the caller's last lease is released, or raises LockHeld."""
+        end = clock() + min(seconds, OWN_TRANSACTION_TIMEOUT)
+        while self._is_in_use(grant):
+            if clock() >= end:
+                raise LockHeld(
+                    f'this thread or task still holds the lock "{grant.name}": a transaction of its last '
+                    "block is open. Commit it or roll it back, then lock again"
+                )
+            time.sleep(0.05)
+
+    def release_all(self, held: Sequence[OwnGrant], end: float) -> None:
+        """Releases the postponed and the held leases, and disconnects their transactions."""
+        has_crashed = hasattr(sys, "last_value")
+        failures = {grant: has_crashed or grant.is_job for grant in held if grant.state is State.HELD}
+        failures |= {grant: postponed.failed for grant, postponed in self._postponed.copy().items()}
+        for grant, failed in failures.items():
+            if clock() < end:
+                grant.service.renewer.get().remove(grant)
+                self._finish(grant)
+                grant.service.release(grant, failed=failed, at_exit=True)
+
+    def _release_now(self, grant: OwnGrant, failed: bool, unused: bool) -> bool:
+        try:
+            return self._send(grant, failed, unused)
+        except Exception as error:
+            if sqlstate(error) != _OBJECT_IN_USE:
+                raise
+            if _usage(grant) is not Usage.WRITTEN:
+                return self._release_after_reader(grant, failed)
+            raise OpenTransaction(
+                f'commit before you release the lock "{grant.name}": a transaction that has written under it '
+                "is still open"
+            ) from error
+
+    def _release_after_reader(self, grant: OwnGrant, failed: bool) -> bool:
+        if grant.service.renewer.get().confirm(grant, REQUEST_TIMEOUT):
+            grant.state = State.RELEASED
+        self.postpone(grant, failed=failed)
+        return grant.state is State.RELEASED
+
+    def _send(self, grant: OwnGrant, failed: bool, unused: bool) -> bool:
+        was_held = grant.service.release(grant, failed=failed, unused=unused)
+        if was_held:
+            grant.state = State.RELEASED
+        self._finish(grant)
+        return was_held
+
+    def _finish(self, grant: OwnGrant) -> None:
+        self._finished.add(grant)
+        self._postponed.pop(grant, None)
+
+    def _run(self) -> None:
+        while True:
+            self._alarm.clear()
+            for grant, postponed in self._postponed.copy().items():
+                if clock() >= postponed.due:
+                    self._is_in_use(grant)
+            if dues := [postponed.due for postponed in self._postponed.copy().values()]:
+                self._alarm.wait(min(dues) - clock())
+                continue
+            self._running.release()
+            # A release that was postponed in this moment has found the thread running.
+            if not (self._postponed and self._running.acquire(blocking=False)):
+                return
+
+    def _is_in_use(self, grant: OwnGrant) -> bool:
+        """Tries a postponed release. Returns whether an open transaction still delays it."""
+        with grant.releasing:
+            postponed = self._postponed.get(grant)
+            if postponed is None:
+                return False
+            try:
+                postponed.usage = _usage(grant)
+                if postponed.usage is Usage.NONE:
+                    self._send(grant, postponed.failed, postponed.unused)
+                    return False
+            except Exception as error:
+                postponed.usage = None
+                may_pass = lost_answer(error) or sqlstate(error) == _OBJECT_IN_USE
+                if not may_pass or clock() >= grant.deadline:
+                    logger.warning("gave up the release of the lock %r: %s", grant.name, message(error))
+                    del self._postponed[grant]
+            now = clock()
+            postponed.due = now + min(max((now - postponed.since) / 4, MIN_PAUSE), MAX_PAUSE)
+            if postponed.usage and now >= grant.deadline and not postponed.has_warned:
+                postponed.has_warned = True
+                logger.warning(
+                    "a transaction is still open long after the block of the lock %r, and the next holder "
+                    "will disconnect it: commit it or close its session",
+                    grant.name,
+                )
+            return postponed.usage is not None
+
+
+def _usage(grant: OwnGrant) -> Usage:
+    return grant.store.usage(grant.tokens) if grant.store else Usage.NONE
+
+
+def release_at_exit(service: LockService) -> None:
+    _services.add(service)
+
+
+@atexit.register
+def _release_all() -> None:
+    exiting.set()
+    end = clock() + EXIT_TIMEOUT
+    for service in list(_services):
+        try:
+            # A forked process has a renewer and a releaser of its own, without the leases of its parent.
+            service.releaser.get().release_all(service.renewer.get().grants(), end)
+        except Exception as error:
+            logger.warning(
+                "could not release the locks at the exit, they end with their ttl: %s", message(error)
+            )

@@ -1,0 +1,142 @@
+"""One thread renews all leases of a client, in batches."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from .._connection.connection import keep_watchdog
+from .._lease.errors import logger, message
+from .._lease.grant import State
+from .._threads import Worker, clock
+
+if TYPE_CHECKING:
+    from .service import LockService, OwnGrant
+
+MAX_BATCH = 500
+# Timers stop while the machine sleeps, so the thread reads the clock at least this often.
+MAX_PAUSE = 0.25
+
+
+class Renewer:
+    """Renews a lease after a third of its ttl, and after a failure every twentieth."""
+
+    def __init__(self, service: LockService) -> None:
+        self._service = service
+        self._due: dict[OwnGrant, float] = {}
+        self._worker = Worker(self._step, lambda: self._due)
+        # Those whose deadline has passed without a renewal. The log says so once.
+        self._overdue: weakref.WeakSet[OwnGrant] = weakref.WeakSet()
+
+    def grants(self) -> list[OwnGrant]:
+        return list(self._due)
+
+    def add(self, grant: OwnGrant) -> None:
+        # The lease of another lock service has no ttl, and is here only to be released at the exit.
+        self._due[grant] = due = grant.deadline - grant.ttl * 2 / 3 if grant.ttl < float("inf") else grant.ttl
+        self._worker.start()
+        if due < clock() + MAX_PAUSE:
+            self._worker.wake()
+
+    def remove(self, grant: OwnGrant) -> None:
+        grant.lose()
+        self._due.pop(grant, None)
+
+    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> bool:
+        """Renews one lease now, and returns whether that worked."""
+        sent = clock()
+        try:
+            is_renewed = self._service.renew(grant, timeout, in_background=in_background)
+        except Exception as error:
+            self._failed([grant], error)
+            return False
+        if is_renewed:
+            self._renewed(grant, sent)
+        elif grant.state is State.HELD:  # Otherwise it was released meanwhile.
+            self.remove(grant)
+            logger.error("the lock %r was lost", grant.name)
+        return is_renewed
+
+    def confirm(self, grant: OwnGrant, timeout: float) -> bool:
+        """Renews a lease for the last time. Returns whether it has lasted, or raises the request's error."""
+        sent = clock()
+        has_lasted = self._service.renew(grant, timeout, in_background=False)
+        if has_lasted:
+            self._renewed(grant, sent)
+        return has_lasted
+
+    def _step(self) -> float | None:
+        schedule, now = self._due.copy(), clock()
+        if not schedule:
+            return None
+        keep_watchdog()
+        if (first := min(schedule.values())) > now:
+            return min(first - now, MAX_PAUSE)
+        # Those that are due soon join the batch.
+        soon = [grant for grant, due in schedule.items() if due <= now + min(grant.ttl / 25, 1)]
+        grants = sorted(filter(self._is_wanted, soon), key=schedule.__getitem__)
+        # A request that hangs has to leave time for another one, for the shortest lease, too.
+        timeout = min(max(min(grant.ttl for grant in schedule) / 4, 1), 10)
+        rest = []
+        for start in range(0, len(grants), MAX_BATCH):
+            rest += self._renew_batch(grants[start : start + MAX_BATCH], timeout)
+        end = clock() + MAX_PAUSE
+        for grant in rest:
+            if grant.state is State.HELD:
+                self.renew(grant, timeout, in_background=True)
+            if clock() > end:  # A fence whose row is locked may not hold up the next batch.
+                break
+        return 0
+
+    def _is_wanted(self, grant: OwnGrant) -> bool:
+        if grant.state is State.HELD:
+            if grant.owner and grant.owner() is None:
+                remedy = "keep the lease that acquire() returns, or use `with`"
+                logger.warning("the lock %r ends: its lease was garbage collected; %s", grant.name, remedy)
+            elif clock() >= grant.limit:
+                logger.error("the lock %r is no longer renewed: it was held for max_hold", grant.name)
+            else:
+                return True
+        self.remove(grant)
+        return False
+
+    def _renew_batch(self, grants: Sequence[OwnGrant], timeout: float) -> list[OwnGrant]:
+        """Returns those that need a request of their own."""
+        sent = clock()
+        try:
+            renewed = self._service.renew_many(grants, timeout)
+        except Exception as error:
+            self._failed(grants, error)
+            return []
+        for grant in renewed:
+            self._renewed(grant, sent)
+        return [grant for grant in grants if grant not in renewed]
+
+    def _renewed(self, grant: OwnGrant, sent: float) -> None:
+        grant.deadline = max(grant.deadline, sent + grant.ttl)
+        self._overdue.discard(grant)
+        self._schedule(grant, sent + grant.ttl / 3)
+
+    def _failed(self, grants: Sequence[OwnGrant], error: Exception) -> None:
+        now = clock()
+        for grant in grants:
+            self._schedule(grant, now + grant.ttl / 20)
+            if grant.deadline <= now and grant not in self._overdue:
+                self._overdue.add(grant)
+                logger.error(
+                    "the lock %r may be lost: it was not renewed in time: %s", grant.name, message(error)
+                )
+        if alive := [grant for grant in grants if grant.deadline > now]:
+            first = min(alive, key=lambda grant: grant.deadline)
+            logger.warning(
+                "could not renew the lock %r, which lasts for %.1f more seconds%s: %s",
+                first.name,
+                first.deadline - now,
+                f", and {len(alive) - 1} others" if len(alive) > 1 else "",
+                message(error),
+            )
+
+    def _schedule(self, grant: OwnGrant, due: float) -> None:
+        if grant in self._due:  # A forked process does not renew the leases of its parent.
+            self._due[grant] = due

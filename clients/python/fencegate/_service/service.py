@@ -1,0 +1,132 @@
+"""What the client needs from a source of leases. Postgres is one, and a gateway is the other."""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from .._connection.connection import REQUEST_TIMEOUT
+from .._lease.errors import LockHeld
+from .._lease.grant import Grant, State
+from .._threads import PerProcess, clock
+from .database import Database
+from .releaser import Releaser, release_at_exit
+from .renewer import Renewer
+
+if TYPE_CHECKING:
+    from .acquisition import Acquisition
+
+# For how long a waiter goes on without an answer: the server may restart, or have too many connections.
+LONGEST_SILENCE = 60.0
+
+
+class Options(NamedTuple):
+    """The checked arguments of `Client.lock`. Times are in seconds."""
+
+    ttl: float
+    wait: float
+    label: str | None
+    limit: int | None
+    once: float | None
+    max_hold: float
+
+
+class OwnGrant(Grant):
+    """Tokens that this process renews and releases, and until when they last by its clock."""
+
+    def __init__(
+        self, service: LockService, fences: Sequence[str], tokens: Sequence[str], ttl: float, deadline: float
+    ) -> None:
+        self.service, self.fences, self.tokens = service, fences, tokens
+        self.ttl, self.deadline = ttl, deadline
+        # The thread or task that has acquired it.
+        self.caller: object = None
+        # The lease of a block of `once`: an exit in the middle of it is a failure.
+        self.is_job = False
+        # The lease that the application has. Without it, renewal ends.
+        self.owner: weakref.ref[object] | None = None
+        # One release at a time, by the caller or in the background.
+        self.releasing = threading.Lock()
+
+    @property
+    def name(self) -> str:
+        return ", ".join(sorted(self.fences))
+
+    @property
+    def store(self) -> Database | None:
+        return self.service.database
+
+    def keep_for(self, lease: object) -> None:
+        self.owner = weakref.ref(lease)
+        self.service.renewer.get().add(self)
+
+    def may_be_lost(self) -> bool:
+        return super().may_be_lost() or clock() >= self.deadline
+
+    def renew_after_restart(self) -> bool:
+        return self.service.renewer.get().renew(self, REQUEST_TIMEOUT, in_background=False)
+
+    def release(self, *, failed: bool = False, unused: bool = False, may_be_in_use: bool = False) -> bool:
+        self.service.renewer.get().remove(self)
+        releaser = self.service.releaser.get()
+        return releaser.release(self, failed=failed, unused=unused, may_be_in_use=may_be_in_use)
+
+    def release_later(self, *, failed: bool) -> None:
+        self.service.releaser.get().postpone(self, failed=failed)
+
+
+class AdoptedGrant(Grant):
+    """The lease of another process, which renews and releases it."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    @property
+    def store(self) -> Database:
+        return self._database
+
+    def release(self, *, failed: bool = False, unused: bool = False, may_be_in_use: bool = False) -> bool:
+        self.state = State.RELEASED
+        return True
+
+
+class LockService(ABC):
+    def __init__(self, database: Database | None) -> None:
+        self.database = database
+        # Only grants keep the service alive, so a client that the program drops disconnects at once.
+        service = weakref.proxy(self)
+        self.renewer: PerProcess[Renewer] = PerProcess(lambda: Renewer(service))
+        self.releaser: PerProcess[Releaser] = PerProcess(Releaser)
+        release_at_exit(self)
+
+    @abstractmethod
+    def acquire(self, acquisition: Acquisition) -> OwnGrant:
+        """Waits for all fences of the acquisition, or raises LockHeld."""
+
+    def lock_held(self, acquisition: Acquisition) -> LockHeld:
+        """Returns the error for a wait that is over. It names the holder, if the service can tell."""
+        return acquisition.lock_held()
+
+    @abstractmethod
+    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> bool:
+        """Returns false if the lease is over. The renewer's thread has a connection of its own."""
+
+    def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Collection[OwnGrant]:
+        """Returns the grants that one request could renew. The renewer calls `renew` for the others."""
+        return ()
+
+    @abstractmethod
+    def release(
+        self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False
+    ) -> bool:
+        """Returns false if another client has had a fence since.
+
+        While a guarded transaction is open, Postgres raises 55006. A gateway, or the exit, disconnects it.
+        """
+
+    def close(self) -> None:
+        if self.database:
+            self.database.close()

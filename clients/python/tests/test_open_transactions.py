@@ -1,0 +1,175 @@
+"""A block may end while a transaction is open. fencegate neither commits it nor rolls it back."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import flask
+import flask_sqlalchemy
+import psycopg
+import pytest
+import sqlalchemy as sa
+from conftest import URL, eventually
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session
+from support import Network, make_engine, pay, python
+from test_sqlalchemy import Invoice
+
+from fencegate import Client, LeaseLost, LockHeld
+
+pytestmark = pytest.mark.usefixtures("unpaid")
+HELD = "select held from fencegate.fences where name = %s"
+OUTCOMES = "select array_agg(outcome order by number) from fencegate.history where fence = %s"
+PAID = "select array_agg(id order by id) from invoice where paid"
+
+
+@pytest.fixture(params=["psycopg", "psycopg2"])
+def engine(request):
+    engine = make_engine(request.param)
+    yield engine
+    engine.dispose()
+
+
+def test_view_of_flask_reads_after_its_commit(fence, sql):
+    app = flask.Flask(__name__)
+    app.config["SQLALCHEMY_DATABASE_URI"] = URL.replace("postgres:", "postgresql+psycopg2:")
+    database = flask_sqlalchemy.SQLAlchemy(app)
+    with app.app_context():
+        locks = Client(database.engine)
+
+    @app.post("/<int:number>")
+    def view(number):
+        with locks.lock(fence, wait=0):
+            invoice = database.session.get(Invoice, number)
+            invoice.paid = True
+            database.session.commit()
+            return {"paid": invoice.paid}
+
+    assert [app.test_client().post(f"/{number}").json for number in (1, 2)] == [{"paid": True}] * 2
+    eventually(lambda: not sql(HELD, fence), limit=20)  # Its ttl is 30 seconds.
+    assert sql(PAID) == [1, 2]
+
+
+@pytest.mark.parametrize("driver", ["asyncpg", "psycopg_async"])
+def test_async_session_reads_after_its_commit(fence, sql, driver):
+    engine = make_engine(driver)
+
+    async def main():
+        async with AsyncSession(engine) as session:
+            for number in (1, 2):
+                async with Client(engine).lock(fence, ttl=600, wait=0):
+                    invoice = await session.get(Invoice, number)
+                    invoice.paid = True
+                    await session.commit()
+                    await session.refresh(invoice)
+        await engine.dispose()
+
+    asyncio.run(main())
+    eventually(lambda: not sql(HELD, fence))
+    assert sql(PAID) == [1, 2]
+
+
+@pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
+def test_reading_transaction_goes_on_and_keeps_rivals_out(engine, fence, sql, isolation):
+    with engine.connect().execution_options(isolation_level=isolation) as connection:
+        with Client(engine).lock(fence, ttl=600) as lease:
+            connection.exec_driver_sql("set local app.tenant = 'anna'")
+            connection.exec_driver_sql("select from invoice where id = 2 for update")
+        assert lease.lost
+        with pytest.raises(LockHeld):
+            Client(URL).lock(fence, wait=0).acquire()
+        assert connection.exec_driver_sql("show app.tenant").scalar() == "anna"
+        connection.exec_driver_sql("update invoice set paid = true where id = 1")
+        connection.commit()
+    eventually(lambda: not sql(HELD, fence))
+    assert sql(PAID) == [1]
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        "update invoice set paid = true",
+        "select lo_from_bytea(0, 'new')",
+        "create table forgotten ()",
+        "create role forgotten",
+    ],
+)
+@pytest.mark.parametrize("isolation", ["READ COMMITTED", "REPEATABLE READ"])
+def test_forgotten_commit_is_an_error_and_a_failure(fence, sql, write, isolation):
+    engine = make_engine(isolation_level=isolation)
+    with engine.connect() as connection, pytest.raises(RuntimeError, match="commit before you release"):
+        Client(engine).once(fence, 600, lambda: connection.exec_driver_sql(write), ttl=600)
+    eventually(lambda: sql(OUTCOMES, fence) == ["failed"])
+
+
+@pytest.mark.parametrize("limit", [None, 1])
+def test_one_session_locks_again_and_again(engine, fence, sql, limit):
+    locks = Client(engine)
+    with Session(engine) as session:
+        for number in (1, 2, 3):
+            with locks.lock(fence, ttl=600, wait=0, limit=limit) as lease:
+                invoice = session.get(Invoice, number)
+                invoice.paid = True
+                session.commit()
+                assert invoice.paid and not lease.lost
+    eventually(lambda: not sql(HELD, lease.name))
+    assert sql(PAID) == [1, 2, 3]
+
+
+def test_work_of_an_ended_block_does_not_write_under_the_next_one(fence, sql):
+    engine = sa.create_engine(URL.replace("postgres:", "postgresql+psycopg:"))
+    locks = Client(engine)
+    with engine.connect() as connection, ThreadPoolExecutor() as threads:
+        with locks.lock(fence) as first:
+            connection.exec_driver_sql("select 1")
+            late = first.wrap(pay)
+        with locks.lock(fence) as second:
+            assert second.token == first.token
+            with pytest.raises(LeaseLost, match="was released"):
+                threads.submit(late, engine).result()
+    assert sql(PAID) is None
+
+
+def test_own_open_transaction_is_named_where_the_lease_cannot_go_on(engine, fence):
+    locks = Client(engine)
+    with engine.connect() as connection:
+        with locks.lock(fence, ttl=600):
+            connection.exec_driver_sql("select 1")
+        with pytest.raises(LockHeld, match="a transaction of its last block is open"):
+            locks.lock(fence, fence + "2").acquire()
+        with ThreadPoolExecutor() as threads, pytest.raises(LockHeld, match="another client"):
+            threads.submit(locks.lock(fence, wait=0).acquire).result()
+        connection.exec_driver_sql("update invoice set paid = true")
+        with pytest.raises(LockHeld, match="a transaction of its last block is open"):
+            locks.lock(fence, wait=0).acquire()
+        connection.commit()
+    with locks.lock(fence, fence + "2", wait=0):
+        pass
+
+
+def test_forgotten_reader_keeps_the_lock_only_for_its_ttl(fence, sql, caplog):
+    with psycopg.connect(URL) as connection:
+        with Client(URL).lock(fence, ttl=1) as lease:
+            lease.enter(connection)
+        eventually(lambda: "the next holder will disconnect it" in caplog.text)
+        assert sql("select fencegate.acquire(%s)", fence)
+        with pytest.raises(psycopg.OperationalError):
+            connection.execute("update invoice set paid = true")
+
+
+def test_exit_releases_a_lock_whose_reader_is_still_open(fence, sql):
+    program = f"""
+import fencegate, psycopg
+connection = psycopg.connect({URL!r})
+fencegate.Client({URL!r}).once({fence!r}, 600, lambda lease: lease.enter(connection), ttl=600)
+"""
+    assert python(program).wait() == 0
+    assert (sql(HELD, fence), sql(OUTCOMES, fence)) == (False, ["released"])
+
+
+def test_release_is_repeated_after_an_outage(fence, sql):
+    network = Network()
+    with Client(network.url).lock(fence, ttl=600):
+        network.refuse()
+    assert sql(HELD, fence)
+    network.is_down = False
+    eventually(lambda: not sql(HELD, fence))

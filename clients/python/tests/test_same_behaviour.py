@@ -1,0 +1,223 @@
+"""A correct program sees the same in a held lock as without fencegate: results, errors, notices and rows."""
+
+import asyncio
+import contextlib
+import logging
+import signal
+import threading
+
+import psycopg
+import pytest
+import sqlalchemy as sa
+from conftest import URL, eventually
+from sqlalchemy.util import greenlet_spawn
+from support import describe, make_engine, make_pooled_engine
+
+from fencegate import Client
+
+TABLES = """
+    drop table if exists item, part;
+    create table item (id int primary key, name text);
+    create table part (item int references item deferrable initially deferred);
+    insert into item values (1, 'one');
+    create or replace function warn() returns int language plpgsql
+        as $$ begin raise notice 'seen'; return 1; end $$"""
+ROWS = "select array(select item::text from item order by id) || array(select item::text from part)"
+
+# They run one after the other on one connection, each in a transaction of its own.
+STATEMENTS = [
+    "select * from item",
+    "select * from item where false",
+    "select",
+    "select n, repeat('x', 100) from generate_series(1, 20000) n",
+    f"insert into item values (2, '{'x' * 1_000_000}') returning length(name)",
+    "update item set name = 'two' where id = 2",
+    "update item set name = 'none' where false",
+    "delete from item where false returning *",
+    "insert into item values (1, 'again')",
+    "insert into item values (3, 'three'), (1, 'again')",
+    "insert into part values (9)",
+    "insert into part values (9) returning item",
+    "insert into part values (1)",
+    "select 1 / (3 - n) from generate_series(1, 5) n",
+    "select missing from item",
+    "select from where",
+    "select warn()",
+    "select set_config('statement_timeout', '0', true)",
+    "select current_setting('transaction_isolation'), current_setting('transaction_read_only')",
+    "update item set name = ';' /* ; */ where id = 1;",
+    "-- nothing",
+    # psycopg prepares a statement at its sixth execution.
+    *["insert into item values (4, 'four')"] * 8,
+    *["update item set name = name || '+' where id = 4 returning name"] * 8,
+]
+
+
+def in_both_runs(engine, fence, program):
+    """Runs a function of a blocking engine without a client, then in a lock. Returns both results."""
+    blocking = getattr(engine, "sync_engine", engine)
+
+    async def main():
+        plain = await greenlet_spawn(program, blocking)
+        async with Client(engine).lock(fence, ttl=600):
+            held = await greenlet_spawn(program, blocking)
+        await greenlet_spawn(blocking.dispose)
+        return plain, held
+
+    return asyncio.run(main())
+
+
+def outcome(action):
+    try:
+        return action()
+    except Exception as error:
+        cause = getattr(error, "orig", error)
+        return type(error), type(cause), str(cause).partition("\n")[0]
+
+
+@pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
+@pytest.mark.parametrize(
+    ("driver", "is_pooled"),
+    [
+        *((driver, False) for driver in ("psycopg", "psycopg_async", "psycopg2", "asyncpg")),
+        *((driver, True) for driver in ("psycopg", "psycopg_async", "psycopg2")),
+    ],
+)
+def test_results_and_errors(fence, sql, caplog, driver, is_pooled, autocommit):
+    engine = (
+        make_pooled_engine(driver, autocommit) if is_pooled else make_engine(driver, autocommit=autocommit)
+    )
+    caplog.set_level(logging.INFO, "sqlalchemy.dialects.postgresql")  # It logs the notices.
+
+    def program(engine):
+        def run(text):
+            with engine.begin() as connection:
+                return describe(connection.exec_driver_sql(text))
+
+        with psycopg.connect(URL) as admin:
+            admin.execute(TABLES)
+        caplog.clear()
+        return [*(outcome(lambda: run(text)) for text in STATEMENTS), sql(ROWS), caplog.messages]  # noqa: B023
+
+    plain, held = in_both_runs(engine, fence, program)
+    for text, expected, seen in zip([*STATEMENTS, "the rows", "the log"], plain, held, strict=True):
+        assert seen == expected, text[:80]
+    assert plain[-2] == ["(1,;)", "(2,two)", "(4,four++++++++)", "1"]
+
+
+def keeps_prepared_statements(connection):
+    connection.execute("prepare own as select 7")
+    for _ in range(8):
+        connection.execute("select 1")
+    with contextlib.suppress(psycopg.errors.UniqueViolation):
+        connection.execute("insert into item values (1)")
+    return connection.execute("execute own")
+
+
+def times_out(connection):
+    connection.execute("set statement_timeout = '1s'")
+    return connection.execute("select pg_sleep(60)")
+
+
+PSYCOPG = {
+    "too few parameters": lambda c: c.execute("insert into item values (%s, %s)", [5]),
+    "parameter without an adapter": lambda c: c.execute("insert into item values (%s)", [object()]),
+    "failed preparation": lambda c: [
+        outcome(lambda: c.execute("select missing", prepare=True)) for _ in "ab"
+    ],
+    "binary": lambda c: c.execute("select * from item", binary=True),
+    "rows as dicts": lambda c: c.cursor(row_factory=psycopg.rows.dict_row).execute("select * from item"),
+    "client cursor": lambda c: psycopg.ClientCursor(c).execute("insert into item values (%s)", [5]),
+    "next set": lambda c: c.execute("select 1").nextset(),
+    "prepared statement in SQL": keeps_prepared_statements,
+    "statement timeout": times_out,
+    "closed cursor": lambda c: (cursor := c.cursor(), cursor.close(), cursor.execute("select 1")),
+}
+
+
+@pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
+@pytest.mark.parametrize("way", PSYCOPG)
+def test_psycopg_in_the_guards_pipeline(fence, sql, caplog, way, autocommit):
+    def program(engine):
+        with psycopg.connect(URL) as admin:
+            admin.execute(TABLES)
+        raw = engine.raw_connection()
+        connection = raw.driver_connection
+        connection.execute("select")  # From now on, the guard knows that there is no pooler.
+        connection.commit()
+        seen = outcome(lambda: describe(PSYCOPG[way](connection))), connection.info.transaction_status
+        connection.commit()
+        connection.execute("insert into item values (6)")
+        connection.commit()
+        raw.invalidate()
+        return seen, sql(ROWS)
+
+    plain, held = in_both_runs(make_engine(autocommit=autocommit), fence, program)
+    assert held == plain
+    assert caplog.messages == []
+
+
+SLEEPER = "from pg_stat_activity where wait_event = 'PgSleep'"
+SLOW_WRITE = "insert into item select 5, pg_sleep(60)::text"
+
+
+def once_asleep(sql, action):
+    def wait():
+        eventually(lambda: sql(f"select count(*) {SLEEPER}"))
+        action()
+
+    thread = threading.Thread(target=wait)
+    thread.start()
+    return thread
+
+
+@pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
+@pytest.mark.parametrize("how", ["Ctrl-C", "cancelled task", "pg_cancel_backend", "pg_terminate_backend"])
+def test_statement_that_is_interrupted(fence, sql, how, autocommit):
+    engine = make_engine("psycopg_async" if how == "cancelled task" else "psycopg", autocommit=autocommit)
+
+    def write(engine, text):
+        with engine.begin() as connection:
+            connection.exec_driver_sql(text)
+
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    def program(engine):
+        with psycopg.connect(URL) as admin:
+            admin.execute(TABLES)
+        write(engine, "select")
+        task, loop = asyncio.current_task(), asyncio.get_running_loop()
+        actions = {
+            "Ctrl-C": lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1),
+            "cancelled task": lambda: loop.call_soon_threadsafe(task.cancel),
+        }
+        thread = once_asleep(sql, actions.get(how, lambda: sql(f"select {how}(pid) {SLEEPER}")))
+        with pytest.raises((KeyboardInterrupt, asyncio.CancelledError, sa.exc.DBAPIError)) as caught:
+            write(engine, SLOW_WRITE)
+        thread.join()
+        write(engine, "insert into item values (6)")
+        error = getattr(caught.value, "orig", caught.value)
+        if how == "pg_terminate_backend":  # In a pipeline, psycopg raises the base class of AdminShutdown.
+            error = isinstance(error, psycopg.OperationalError), caught.value.connection_invalidated
+        return repr(error), sql(ROWS), sql(f"select count(*) {SLEEPER}")
+
+    before = signal.signal(signal.SIGUSR1, interrupt)
+    try:
+        plain, held = in_both_runs(engine, fence, program)
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert held == plain
+
+
+@pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
+def test_first_statement_after_a_refusal_that_a_renewal_mends(fence, sql, autocommit):
+    """As after a restart of Postgres. It runs once, also when psycopg was about to prepare it."""
+    engine = make_engine(autocommit=autocommit)
+    sql("drop table if exists item cascade; create table item (id int)")
+    with Client(engine).lock(fence):
+        for _ in range(8):
+            sql("update fencegate.current_token set server_run = 'earlier' where name = %s", fence)
+            with engine.begin() as connection:
+                connection.exec_driver_sql("insert into item values (1)")
+    assert sql("select count(*) from item") == 8
