@@ -1,10 +1,12 @@
 """The Python client for run.py."""
 
+import asyncio
 import os
 import signal
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -20,8 +22,10 @@ locks = fencegate.Client(
     api_key=os.environ.get("GATEWAY_API_KEY"),
     ssl=os.environ.get("GATEWAY_CA"),
 )
+block: AbstractContextManager[fencegate.Lease]
 lease: fencegate.Lease
-is_working = False
+open_connection: psycopg.Connection[Any]
+is_working, last_error = False, ""
 
 
 class Interrupted(Exception):
@@ -40,24 +44,53 @@ def seconds(milliseconds: str) -> float:
     return int(milliseconds) / 1000
 
 
-def lock(ttl: str, wait: str, *words: str) -> str:
-    global lease
-    parsers: dict[str, Callable[[str], Any]] = {"label": str, "limit": int, "max_hold": seconds}
+def request(ttl: str, wait: str, *words: str) -> fencegate.Lock:
+    parsers: dict[str, Callable[[str], Any]] = {
+        "label": str,
+        "limit": int,
+        "max_hold": seconds,
+        "deadline": seconds,
+    }
     pairs = [word.split("=") for word in words if "=" in word]
     options = {option: parsers[option](value) for option, value in pairs}
     names = [word for word in words if "=" not in word]
-    lease = locks.lock(*names, ttl=seconds(ttl), wait=seconds(wait), **options).acquire()
+    return locks.lock(*names, ttl=seconds(ttl), wait=options.pop("deadline", seconds(wait)), **options)
+
+
+def enter(wanted: AbstractContextManager[fencegate.Lease]) -> None:
+    global block, lease
+    lease, block = wanted.__enter__(), wanted
+
+
+def lock(*words: str) -> str:
+    enter(request(*words))
     return "held"
 
 
-def take(ttl: str, wait: str, name: str) -> str:
-    global lease
+def nest(*words: str) -> str:
+    with request(*words):
+        return "held"
+
+
+def why() -> str:
+    return last_error
+
+
+async def take_from_a_silent_service(name: str) -> str:
+    """Only an async `renew` has a time limit: a plain one runs in the caller's thread."""
+    async with locks.take(name, renew=asyncio.Event().wait):
+        return "held"
+
+
+def take(ttl: str, wait: str, name: str, option: str = "") -> str:
     import redis
 
+    if option == "renew=hangs":
+        return asyncio.run(take_from_a_silent_service(name))
     server = redis.Redis.from_url(os.environ["REDIS_URL"])
     lock = server.lock(name, timeout=seconds(ttl), blocking_timeout=seconds(wait))
     lock.acquire()
-    lease = locks.take(name, renew=lock.reacquire).__enter__()
+    enter(locks.take(name, renew=lock.reacquire))
     return "held"
 
 
@@ -66,16 +99,18 @@ def token() -> str:
 
 
 def adopt(name: str, *tokens: str) -> str:
-    global lease
-    lease = locks.adopt(name, " ".join(tokens)).__enter__()
+    enter(locks.adopt(name, " ".join(tokens)))
     return "adopted"
+
+
+def update(connection: psycopg.Connection[Any], lease: fencegate.Lease, value: str) -> None:
+    connection.execute("update behaviour set value = %s where fence = any (%s)", [value, list(lease.tokens)])
 
 
 def write_under(lease: fencegate.Lease, value: str) -> None:
     with psycopg.connect(URL) as connection:
         lease.enter(connection)
-        update = "update behaviour set value = %s where fence = any (%s)"
-        connection.execute(update, [value, list(lease.tokens)])
+        update(connection, lease, value)
 
 
 def write(value: str) -> str:
@@ -83,8 +118,28 @@ def write(value: str) -> str:
     return "written"
 
 
+def begin(value: str | None = None) -> str:
+    global open_connection
+    open_connection = psycopg.connect(URL)
+    lease.enter(open_connection)
+    if value is None:
+        open_connection.execute("select count(*) from behaviour")
+    else:
+        update(open_connection, lease, value)
+    return "begun"
+
+
+def commit() -> str:
+    open_connection.commit()
+    return "committed"
+
+
 def release(how: str = "") -> str:
-    return "released" if lease.release(failed=how == "failed") else "LeaseLost"
+    if how == "failed":
+        block.__exit__(WorkFailed, WorkFailed(), None)
+    else:
+        block.__exit__(None, None, None)
+    return "released"
 
 
 def once(period: str, name: str, value: str) -> str:
@@ -111,7 +166,10 @@ def work() -> str:
     return "running" if is_working else "stopped"
 
 
-COMMANDS: list[Callable[..., str]] = [lock, take, token, adopt, write, release, once, lead, work]
+COMMANDS: list[Callable[..., str]] = [
+    *(lock, nest, why, take, token, adopt),
+    *(write, begin, commit, release, once, lead, work),
+]
 
 signal.signal(signal.SIGUSR2, interrupt)
 for line in sys.stdin:
@@ -119,11 +177,11 @@ for line in sys.stdin:
     try:
         answer = next(command for command in COMMANDS if command.__name__ == name)(*words)
     except (fencegate.LeaseLost, fencegate.LockHeld) as error:
-        answer = type(error).__name__
+        answer, last_error = type(error).__name__, str(error)
     except Interrupted:
         answer = "interrupted"
     except WorkFailed:
         answer = "failed"
     except Exception as error:
-        answer = f"error {error}".replace("\n", " ")
-    print(answer, flush=True)
+        answer, last_error = f"error {error}", str(error)
+    print(answer.replace("\n", " "), flush=True)
