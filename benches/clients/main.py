@@ -17,6 +17,7 @@ sys.path[1:1] = [str(ROOT / "clients"), str(ROOT / "clients/python")]
 
 import instructions  # noqa: E402
 import psycopg  # noqa: E402
+import round_trips  # noqa: E402
 import scale  # noqa: E402
 from turns import Workers  # noqa: E402
 from worker import PLAIN_TABLE  # noqa: E402
@@ -104,6 +105,8 @@ def main() -> None:
     with Servers() as servers:
         urls = start_postgres(servers, connections=100)
         print_table(["", "result"], limits(urls["DATABASE_URL"]))
+        if ROWS in round_trips.COLUMNS[0]:
+            print_table(round_trips.COLUMNS, round_trips.rows(urls))
         columns = ["instructions in the server", "compared with", "speed", "fencegate", "the other"]
         if ROWS in columns[0]:
             print_table(columns, instructions.rows(servers))
