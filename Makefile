@@ -212,6 +212,7 @@ bench: ## Measure the speed of leases and fenced writes beside peers, in 20 minu
 bench-clients: clients ## Measure only the clients' rows, in six minutes
 	@tools/install-dependencies build clients valgrind
 	@cargo build --quiet --profile dist --bin fencegate --example turns
+	@tools/test-java build
 	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate $(PYTHON) benches/clients/main.py
 
 fmt: ## Format the code
