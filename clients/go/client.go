@@ -17,19 +17,21 @@ package fencegate
 import (
 	"context"
 	"database/sql/driver"
-	"errors"
 	"log/slog"
-	"sync"
-	"sync/atomic"
 
 	"fencegate.invalid/fencegate/internal/guard"
+	"fencegate.invalid/fencegate/internal/lease"
+	"fencegate.invalid/fencegate/internal/service"
 )
-
-// maxRequests limits the connections that acquire and release. The renewer and the listener have one each.
-const maxRequests = 3
 
 // Work runs under a lease. Its context carries the lease, and ends when the lease is lost.
 type Work func(ctx context.Context) error
+
+// Confirm asks another lock service whether the caller still holds its lock, and returns an error if not. The
+// number is the lock's own rising one, or zero. Its context ends after ten seconds.
+//
+// An answer from memory is not enough: with it, a former holder takes the fence from its successor.
+type Confirm func(ctx context.Context) (number int64, err error)
 
 // Client gives out the locks of one database. It is safe for concurrent use.
 type Client struct {
@@ -37,28 +39,14 @@ type Client struct {
 	Logger *slog.Logger
 
 	connector driver.Connector
-	pool      *pool
-	renewer   *renewer
-	listener  *listener
-	refusals  *refusals
-	queues    localQueues
-	identity  atomic.Pointer[identity]
-
-	// Ends with Close.
-	open       context.Context
-	markClosed context.CancelFunc
-
-	mu         sync.Mutex
-	granted    map[*Lease]struct{}
-	background sync.WaitGroup
+	service   *service.Service
 }
 
 // New returns a client that keeps up to five connections of its own, so that a busy pool cannot delay a
 // renewal. It connects at its first call. The connector is that of the driver: pgx's stdlib, or lib/pq.
 func New(connector driver.Connector) *Client {
-	c := &Client{connector: connector, pool: newPool(connector, maxRequests), granted: map[*Lease]struct{}{}}
-	c.open, c.markClosed = context.WithCancel(context.Background())
-	c.renewer, c.listener, c.refusals = newRenewer(c), newListener(c), newRefusals(c)
+	c := &Client{connector: connector}
+	c.service = service.New(connector, c.logger)
 	return c
 }
 
@@ -77,142 +65,63 @@ func (c *Client) DoAll(ctx context.Context, names []string, work Work, options .
 	if err != nil {
 		return err
 	}
-	return c.do(ctx, settings, work)
-}
-
-func (c *Client) do(ctx context.Context, settings *settings, work Work) error {
-	if err := c.refuseSelfWait(ctx, settings); err != nil {
-		return err
-	}
-	if outer, err := c.outerLease(ctx, settings); err != nil {
-		return err
-	} else if outer != nil {
-		return c.runUnderOuter(ctx, outer, settings, work)
-	}
-	lease, err := c.obtain(ctx, func(ctx context.Context) (*Lease, error) { return c.acquire(ctx, settings) })
+	held, err := c.service.Acquire(ctx, settings)
 	if err != nil {
 		return err
 	}
-	return lease.run(ctx, work)
+	return c.run(ctx, held, work)
 }
 
-// obtain returns as soon as ctx ends, but lets `get` go on: its request may still be granted. That lease is
-// released, or other clients would wait for it.
-func (c *Client) obtain(ctx context.Context, get func(context.Context) (*Lease, error)) (*Lease, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, err
+// Take runs the work under a lock that the caller holds in another service. From its start, Postgres refuses
+// the earlier holders of that lock. Take has to return before the caller unlocks.
+//
+// The lease has no expiry, and keeping the other lock alive is up to the caller. Take calls confirm again
+// only after a restart of Postgres.
+func (c *Client) Take(ctx context.Context, name string, confirm Confirm, work Work) error {
+	if err := lease.CheckName(name); err != nil {
+		return err
 	}
-	wanted, cancel := c.whileOpen(ctx)
-	defer cancel()
-	var lease *Lease
-	var err error
-	delivered := make(chan struct{})
-	c.inBackground(func() {
-		lease, err = get(wanted)
-		select {
-		case delivered <- struct{}{}:
-		case <-wanted.Done():
-			if lease != nil {
-				lease.end(ErrClosed)
-				_ = lease.release(unused)
-			}
-		}
-	})
-	select {
-	case <-delivered:
-		if err == nil || wanted.Err() == nil {
-			return lease, err
-		}
-	case <-wanted.Done():
+	held, err := c.service.Take(ctx, name, confirm)
+	if err != nil {
+		return err
 	}
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
-	return nil, ErrClosed
+	return c.run(ctx, held, work)
 }
 
-// whileOpen returns a context that also ends with Close.
-func (c *Client) whileOpen(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(c.open, cancel)
-	return ctx, func() {
-		stop()
-		cancel()
+// Adopt runs the work under the lease of another process, which it neither renews nor releases. The token is
+// that process's [Lease.Token], also one of several locks.
+func (c *Client) Adopt(ctx context.Context, name, token string, work Work) error {
+	held, err := c.service.Adopt(name, token)
+	if err != nil {
+		return err
 	}
+	return c.run(ctx, held, work)
 }
 
-// inBackground starts a goroutine for which Close waits. After Close it starts none.
-func (c *Client) inBackground(task func()) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.open.Err() == nil {
-		c.background.Add(1)
-		go func() {
-			defer c.background.Done()
-			task()
-		}()
-	}
+// Guard returns a connector for [database/sql.OpenDB] whose statements run under the leases of their context.
+// A transaction keeps the leases with which it began.
+//
+// A statement without a lease fails with [ErrNoLease], unless its context is from [Unguarded]. So a call
+// that forgets the context, such as db.Exec, cannot write after the lock is lost.
+func (c *Client) Guard(connector driver.Connector) driver.Connector {
+	return guard.NewConnector(connector, guard.Policy{Database: c.service})
+}
+
+// GuardShared is [Client.Guard] for a pool that code without locks uses, too. A statement without a lease is
+// sent as it is, also one that has only forgotten its context.
+func (c *Client) GuardShared(connector driver.Connector) driver.Connector {
+	return guard.NewConnector(connector, guard.Policy{Database: c.service, IsShared: true})
+}
+
+// GuardBound is [Client.Guard] for libraries that pass no context. Every statement runs under the leases that
+// ctx has now. Call it inside the work: afterwards, the statements fail with [ErrLeaseLost].
+func (c *Client) GuardBound(ctx context.Context, connector driver.Connector) driver.Connector {
+	return guard.NewConnector(connector, guard.Policy{Database: c.service, Bound: lease.FromContext(ctx)})
 }
 
 // Close ends all waits, releases all leases, and closes the client's connections. Work that still runs loses
 // its lease. Call it before the program exits, or other clients wait until its leases expire.
-func (c *Client) Close() error {
-	c.mu.Lock()
-	c.markClosed()
-	c.mu.Unlock()
-	c.background.Wait()
-
-	c.mu.Lock()
-	results := make(chan error, len(c.granted))
-	for lease := range c.granted {
-		go func() {
-			lease.lose("was released by Close")
-			results <- lease.release(failed)
-		}()
-	}
-	c.mu.Unlock()
-	var errs []error
-	for range cap(results) {
-		if err := <-results; !errors.Is(err, ErrLeaseLost) {
-			errs = append(errs, err)
-		}
-	}
-	c.refusals.report()
-	c.pool.close()
-	c.renewer.pool.close()
-	return errors.Join(errs...)
-}
-
-// sharesDatabase reports whether the leases of another client guard this client's pools. In doubt they do:
-// then a wrong lease refuses a write, and no write goes unguarded.
-func (c *Client) sharesDatabase(ctx context.Context, other *Client) (bool, error) {
-	if c == other {
-		return true, nil
-	}
-	a, errA := c.identify(ctx)
-	b, errB := other.identify(ctx)
-	isSameServer := a.system == b.system || a.system == "" || b.system == ""
-	return a.database == b.database && isSameServer, errors.Join(errA, errB)
-}
-
-type identity struct{ database, system string }
-
-func (c *Client) identify(ctx context.Context) (identity, error) {
-	if known := c.identity.Load(); known != nil {
-		return *known, nil
-	}
-	const selectName = "select current_database()::text, "
-	row, err := c.pool.ask(ctx, requestTimeout, selectName+"(pg_control_system()).system_identifier::text")
-	if state := guard.SQLState(err); state == "42501" || state == "0A000" { // A managed server may deny it.
-		row, err = c.pool.ask(ctx, requestTimeout, selectName+"''")
-	}
-	if err != nil {
-		return identity{}, err
-	}
-	found := identity{database: row[0], system: row[1]}
-	c.identity.Store(&found)
-	return found, nil
-}
+func (c *Client) Close() error { return c.service.Close() }
 
 func (c *Client) logger() *slog.Logger {
 	if c.Logger != nil {

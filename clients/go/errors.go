@@ -1,37 +1,25 @@
 package fencegate
 
-import (
-	"database/sql/driver"
-	"errors"
-	"io"
-	"net"
-
-	"fencegate.invalid/fencegate/internal/guard"
-)
+import "fencegate.invalid/fencegate/internal/lease"
 
 // Test for these errors with [errors.Is]. No error of this package contains a token.
 var (
-	// ErrLockHeld means that another client held the lock during all of [Wait].
-	ErrLockHeld = errors.New("fencegate: the lock is held")
+	// ErrLockHeld means that another client held the lock until the end of [Wait], or of the context's time.
+	ErrLockHeld = lease.ErrLockHeld
 	// ErrLeaseLost means that another client may have the lock. Begin again: lock, read, write.
-	ErrLeaseLost = errors.New("fencegate: the lease was lost")
+	ErrLeaseLost = lease.ErrLost
 	// ErrNoLease means that a guarded pool got a statement whose context has no lease of its database.
-	ErrNoLease = guard.ErrNoLease
+	ErrNoLease = lease.ErrNoLease
 	// ErrUnguardable means that the guard could not keep all writes of a statement under the lease.
-	ErrUnguardable = guard.ErrUnguardable
+	ErrUnguardable = lease.ErrUnguardable
+	// ErrUncommitted means that the work returned while a transaction that has written was still open.
+	ErrUncommitted = lease.ErrUncommitted
 	// ErrOutcomeUnknown means that a statement in autocommit may have been committed or not.
-	ErrOutcomeUnknown = guard.ErrOutcomeUnknown
+	ErrOutcomeUnknown = lease.ErrOutcomeUnknown
 	// ErrNoAnswer means that the database did not answer a request of the client itself.
-	ErrNoAnswer = errors.New("fencegate: no answer from the database")
+	ErrNoAnswer = lease.ErrNoAnswer
 	// ErrMalformedToken means that [Client.Adopt] got a text that is no token.
-	ErrMalformedToken = errors.New("fencegate: this is no token: pass the result of Lease.Token as it is")
+	ErrMalformedToken = lease.ErrMalformedToken
 	// ErrClosed means that [Client.Close] was called.
-	ErrClosed = errors.New("fencegate: the client is closed")
+	ErrClosed = lease.ErrClosed
 )
-
-// isOutage reports whether a connection broke, or could not be made.
-func isOutage(err error) bool {
-	var network *net.OpError
-	return guard.IsDisconnection(err) || errors.Is(err, ErrNoAnswer) || errors.Is(err, ErrOutcomeUnknown) ||
-		errors.Is(err, driver.ErrBadConn) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &network)
-}

@@ -3,7 +3,11 @@ package fencegate
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
+
+	"fencegate.invalid/fencegate/internal/lease"
+	"fencegate.invalid/fencegate/internal/service"
 )
 
 // leaderPause keeps a leader whose work fails at once from flooding the database.
@@ -11,44 +15,88 @@ const leaderPause = 500 * time.Millisecond
 
 // Once runs the work unless a client has begun to within the period, and reports whether it ran here. It
 // never waits. A run that fails has used its period. Choose a period shorter than the time between two runs.
+//
+// A run during which ctx ends has failed, even if the work returns nil.
 func (c *Client) Once(
 	ctx context.Context, name string, period time.Duration, work Work, options ...Option,
 ) (ran bool, err error) {
 	settings, err := newSettings([]string{name}, options)
 	if err := errors.Join(err,
 		require(period >= time.Microsecond, "the period has to be above zero, not %v", period),
-		require(settings.limit == 0, "Once takes no limit"),
+		require(settings.Limit == 0, "Once takes no limit"),
 	); err != nil {
 		return false, err
 	}
-	settings.once, settings.wait = period, 0
-	err = c.do(ctx, settings, func(ctx context.Context) error {
-		ran = true
-		return work(ctx)
-	})
-	if !ran && errors.Is(err, ErrLockHeld) {
+	settings.Once, settings.Wait = period, 0
+	held, err := c.service.Acquire(ctx, settings)
+	if errors.Is(err, ErrLockHeld) {
 		return false, nil
+	} else if err != nil {
+		return false, err
 	}
-	return ran, err
+	return true, c.run(ctx, held, func(leased context.Context) error {
+		if err := work(leased); err != nil {
+			return err
+		}
+		return ctx.Err()
+	})
 }
 
-// Lead runs the work whenever this process has the lock. After a loss or a broken connection it waits for the
-// work to return, and stands again. It returns when ctx ends, or when the work does with the lock still held.
+// Lead runs the work whenever this process has the lock. After a loss or an outage of the database, it waits
+// for the work to return, and campaigns again. It returns when ctx ends, or when the work returns otherwise.
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
 	settings, err := newSettings([]string{name}, options)
 	if err != nil {
 		return err
 	}
 	for {
-		err := c.do(ctx, settings, work)
-		if !errors.Is(err, ErrLeaseLost) && !isOutage(err) {
+		held, err := c.service.Acquire(ctx, settings)
+		isOutage := lease.IsOutage(err)
+		if err == nil {
+			err = c.run(ctx, held, work)
+			// The work's error may as well be about a file or another server.
+			isOutage = lease.IsOutage(err) && held.LastOutage() != nil
+		}
+		if !isOutage && !errors.Is(err, ErrLeaseLost) {
 			return err
-		} else if c.open.Err() != nil {
+		} else if c.service.IsClosed() {
 			return ErrClosed
 		}
-		c.logger().Warn("standing again for leader", "lock", name, "error", err)
-		if sleep(ctx, leaderPause, nil); ctx.Err() != nil {
+		c.logger().Warn("campaigning again for leader", "lock", name, "error", err)
+		if service.Sleep(ctx, leaderPause, nil); ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}
+}
+
+// run runs the work, and releases the lease, also after a panic. It alone decides whether the work succeeded:
+// it returned nil, its lease was unbroken, and it left no writes uncommitted.
+func (c *Client) run(ctx context.Context, held *lease.Lease, work Work) (err error) {
+	ctx, cancel := context.WithCancelCause(held.AddTo(ctx))
+	stop := held.AfterEnd(func() { cancel(held.Err()) })
+	outcome := lease.Failed
+	defer func() {
+		stop()
+		problem := held.Complete()
+		if problem == nil && outcome == lease.Succeeded {
+			problem = c.service.RequireCommitted(held)
+		}
+		if problem != nil {
+			outcome = lease.Failed
+		}
+		// After RequireCommitted and before the release: database/sql now rolls back what is still open.
+		cancel(held.Err())
+		if releaseErr := held.Release(outcome); problem == nil {
+			problem = releaseErr
+		}
+		if err == nil {
+			err = problem
+		} else if problem != nil && !errors.Is(err, ErrLeaseLost) {
+			err = fmt.Errorf("%w: %w", problem, err)
+		}
+	}()
+	if err = work(ctx); err == nil {
+		outcome = lease.Succeeded
+	}
+	return err
 }

@@ -10,10 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"fencegate.invalid/fencegate/internal/guard"
+	"fencegate.invalid/fencegate/internal/lease"
 )
-
-const tokenHeader = "Fencing-Token"
 
 // problem is an answer in the form of the gateway's.
 type problem struct {
@@ -50,7 +48,7 @@ func (c *Client) RequireToken(fence func(*http.Request) string) func(http.Handle
 
 func (c *Client) serve(w http.ResponseWriter, r *http.Request, fence string, next http.Handler) {
 	values := slices.Compact(slices.Concat(r.Header.Values(tokenHeader), r.Header.Values("X-"+tokenHeader)))
-	lease, err := c.adopt(adopted, fence, strings.Join(values, ","))
+	adopted, err := c.service.Adopt(fence, strings.Join(values, ","))
 	switch {
 	case err != nil && !errors.Is(err, ErrMalformedToken):
 		nameMalformed.write(w, nil)
@@ -62,16 +60,19 @@ func (c *Client) serve(w http.ResponseWriter, r *http.Request, fence string, nex
 		tokenMalformed.write(w, map[string]any{"fence": fence})
 		return
 	}
-	writer := &refusingWriter{ResponseWriter: w, lease: lease, original: w.Header().Clone()}
-	if err := lease.Check(r.Context()); err == nil {
-		_ = lease.run(r.Context(), func(ctx context.Context) error {
+	writer := &refusingWriter{ResponseWriter: w, lease: adopted, original: w.Header().Clone()}
+	if err := adopted.Check(r.Context()); err == nil {
+		err := c.run(r.Context(), adopted, func(ctx context.Context) error {
 			next.ServeHTTP(writer, r.WithContext(ctx))
 			return nil
 		})
+		if errors.Is(err, ErrUncommitted) {
+			c.logger().Error("the handler has not committed its writes", "lock", fence, "error", err)
+		}
 	} else if !errors.Is(err, ErrLeaseLost) {
 		c.logger().Error("the fencing token could not be checked", "lock", fence, "error", err)
 		status := http.StatusInternalServerError
-		if isOutage(err) {
+		if lease.IsOutage(err) {
 			status = http.StatusServiceUnavailable
 		}
 		http.Error(w, http.StatusText(status), status)
@@ -83,7 +84,7 @@ func (c *Client) serve(w http.ResponseWriter, r *http.Request, fence string, nex
 // refusingWriter replaces the handler's response if the token was refused before that began.
 type refusingWriter struct {
 	http.ResponseWriter
-	lease *Lease
+	lease *lease.Lease
 	// The header from before the handler ran.
 	original             http.Header
 	hasBegun, isReplaced bool
@@ -91,15 +92,15 @@ type refusingWriter struct {
 
 // begin reports whether the handler's response is sent.
 func (w *refusingWriter) begin() bool {
-	if loss := w.lease.loss(); !w.hasBegun && guard.IsRefusal(loss) {
+	if loss := w.lease.Err(); !w.hasBegun && lease.IsRefusal(loss) {
 		w.isReplaced = true
 		clear(w.Header())
 		maps.Copy(w.Header(), w.original)
 		fields := map[string]any{"fence": w.lease.Name()}
-		if !strings.Contains(w.lease.Token(), " ") {
-			fields["presented"] = strconv.FormatInt(w.lease.Number(), 10)
+		if token := w.lease.Tokens()[0]; !strings.Contains(token.Text, " ") {
+			fields["presented"] = strconv.FormatInt(token.Number(), 10)
 		}
-		if guard.SQLState(loss) == "ZF002" {
+		if lease.SQLState(loss) == lease.NotRenewed {
 			tokenNotRenewed.write(w.ResponseWriter, fields)
 		} else {
 			tokenStale.write(w.ResponseWriter, fields)

@@ -4,6 +4,8 @@ import (
 	"context"
 	_ "embed"
 	"fmt"
+
+	"fencegate.invalid/fencegate/internal/connection"
 )
 
 // schema is a copy of sql/schema.sql, which tools/generate-schema writes.
@@ -19,7 +21,7 @@ const selectWarnings = `select
 // Migrate installs or upgrades the schema fencegate. It never downgrades, and is safe on a live database and
 // in several processes at once. It logs what is left for an administrator to do.
 func (c *Client) Migrate(ctx context.Context) error {
-	conn, err := connect(ctx, c.connector, requestTimeout)
+	conn, err := connection.Connect(ctx, c.connector, connection.RequestTimeout)
 	if err != nil {
 		return err
 	}
@@ -31,7 +33,7 @@ func (c *Client) Migrate(ctx context.Context) error {
 	// The script renews only protections whose tables it can lock at once. The procedure waits for them.
 	var row []string
 	if err = conn.Exec(ctx, "call fencegate.renew_protections()"); err == nil {
-		row, err = conn.firstRow(ctx, selectWarnings, nil)
+		row, err = conn.Query(ctx, selectWarnings)
 	}
 	if err != nil {
 		return fmt.Errorf("fencegate: renewing the protections of tables: %w", err)

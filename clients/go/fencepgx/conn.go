@@ -3,7 +3,6 @@ package fencepgx
 import (
 	"context"
 	"slices"
-	"time"
 
 	"fencegate.invalid/fencegate/internal/guard"
 	"github.com/jackc/pgx/v5"
@@ -12,14 +11,14 @@ import (
 
 // conn sends statements under the guard, for the pool and for its transactions.
 type conn struct {
-	raw     *pgx.Conn
-	session *guard.Session
+	raw   *pgx.Conn
+	guard *guard.Guard
 	// Returns the connection to the pool. Rows and batch results call it when they are closed.
 	release func()
 }
 
 func (c conn) exec(ctx context.Context, sql string, args []any) (tag pgconn.CommandTag, err error) {
-	err = c.session.Run(ctx, guard.Classify(c.text(ctx, sql, args)), func(bool) error {
+	err = c.guard.Exec(ctx, guard.Classify(c.text(ctx, sql, args)), func() error {
 		tag, err = c.raw.Exec(ctx, sql, args...)
 		return err
 	})
@@ -27,12 +26,28 @@ func (c conn) exec(ctx context.Context, sql string, args []any) (tag pgconn.Comm
 }
 
 func (c conn) query(ctx context.Context, sql string, args []any) (pgx.Rows, error) {
-	finish, err := c.start(ctx, c.text(ctx, sql, args))
-	if err != nil {
+	var inner pgx.Rows
+	statement := guard.Classify(c.text(ctx, sql, args))
+	finish, err := c.guard.Query(ctx, statement, func(isWrapped bool) (hasMore bool, _ error) {
+		raw, err := c.raw.Query(ctx, sql, args...)
+		if inner = nil; err != nil {
+			raw.Close()
+			return false, err
+		} else if inner = raw; !isWrapped {
+			return false, nil
+		}
+		inner, hasMore = readAhead(raw)
+		return hasMore, raw.Err()
+	})
+	if inner == nil {
+		c.release()
 		return failedRows(err)
 	}
-	inner, err := c.raw.Query(ctx, sql, args...)
-	return newRows(inner, err, finish)
+	guarded := &rows{Rows: inner, finish: c.releaseAfter(ctx, finish)}
+	if buffered, ok := inner.(*bufferedRows); ok && err != nil {
+		buffered.endWith(err)
+	}
+	return guarded, nil // As in pgx, the errors of the execution are only in the rows.
 }
 
 func (c conn) sendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
@@ -40,18 +55,19 @@ func (c conn) sendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults 
 	for i, queued := range batch.QueuedQueries {
 		texts[i] = c.text(ctx, queued.SQL, queued.Arguments)
 	}
-	finish, err := c.start(ctx, texts...)
+	finish, err := c.guard.Start(ctx, guard.Classify(texts...))
 	if err != nil {
+		c.release()
 		return pgx.FailedBatchResults(batch, err)
 	}
-	return &batchResults{BatchResults: c.raw.SendBatch(ctx, batch), finish: finish}
+	return &batchResults{BatchResults: c.raw.SendBatch(ctx, batch), finish: c.releaseAfter(ctx, finish)}
 }
 
 func (c conn) copyFrom(
 	ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource,
 ) (int64, error) {
-	// Not Run, which may send a statement twice: the source can be read only once.
-	finish, err := c.session.Start(ctx, guard.Plain)
+	// Not Exec, which may send a statement twice: the source can be read only once.
+	finish, err := c.guard.Start(ctx, guard.Plain)
 	if err != nil {
 		return 0, err
 	}
@@ -59,23 +75,18 @@ func (c conn) copyFrom(
 	if finish != nil {
 		err = finish(err)
 	}
-	return count, err
+	return count, c.guard.Observe(ctx, err)
 }
 
-// start guards statements whose results the program reads. Its result also releases the connection.
-func (c conn) start(ctx context.Context, texts ...string) (guard.Finish, error) {
-	finish, err := c.session.Start(ctx, guard.Classify(texts...))
-	if err != nil {
-		c.release()
-		return nil, err
-	}
+// releaseAfter returns the end of a statement whose results the application reads. `finish` may be nil.
+func (c conn) releaseAfter(ctx context.Context, finish guard.Finish) guard.Finish {
 	return func(err error) error {
 		defer c.release()
 		if finish == nil {
-			return err
+			return c.guard.Observe(ctx, err)
 		}
 		return finish(err)
-	}, nil
+	}
 }
 
 // text returns the SQL that pgx will send. If a rewriter fails, pgx gets the same error, and sends nothing.
@@ -101,41 +112,4 @@ func asRewriter(arg any) pgx.QueryRewriter {
 		return arg
 	}
 	return nil
-}
-
-// bypass implements guard.Conn.
-type bypass struct {
-	raw      *pgx.Conn
-	isSimple bool
-}
-
-func (b bypass) Exec(ctx context.Context, sql string) error {
-	_, err := b.raw.Exec(ctx, sql)
-	return err
-}
-
-func (b bypass) Ask(ctx context.Context, sql string, texts ...string) (answer string, err error) {
-	args := asArguments(texts)
-	if b.isSimple {
-		args = slices.Insert(args, 0, any(pgx.QueryExecModeExec))
-	}
-	err = b.raw.QueryRow(ctx, sql, args...).Scan(&answer)
-	return answer, err
-}
-
-func (b bypass) TxStatus() byte { return b.raw.PgConn().TxStatus() }
-func (b bypass) PID() uint32    { return b.raw.PgConn().PID() }
-
-func (b bypass) Discard() {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	_ = b.raw.Close(ctx)
-}
-
-func asArguments(texts []string) []any {
-	args := make([]any, len(texts))
-	for i, text := range texts {
-		args[i] = text
-	}
-	return args
 }

@@ -4,10 +4,11 @@ package fencepgx
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"fencegate.invalid/fencegate"
+	"fencegate.invalid/fencegate/internal/drivers"
 	"fencegate.invalid/fencegate/internal/guard"
+	"fencegate.invalid/fencegate/internal/lease"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -20,13 +21,19 @@ type Pool struct {
 	policy guard.Policy
 	// With the simple protocol, a batch would have the token in its text, and so in the server's log.
 	isSimple bool
+	isTraced bool
 }
 
 // Guard returns a pool that refuses statements without a lease, as [fencegate.Client.Guard] does. The caller
 // still closes the pool that it passed.
 func Guard(locks *fencegate.Client, pool *pgxpool.Pool) *Pool {
-	isSimple := pool.Config().ConnConfig.DefaultQueryExecMode == pgx.QueryExecModeSimpleProtocol
-	return &Pool{pool: pool, policy: guard.Policy{Client: locks}, isSimple: isSimple}
+	config := pool.Config().ConnConfig
+	return &Pool{
+		pool:     pool,
+		policy:   guard.PolicyOf(locks.Guard(nil)),
+		isSimple: config.DefaultQueryExecMode == pgx.QueryExecModeSimpleProtocol,
+		isTraced: config.Tracer != nil,
+	}
 }
 
 // GuardShared returns a pool that sends statements without a lease as they are.
@@ -38,7 +45,7 @@ func GuardShared(locks *fencegate.Client, pool *pgxpool.Pool) *Pool {
 
 // Exec is [pgxpool.Pool.Exec] under the guard.
 func (p *Pool) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	if results, err := p.sendWithEnter(ctx, sql, args); err != nil {
+	if results, err := p.sendOne(ctx, sql, args); err != nil {
 		return pgconn.CommandTag{}, err
 	} else if results != nil {
 		tag, err := results.Exec()
@@ -54,11 +61,18 @@ func (p *Pool) Exec(ctx context.Context, sql string, args ...any) (pgconn.Comman
 
 // Query is [pgxpool.Pool.Query] under the guard. An error of the commit is in the rows' Err.
 func (p *Pool) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	if results, err := p.sendWithEnter(ctx, sql, args); err != nil {
+	if results, err := p.sendOne(ctx, sql, args); err != nil {
 		return failedRows(err)
 	} else if results != nil {
 		inner, err := results.Query()
-		return newRows(inner, err, func(err error) error { return closeBatch(results, err) })
+		guarded := &rows{Rows: inner, finish: func(err error) error { return closeBatch(results, err) }}
+		if err != nil {
+			guarded.Close()
+		}
+		if lease.SQLState(err) != "" {
+			return guarded, nil // As in pgx, the errors of the execution are only in the rows.
+		}
+		return guarded, err
 	}
 	c, err := p.acquire(ctx)
 	if err != nil {
@@ -79,6 +93,11 @@ func (p *Pool) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults
 	if pgx.FailedBatchResults(batch, nil).Tx() != nil {
 		return pgx.FailedBatchResults(batch,
 			fmt.Errorf("%w: call the pool's BeginTx instead of the batch's", fencegate.ErrUnguardable))
+	}
+	if results, err := p.sendAfterEnter(ctx, batch.QueuedQueries...); err != nil {
+		return pgx.FailedBatchResults(batch, err)
+	} else if results != nil {
+		return results
 	}
 	c, err := p.acquire(ctx)
 	if err != nil {
@@ -114,8 +133,8 @@ func (p *Pool) BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, erro
 	if err != nil {
 		return nil, err
 	}
-	t := &tx{shared: &shared{ctx: ctx, release: c.release}, conn: conn{c.raw, c.session, func() {}}}
-	err = c.session.Begin(ctx, func() (err error) {
+	t := &tx{shared: &shared{ctx: ctx, release: c.release}, conn: conn{c.raw, c.guard, func() {}}}
+	err = c.guard.Begin(ctx, context.Background(), func() (err error) {
 		t.inner, err = c.raw.BeginTx(ctx, options)
 		return err
 	})
@@ -127,59 +146,13 @@ func (p *Pool) BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, erro
 }
 
 // Ping is [pgxpool.Pool.Ping]. It needs no lease.
-func (p *Pool) Ping(ctx context.Context) error { return p.pool.Ping(ctx) }
+func (p *Pool) Ping(ctx context.Context) error { return p.policy.Observe(ctx, p.pool.Ping(ctx)) }
 
 func (p *Pool) acquire(ctx context.Context) (conn, error) {
 	pooled, err := p.pool.Acquire(ctx)
 	if err != nil {
-		return conn{}, err
+		return conn{}, p.policy.Observe(ctx, err)
 	}
 	raw := pooled.Conn()
-	return conn{raw, guard.NewSession(p.policy, bypass{raw, p.isSimple}), pooled.Release}, nil
-}
-
-// sendWithEnter sends `enter` and the statement in one round trip. They share an implicit transaction, and
-// the server skips the statement after a refusal. Without results and error, the caller takes the long way.
-func (p *Pool) sendWithEnter(ctx context.Context, sql string, args []any) (pgx.BatchResults, error) {
-	if p.isSimple || slices.ContainsFunc(args, isOption) || !guard.Classify(sql).FitsBatch() {
-		return nil, nil
-	}
-	leases, err := p.policy.Leases(ctx)
-	if err != nil || len(leases) == 0 {
-		return nil, err
-	}
-	batch := &pgx.Batch{}
-	for _, lease := range leases {
-		enter, texts := lease.Call("enter")
-		batch.Queue(enter, asArguments(texts)...)
-	}
-	batch.Queue(sql, args...)
-	results := p.pool.SendBatch(ctx, batch)
-	for range leases {
-		if _, err := results.Exec(); err != nil {
-			// The long way renews the lease after a restart of Postgres, or reports the refusal.
-			if err = closeBatch(results, err); guard.IsRefusal(err) {
-				return nil, nil
-			}
-			return nil, err
-		}
-	}
-	return results, nil
-}
-
-// isOption reports whether the argument is one that a batch does not take, or that may replace the text.
-func isOption(arg any) bool {
-	switch arg.(type) {
-	case pgx.QueryExecMode, pgx.QueryResultFormats, pgx.QueryResultFormatsByOID:
-		return true
-	}
-	return asRewriter(arg) != nil
-}
-
-// closeBatch returns the earlier error, or else that of the commit.
-func closeBatch(results pgx.BatchResults, err error) error {
-	if closeErr := results.Close(); err == nil {
-		return closeErr
-	}
-	return err
+	return conn{raw, guard.New(p.policy, drivers.AsPgx(raw)), pooled.Release}, nil
 }

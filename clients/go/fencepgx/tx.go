@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"fencegate.invalid/fencegate"
+	"fencegate.invalid/fencegate/internal/drivers"
 	"fencegate.invalid/fencegate/internal/guard"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -37,7 +38,7 @@ func (t *tx) check() error {
 		}
 	}
 	if t.isExposed {
-		t.conn.session.Forget()
+		t.conn.guard.Forget()
 	}
 	return nil
 }
@@ -95,7 +96,7 @@ func (t *tx) Begin(ctx context.Context) (pgx.Tx, error) {
 	if err := t.check(); err != nil {
 		return nil, err
 	}
-	if err := t.conn.session.Prepare(ctx, guard.Plain); err != nil {
+	if err := t.conn.guard.Enter(ctx); err != nil {
 		return nil, err
 	}
 	inner, err := t.inner.Begin(ctx)
@@ -105,7 +106,20 @@ func (t *tx) Begin(ctx context.Context) (pgx.Tx, error) {
 	return &tx{shared: t.shared, conn: t.conn, inner: inner, parent: t}, nil
 }
 
-func (t *tx) Commit(ctx context.Context) error   { return t.end(ctx, t.inner.Commit) }
+// Commit enters the fences for what the application has sent through the connection itself. Only here does
+// the guard get the context of a lock that is younger than the transaction.
+func (t *tx) Commit(ctx context.Context) error {
+	return t.end(ctx, func(ctx context.Context) error {
+		if t.isExposed && t.parent == nil {
+			if err := t.conn.guard.Enter(ctx); err != nil {
+				_ = t.inner.Rollback(ctx)
+				return err
+			}
+		}
+		return t.inner.Commit(ctx)
+	})
+}
+
 func (t *tx) Rollback(ctx context.Context) error { return t.end(ctx, t.inner.Rollback) }
 
 func (t *tx) end(ctx context.Context, send func(context.Context) error) error {
@@ -113,11 +127,12 @@ func (t *tx) end(ctx context.Context, send func(context.Context) error) error {
 		return err
 	}
 	t.isClosed = true
-	t.conn.session.Forget()
-	if t.parent == nil {
-		defer t.release()
+	if t.parent != nil {
+		t.conn.guard.Forget()
+		return send(ctx)
 	}
-	return send(ctx)
+	defer t.release()
+	return t.conn.guard.End(send(ctx))
 }
 
 func (t *tx) LargeObjects() pgx.LargeObjects {
@@ -130,15 +145,22 @@ func (t *tx) Conn() *pgx.Conn {
 	return t.inner.Conn()
 }
 
-// expose enters the fences before the program gets past the guard. Its callers return no error, so after a
-// refusal it closes the connection.
+// expose enters the fences before the application gets past the guard. Its callers return no error, so after
+// a refusal it closes the connection.
 func (t *tx) expose() {
-	if t.check() != nil {
+	if t.parent != nil {
+		t.parent.expose()
+		return
+	} else if t.check() != nil {
 		return
 	}
 	t.isExposed = true
+	// While rows are open, their query has entered the fences.
+	if t.conn.raw.PgConn().IsBusy() {
+		return
+	}
 	// The context of BeginTx may have ended by now: in pgx it only covers the `begin`.
-	if t.conn.session.Prepare(context.WithoutCancel(t.ctx), guard.Plain) != nil {
-		t.conn.session.Conn.Discard()
+	if t.conn.guard.Enter(context.WithoutCancel(t.ctx)) != nil {
+		drivers.AsPgx(t.conn.raw).Discard()
 	}
 }

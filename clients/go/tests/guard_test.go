@@ -3,7 +3,7 @@ package tests
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -17,6 +17,7 @@ import (
 	"fencegate.invalid/fencegate/fencepgx"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/tracelog"
 	"github.com/lib/pq"
 )
 
@@ -157,36 +158,6 @@ func TestLostAnswerToTheCommitWritesOnce(t *testing.T) {
 	equal(t, f.written(), 1)
 }
 
-func TestBufferedRowsAreThoseOfTheDriver(t *testing.T) {
-	t.Parallel()
-	const query = `select n, n::numeric(5, 2), 'a'::varchar(3), int4send(n), null
-		from generate_series(1, 3) n`
-	describe := func(ctx context.Context, db *sql.DB, text string) (description string) {
-		rows := must(db.QueryContext(ctx, text))
-		defer rows.Close()
-		for more := true; more; more = rows.NextResultSet() {
-			for _, column := range must(rows.ColumnTypes()) {
-				description += fmt.Sprintln(column.Name(), column.DatabaseTypeName(), column.ScanType()) +
-					fmt.Sprintln(column.Length()) + fmt.Sprintln(column.DecimalSize())
-			}
-			for row := make([]any, 5); rows.Next(); description += fmt.Sprintln(row...) {
-				expect(t, rows.Scan(&row[0], &row[1], &row[2], &row[3], &row[4]), nil)
-			}
-		}
-		expect(t, rows.Err(), nil)
-		return description
-	}
-	for text, connector := range map[string]driver.Connector{
-		query: pgxConnector(directURL), query + ";" + query: pqConnector(directURL),
-	} {
-		f := newFixture(t, connector)
-		expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
-			equal(t, describe(ctx, f.db, text), describe(fencegate.Unguarded(ctx), f.db, text))
-			return nil
-		}), nil)
-	}
-}
-
 func TestPgxPoolWritesToAProtectedTableThroughARestart(t *testing.T) {
 	f := newFixture(t, pgxConnector(directURL))
 	must(admin.Exec(f.sql("select fencegate.protect('@.written', fence => '@')")))
@@ -196,4 +167,77 @@ func TestPgxPoolWritesToAProtectedTableThroughARestart(t *testing.T) {
 		return only(guardedPool(t, f).Exec(ctx, f.sql(insertValue), 2))
 	}, fencegate.TTL(10*conditionTimeout)), nil)
 	equal(t, f.written(), 2)
+}
+
+func TestErrorOfTheCommitFollowsAStreamedResult(t *testing.T) {
+	f := parallel(t)
+	pool := guardedPool(t, f)
+	must(admin.Exec(f.sql("alter table @.written add unique (n) deferrable initially deferred")))
+	text := f.sql("with w as (insert into @.written values (1), (1)) " + largeResult)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		sqlRows := must(f.db.QueryContext(ctx, text))
+		for sqlRows.Next() {
+		}
+		pgxRows := must(pool.Query(ctx, text, pgx.QueryExecModeExec))
+		for pgxRows.Next() {
+		}
+		closedEarly := f.db.QueryRowContext(ctx, text).Scan(new(int), new(string))
+		for _, err := range []error{sqlRows.Err(), pgxRows.Err(), closedEarly} {
+			equal(t, strings.Contains(fmt.Sprint(err), "23505"), true)
+		}
+		return nil
+	}), nil)
+}
+
+func TestRefusalIsReportedForItsOwnFence(t *testing.T) {
+	f := parallel(t)
+	expect(t, f.locks.DoAll(t.Context(), []string{"a" + f.name, f.name}, func(ctx context.Context) error {
+		f.lose()
+		return f.write(ctx)
+	}, fencegate.TTL(10*conditionTimeout)), fencegate.ErrLeaseLost)
+	expect(t, f.locks.Close(), nil)
+	const reported = "select string_agg(fence, ' ') from fencegate.rejections where fence ~ $1"
+	equal(t, ask[string](reported, f.name), f.name)
+}
+
+// lib/pq gets the fence and the token as literals.
+func TestNameStaysTextInTheScriptForPq(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, pqConnector(directURL+"&standard_conforming_strings=off"))
+	expect(t, f.locks.Do(t.Context(), f.name+`\'); $2 ü`, f.write), nil)
+	equal(t, f.written(), 1)
+}
+
+func TestConnectorOfAPoolRunsItsHooksAndHidesTheToken(t *testing.T) {
+	f, log := parallel(t), &strings.Builder{}
+	config := must(pgxpool.ParseConfig(directURL))
+	user := config.ConnConfig.User
+	config.ConnConfig.User = "set by the hook"
+	config.BeforeConnect = func(_ context.Context, next *pgx.ConnConfig) error {
+		next.User = user
+		return nil
+	}
+	var connections atomic.Int32
+	config.AfterConnect = func(context.Context, *pgx.Conn) error {
+		connections.Add(1)
+		return nil
+	}
+	write := func(_ context.Context, _ tracelog.LogLevel, _ string, data map[string]any) {
+		fmt.Fprintf(log, "%+v %s", data["args"], must(json.Marshal(data["args"])))
+	}
+	logger := tracelog.LoggerFunc(write)
+	config.ConnConfig.Tracer = &tracelog.TraceLog{LogLevel: tracelog.LogLevelTrace, Logger: logger}
+	raw := must(pgxpool.NewWithConfig(t.Context(), config))
+	defer raw.Close()
+	locks := fencegate.New(fencepgx.Connector(raw))
+	defer locks.Close()
+	expect(t, locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		equal(t, connections.Load() > 0 && raw.Stat().TotalConns() == 0, true)
+		pool, batch := fencepgx.Guard(locks, raw), &pgx.Batch{}
+		batch.Queue(f.sql(insertValue), 4711)
+		expect(t, errors.Join(pool.SendBatch(ctx, batch).Close(), only(pool.Exec(ctx, f.sql(insert)))), nil)
+		equal(t, strings.Contains(log.String(), "4711"), true)
+		equal(t, strings.Contains(log.String(), fencegate.FromContext(ctx).Token()), false)
+		return nil
+	}), nil)
 }

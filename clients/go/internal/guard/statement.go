@@ -12,6 +12,8 @@ type Statement struct {
 	isControl bool
 	// It begins, ends or partly rolls back a transaction.
 	hasBoundary bool
+	// After it, the transaction that was open is certainly over.
+	endsTransaction bool
 	// It is known to leave the transaction as it is. After any other statement the guard enters again.
 	keepsTransaction bool
 	// It calls a procedure, which may commit.
@@ -39,6 +41,7 @@ func Classify(texts ...string) Statement {
 	for _, head := range heads {
 		statement.isControl = statement.isControl && (head.isBoundary() || head.isSetting())
 		statement.hasBoundary = statement.hasBoundary || head.isBoundary()
+		statement.endsTransaction = statement.endsTransaction || head.endsTransaction()
 		statement.keepsTransaction = statement.keepsTransaction && head.keepsTransaction()
 		statement.isProcedure = statement.isProcedure || head.first == "call" || head.first == "do"
 	}
@@ -67,9 +70,17 @@ func (h head) isBoundary() bool {
 	return false
 }
 
+// endsTransaction leaves out every longer form of `rollback`, which may name a savepoint.
+func (h head) endsTransaction() bool {
+	begins := h.first == "begin" || h.first == "start"
+	return h.isBoundary() && !begins && (h.first != "rollback" || h.second == "")
+}
+
 func (h head) isSetting() bool {
-	settings := []string{"savepoint", "release", "set", "reset", "show", "lock"}
-	return slices.Contains(settings, h.first) && h.hasTwoWords()
+	settings := []string{
+		"savepoint", "release", "set", "reset", "show", "lock", "listen", "unlisten", "discard",
+	}
+	return slices.Contains(settings, h.first) && h.hasTwoWords() || h == head{"unlisten", "*"}
 }
 
 func (h head) keepsTransaction() bool {

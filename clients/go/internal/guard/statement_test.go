@@ -1,48 +1,48 @@
 package guard
 
-import "testing"
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+)
 
-func TestOnlyControlOfTheTransactionPassesUnguarded(t *testing.T) {
-	for text, want := range map[string]bool{
-		"begin":                                  true,
-		"/* a /* b */ c */ ROLLBACK TO x;":       true,
-		"set local a = 1; lock table t":          true,
-		`savepoint "a b"`:                        true,
-		"start transaction":                      true,
-		"":                                       false,
-		"commit prepared 'x'":                    false,
-		"set a = 1; delete from t":               false,
-		"set a = '\\'; delete from t; --'":       false,
-		"set a = '\\''; delete from t; --'":      false,
-		"-- begin\rdelete from t":                false,
-		"/* /* */ begin */ delete from t":        false,
-		"prepare p as delete from t":             false,
-		"set-price":                              false,
-		"release":                                false,
-		"end.of.month":                           false,
-		"set a = b$c$; delete from t; -- $c$":    false,
-		"set a = e'x'\n'\\''; delete from t --'": false,
-	} {
-		if got := Classify(text).isControl; got != want {
-			t.Errorf("%q: control is %t", text, got)
+// kind is the name in statements.txt. This guard takes `commit` for `control`, and `query` for `other`.
+func kind(statement Statement) string {
+	switch {
+	case statement.isControl:
+		return "control"
+	case statement.hasBoundary:
+		return "spanning"
+	case statement.isProcedure:
+		return "procedure"
+	}
+	return "other"
+}
+
+func TestCasesOfAllClients(t *testing.T) {
+	file, err := os.ReadFile("../../../behaviour/statements.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, line := range strings.Split(string(file), "\n") {
+		if line == "" || line[0] == '#' {
+			continue
+		}
+		kinds, text, _ := strings.Cut(line, " ")
+		kinds = strings.NewReplacer("commit", "control", "query", "other").Replace(kinds)
+		text = strings.NewReplacer("<LF>", "\n", "<CR>", "\r").Replace(strings.TrimLeft(text, " "))
+		if got := kind(Classify(text)); !slices.Contains(strings.Split(kinds, "|"), got) {
+			t.Errorf("%q is %s, want %s", text, got, kinds)
 		}
 	}
 }
 
-func TestBoundariesAreFoundOutsideStringsAndComments(t *testing.T) {
-	for text, want := range map[string]bool{
-		"select 1; commit; select 2": true,
-		"select 1;END":               true,
-		"select ';--', $a$ ' $a$, e'\\''; /* ; */ commit; a":   true,
-		`select "'"; abort; select "'"`:                        true,
-		"select $1; prepare transaction 'x'; select $1":        true,
-		"select 'a; commit'":                                   false,
-		"select 1 -- ; commit":                                 false,
-		"do $$ begin perform 1; end $$; select 1":              false,
-		"create function f() as $é$ begin; $$; end $é$; table": false,
-	} {
-		if got := Classify(text).hasBoundary; got != want {
-			t.Errorf("%q: boundary is %t", text, got)
+// pgx takes the name of a prepared statement in place of its text.
+func TestNameOfAPreparedStatementIsGuarded(t *testing.T) {
+	for _, name := range []string{"set-price", "release", "end.of.month", "listen", "discard"} {
+		if got := kind(Classify(name)); got != "other" {
+			t.Errorf("%q is %s", name, got)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -23,6 +24,8 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 )
 
+const update = "update behaviour set value = $1 where fence = any ($2)"
+
 var errWorkFailed = errors.New("the work failed")
 
 type adapter struct {
@@ -31,8 +34,11 @@ type adapter struct {
 	// The context of the latest work.
 	held atomic.Pointer[context.Context]
 	// Ends that work with an error, and returns the result of the call that ran it.
-	release    func(error) error
-	isLeading  atomic.Bool
+	release   func(error) error
+	isLeading atomic.Bool
+	// From the command `begin`.
+	tx         *sql.Tx
+	lastErr    error
 	interrupts chan os.Signal
 }
 
@@ -52,7 +58,9 @@ func main() {
 
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
-		switch answer, err := a.run(words[0], words[1:]); {
+		answer, err := a.run(words[0], words[1:])
+		a.lastErr = cmp.Or(err, a.lastErr)
+		switch {
 		case err == nil:
 			fmt.Println(answer)
 		case errors.Is(err, fencegate.ErrLeaseLost):
@@ -72,12 +80,27 @@ func main() {
 func (a *adapter) run(command string, args []string) (string, error) {
 	switch command {
 	case "lock":
-		names, options := parseLock(args)
+		names, options, deadline := parseLock(args)
 		return "held", a.hold(func(ctx context.Context, work fencegate.Work) error {
+			ctx, cancel := context.WithTimeout(ctx, deadline)
+			defer cancel()
 			return a.locks.DoAll(ctx, names, work, options...)
 		})
+	case "nest":
+		names, options, _ := parseLock(args)
+		nothing := func(context.Context) error { return nil }
+		return "held", a.locks.DoAll(*a.held.Load(), names, nothing, options...)
+	case "why":
+		return strings.ReplaceAll(fmt.Sprint(a.lastErr), "\n", " "), nil
+	case "begin":
+		return "begun", a.begin(args)
+	case "commit":
+		return "committed", a.tx.Commit()
 	case "take":
 		confirm := lockInRedis(args[2], args[0])
+		if slices.Contains(args, "renew=hangs") {
+			confirm = func(context.Context) (int64, error) { select {} }
+		}
 		return "held", a.hold(func(ctx context.Context, work fencegate.Work) error {
 			return a.locks.Take(ctx, args[2], confirm, work)
 		})
@@ -155,17 +178,35 @@ func (a *adapter) lead(ctx context.Context) error {
 }
 
 func (a *adapter) write(ctx context.Context, value string) error {
-	fences := slices.Collect(maps.Keys(fencegate.FromContext(ctx).Tokens()))
-	_, err := a.db.ExecContext(ctx, "update behaviour set value = $1 where fence = any ($2)", value, fences)
+	_, err := a.db.ExecContext(ctx, update, value, fences(ctx))
 	return err
 }
 
-func parseLock(args []string) (names []string, options []fencegate.Option) {
+// begin leaves a transaction open. With the context of the work, database/sql would end it with the work.
+func (a *adapter) begin(args []string) (err error) {
+	ctx := context.WithoutCancel(*a.held.Load())
+	if a.tx, err = a.db.BeginTx(ctx, nil); err != nil {
+		return err
+	} else if len(args) == 0 {
+		return a.tx.QueryRow("select count(*) from behaviour").Scan(new(int))
+	}
+	_, err = a.tx.Exec(update, args[0], fences(ctx))
+	return err
+}
+
+func fences(ctx context.Context) []string {
+	return slices.Collect(maps.Keys(fencegate.FromContext(ctx).Tokens()))
+}
+
+func parseLock(args []string) (names []string, options []fencegate.Option, deadline time.Duration) {
+	deadline = time.Hour
 	options = append(options, fencegate.TTL(milliseconds(args[0])), fencegate.Wait(milliseconds(args[1])))
 	for _, word := range args[2:] {
 		switch option, value, _ := strings.Cut(word, "="); option {
 		case "label":
 			options = append(options, fencegate.Label(value))
+		case "deadline":
+			deadline = milliseconds(value)
 		case "limit":
 			limit, _ := strconv.Atoi(value)
 			options = append(options, fencegate.Limit(limit))
@@ -175,7 +216,7 @@ func parseLock(args []string) (names []string, options []fencegate.Option) {
 			names = append(names, word)
 		}
 	}
-	return names, options
+	return names, options, deadline
 }
 
 func milliseconds(text string) time.Duration {

@@ -1,4 +1,5 @@
-package fencegate
+// Package connection has the client's own connections, which a busy application cannot use up.
+package connection
 
 import (
 	"context"
@@ -8,92 +9,97 @@ import (
 	"sync"
 	"time"
 
-	"fencegate.invalid/fencegate/internal/guard"
+	"fencegate.invalid/fencegate/internal/drivers"
+	"fencegate.invalid/fencegate/internal/lease"
 )
 
 const (
-	requestTimeout = 10 * time.Second
+	// RequestTimeout is the time limit of most requests.
+	RequestTimeout = 10 * time.Second
 	// minConnectTimeout leaves time for TLS and authentication.
 	minConnectTimeout = 6 * time.Second
 )
 
-// pool has the client's own connections. It is no sql.DB, which would repeat requests unnoticed, and would
-// wait for a driver that ignores its deadline, as lib/pq does on a silent connection.
-type pool struct {
+// Pool sends queries whose parameters and columns are texts. It is no sql.DB, which would repeat requests
+// unnoticed, and would wait for a driver that ignores its deadline, as lib/pq does on a silent connection.
+type Pool struct {
 	connector driver.Connector
 	slots     chan struct{}
 
 	mu       sync.Mutex
-	idle     []*connection
+	idle     []*Conn
 	answered time.Time
 	isClosed bool
 }
 
-// connection runs each request at read committed, whatever the default of the role is.
-type connection struct {
-	*driverConn
+// Conn runs each request at read committed, whatever the default of the role is.
+type Conn struct {
+	*drivers.SQL
 	// A session setting would reach other clients of a pooler, so each request then gets a transaction.
 	needsBegin bool
 }
 
-func newPool(connector driver.Connector, size int) *pool {
-	return &pool{connector: connector, slots: make(chan struct{}, size)}
+// NewPool returns a pool that connects on demand.
+func NewPool(connector driver.Connector, size int) *Pool {
+	return &Pool{connector: connector, slots: make(chan struct{}, size)}
 }
 
-// ask is askOnce, repeated if the connection broke: the server may have closed it long ago.
-func (p *pool) ask(ctx context.Context, timeout time.Duration, sql string, args ...string) ([]string, error) {
-	row, _, err := p.askTimed(ctx, timeout, sql, args...)
+// Query is QueryOnce, repeated if the connection broke: the server may have closed it long ago.
+func (p *Pool) Query(
+	ctx context.Context, timeout time.Duration, sql string, args ...string,
+) ([]string, error) {
+	row, _, err := p.QueryTimed(ctx, timeout, sql, args...)
 	return row, err
 }
 
-// askTimed is ask, and also returns when the request was sent: in a burst that is long after the call.
-func (p *pool) askTimed(
+// QueryTimed is Query, and also returns when the request was sent: in a burst that is long after the call.
+func (p *Pool) QueryTimed(
 	ctx context.Context, timeout time.Duration, sql string, args ...string,
 ) ([]string, time.Time, error) {
 	row, sent, err := p.send(ctx, timeout, sql, args)
-	if isOutage(err) && ctx.Err() == nil {
+	if lease.IsOutage(err) && ctx.Err() == nil {
 		return p.send(ctx, timeout, sql, args)
 	}
 	return row, sent, err
 }
 
-// askOnce returns the first row of a query whose columns are texts, or nil.
-func (p *pool) askOnce(
+// QueryOnce returns the first row of a query, or nil.
+func (p *Pool) QueryOnce(
 	ctx context.Context, timeout time.Duration, sql string, args ...string,
 ) ([]string, error) {
 	row, _, err := p.send(ctx, timeout, sql, args)
 	return row, err
 }
 
-func (p *pool) send(
+func (p *Pool) send(
 	ctx context.Context, timeout time.Duration, sql string, args []string,
 ) (_ []string, sent time.Time, _ error) {
 	if err := p.awaitSlot(ctx, timeout); err != nil {
 		return nil, sent, err
 	}
 	defer func() { <-p.slots }()
-	conn, err := p.connection(ctx, timeout)
+	conn, err := p.take(ctx, timeout)
 	if err != nil {
 		return nil, sent, err
 	}
 	sent = time.Now()
-	row, hasReturned, err := within(ctx, timeout,
-		func(ctx context.Context) ([]string, error) { return conn.ask(ctx, sql, args) },
+	row, hasReturned, err := Within(ctx, timeout,
+		func(ctx context.Context) ([]string, error) { return conn.request(ctx, sql, args) },
 		func([]string) { conn.Discard() })
-	switch state := guard.SQLState(err); {
+	switch state := lease.SQLState(err); {
 	case err == nil, strings.HasPrefix(state, "ZF") && !conn.needsBegin:
 		p.keep(conn)
 	case hasReturned:
 		go conn.Discard()
 	}
-	if err = explain(ctx, err); isOutage(err) {
+	if err = explain(ctx, err); lease.IsOutage(err) {
 		go closeAll(p.takeIdle()) // They went the same way.
 	}
 	return row, sent, err
 }
 
-// awaitSlot waits as long as the requests ahead get answers.
-func (p *pool) awaitSlot(ctx context.Context, timeout time.Duration) error {
+// awaitSlot waits as long as the requests ahead get responses.
+func (p *Pool) awaitSlot(ctx context.Context, timeout time.Duration) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -110,14 +116,14 @@ func (p *pool) awaitSlot(ctx context.Context, timeout time.Duration) error {
 			isSilent := p.answered.Before(since)
 			p.mu.Unlock()
 			if isSilent {
-				return fmt.Errorf("%w for %v", ErrNoAnswer, now.Sub(since).Round(time.Second))
+				return fmt.Errorf("%w for %v", lease.ErrNoAnswer, now.Sub(since).Round(time.Second))
 			}
 			since = now
 		}
 	}
 }
 
-func (p *pool) connection(ctx context.Context, timeout time.Duration) (*connection, error) {
+func (p *Pool) take(ctx context.Context, timeout time.Duration) (*Conn, error) {
 	p.mu.Lock()
 	if last := len(p.idle) - 1; last >= 0 {
 		defer p.mu.Unlock()
@@ -126,10 +132,10 @@ func (p *pool) connection(ctx context.Context, timeout time.Duration) (*connecti
 		return conn, nil
 	}
 	p.mu.Unlock()
-	return connect(ctx, p.connector, timeout)
+	return Connect(ctx, p.connector, timeout)
 }
 
-func (p *pool) keep(conn *connection) {
+func (p *Pool) keep(conn *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.answered = time.Now(); p.isClosed {
@@ -139,43 +145,44 @@ func (p *pool) keep(conn *connection) {
 	}
 }
 
-func (p *pool) takeIdle() (idle []*connection) {
+func (p *Pool) takeIdle() (idle []*Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	idle, p.idle = p.idle, nil
 	return idle
 }
 
-// close closes the idle connections. Later requests still work, each on a new one.
-func (p *pool) close() {
+// Close closes the idle connections. Later requests still work, each on a new one.
+func (p *Pool) Close() {
 	p.mu.Lock()
 	p.isClosed = true
 	p.mu.Unlock()
 	closeAll(p.takeIdle())
 }
 
-func closeAll(connections []*connection) {
+func closeAll(connections []*Conn) {
 	for _, conn := range connections {
 		conn.Discard()
 	}
 }
 
-func connect(ctx context.Context, connector driver.Connector, timeout time.Duration) (*connection, error) {
+// Connect opens a connection outside any pool.
+func Connect(ctx context.Context, connector driver.Connector, timeout time.Duration) (*Conn, error) {
 	const needsBegin = `select (current_setting('default_transaction_isolation') <> 'read committed'
 		or current_setting('default_transaction_read_only') = 'on')::text`
-	open := func(ctx context.Context) (*connection, error) {
-		conn, err := openDriverConn(ctx, connector)
+	open := func(ctx context.Context) (*Conn, error) {
+		conn, err := drivers.Open(ctx, connector)
 		if err != nil {
 			return nil, err
 		}
-		answer, err := conn.Ask(ctx, needsBegin)
+		row, err := conn.Query(ctx, needsBegin)
 		if err != nil {
 			conn.Discard()
 			return nil, err
 		}
-		return &connection{conn, answer == "true"}, nil
+		return &Conn{conn, row[0] == "true"}, nil
 	}
-	conn, _, err := within(ctx, max(timeout, minConnectTimeout), open, func(late *connection) {
+	conn, _, err := Within(ctx, max(timeout, minConnectTimeout), open, func(late *Conn) {
 		if late != nil {
 			late.Discard()
 		}
@@ -183,22 +190,22 @@ func connect(ctx context.Context, connector driver.Connector, timeout time.Durat
 	return conn, explain(ctx, err)
 }
 
-func (c *connection) ask(ctx context.Context, sql string, args []string) ([]string, error) {
+func (c *Conn) request(ctx context.Context, sql string, args []string) ([]string, error) {
 	if !c.needsBegin {
-		return c.firstRow(ctx, sql, args)
+		return c.Query(ctx, sql, args...)
 	}
 	if err := c.Exec(ctx, "begin isolation level read committed, read write"); err != nil {
 		return nil, err
 	}
-	row, err := c.firstRow(ctx, sql, args)
+	row, err := c.Query(ctx, sql, args...)
 	if err != nil {
 		return nil, err
 	}
 	return row, c.Exec(ctx, "commit")
 }
 
-// within stops waiting for a call after the timeout. It then passes the call's late result to `abandon`.
-func within[T any](
+// Within stops waiting for a call after the timeout. It then passes the call's late result to `abandon`.
+func Within[T any](
 	ctx context.Context, timeout time.Duration, call func(context.Context) (T, error), abandon func(T),
 ) (_ T, hasReturned bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -224,13 +231,13 @@ func within[T any](
 
 // explain adds the remedy to an error of the driver.
 func explain(ctx context.Context, err error) error {
-	switch state := guard.SQLState(err); {
+	switch state := lease.SQLState(err); {
 	case err == nil:
 		return nil
 	case state == "" && ctx.Err() != nil:
 		return ctx.Err()
 	case state == "":
-		return fmt.Errorf("%w: %w", ErrNoAnswer, err)
+		return fmt.Errorf("%w: %w", lease.ErrNoAnswer, err)
 	case state == "3F000", state == "42883", state == "42P01":
 		return fmt.Errorf("fencegate: the schema fencegate is missing or old: call Client.Migrate: %w", err)
 	case state == "42P05", state == "26000":

@@ -1,10 +1,12 @@
-package fencegate
+package service
 
 import (
 	"context"
 	"encoding/json"
 	"sync"
 	"time"
+
+	"fencegate.invalid/fencegate/internal/lease"
 )
 
 const (
@@ -20,7 +22,7 @@ const (
 		left join fencegate.fences f on f.name = r.fence`
 )
 
-var refusalReasons = map[string]string{"ZF001": "stale", "ZF002": "not-renewed"}
+var refusalReasons = map[string]string{lease.Stale: "stale", lease.NotRenewed: "not-renewed"}
 
 type refusal struct {
 	fence, reason string
@@ -30,22 +32,27 @@ type refusal struct {
 // refusals reports refused writes for `fencegate status` and the dashboard. The refused transaction cannot:
 // it is rolled back.
 type refusals struct {
-	client *Client
+	service *Service
 
 	mu      sync.Mutex
 	pending map[refusal]int
 }
 
-func newRefusals(client *Client) *refusals {
-	return &refusals{client: client, pending: map[refusal]int{}}
+func newRefusals(service *Service) *refusals {
+	return &refusals{service: service, pending: map[refusal]int{}}
+}
+
+// ReportRefusal implements [lease.Database].
+func (s *Service) ReportRefusal(token lease.Token, sqlState string) {
+	s.refusals.add(refusal{token.Fence, refusalReasons[sqlState], token.Number()})
 }
 
 func (r *refusals) add(refused refusal) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.pending) == 0 {
-		r.client.inBackground(func() {
-			sleep(r.client.open, reportInterval, nil)
+		r.service.inBackground(func() {
+			Sleep(r.service.open, reportInterval, nil)
 			r.report()
 		})
 	}
@@ -69,10 +76,10 @@ func (r *refusals) report() {
 	}
 	text, err := json.Marshal(rows)
 	if err == nil {
-		_, err = r.client.pool.ask(context.Background(), reportTimeout, recordRejections,
-			defaultLabel(), string(text))
+		_, err = r.service.pool.Query(context.Background(), reportTimeout, recordRejections,
+			DefaultLabel(), string(text))
 	}
 	if err != nil {
-		r.client.logger().Info("refused writes were not reported", "error", err)
+		r.service.logger().Info("refused writes were not reported", "error", err)
 	}
 }

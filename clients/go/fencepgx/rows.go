@@ -5,6 +5,7 @@ import (
 
 	"fencegate.invalid/fencegate/internal/guard"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
@@ -16,17 +17,17 @@ type rows struct {
 	err    error
 }
 
-func newRows(inner pgx.Rows, err error, finish guard.Finish) (pgx.Rows, error) {
-	if err != nil {
-		inner.Close()
-		return failedRows(finish(err))
-	}
-	return &rows{Rows: inner, finish: finish}, nil
-}
-
 // failedRows returns rows with the error, because callers of pgx may look for it only there.
 func failedRows(err error) (pgx.Rows, error) {
 	return pgx.FailedBatchResults(&pgx.Batch{}, err).Query()
+}
+
+// FieldDescriptions is safe on the rows of a batch that has failed, which have no result to describe.
+func (r *rows) FieldDescriptions() []pgconn.FieldDescription {
+	if r.err != nil {
+		return nil
+	}
+	return r.Rows.FieldDescriptions()
 }
 
 func (r *rows) Next() bool {
@@ -88,20 +89,4 @@ func (r row) Scan(dest ...any) error {
 		return err
 	}
 	return pgx.ErrNoRows
-}
-
-// batchResults ends the guard of its batch when it is closed.
-type batchResults struct {
-	pgx.BatchResults
-	// Nil after Close.
-	finish guard.Finish
-	err    error
-}
-
-func (b *batchResults) Close() error {
-	if finish := b.finish; finish != nil {
-		b.finish = nil
-		b.err = finish(b.BatchResults.Close())
-	}
-	return b.err
 }

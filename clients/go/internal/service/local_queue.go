@@ -1,4 +1,4 @@
-package fencegate
+package service
 
 import (
 	"context"
@@ -17,20 +17,20 @@ type localQueue struct {
 }
 
 // awaitTurn returns the function that ends the caller's turn, or nil if ctx ends first.
-func (q *localQueues) awaitTurn(ctx context.Context, key string) (leave func()) {
+func (q *localQueues) awaitTurn(ctx context.Context, key string) (endTurn func()) {
 	queue := q.count(key, 1)
-	leave = func() {
+	endTurn = func() {
 		<-queue.turn
 		q.count(key, -1)
 	}
 	select {
 	case queue.turn <- struct{}{}: // Also if ctx has ended.
-		return leave
+		return endTurn
 	default:
 	}
 	select {
 	case queue.turn <- struct{}{}:
-		return leave
+		return endTurn
 	case <-ctx.Done():
 		q.count(key, -1)
 		return nil

@@ -1,0 +1,140 @@
+// Package drivers sends fencegate's own statements over a connection of the application's driver. All
+// parameters and columns are texts.
+package drivers
+
+import (
+	"context"
+	"database/sql/driver"
+	"fmt"
+	"io"
+	"reflect"
+	"strings"
+	"sync/atomic"
+)
+
+// ContextConn is what fencegate needs of a driver for database/sql.
+type ContextConn interface {
+	driver.Conn
+	driver.ConnBeginTx
+	driver.ConnPrepareContext
+	driver.ExecerContext
+	driver.QueryerContext
+}
+
+// SQL is a connection of a driver for database/sql.
+type SQL struct {
+	Raw ContextConn
+	// Pgx is nil for other drivers, and for pgx behind a wrapper that hides it.
+	Pgx      *Pgx
+	isClosed atomic.Bool
+}
+
+// Open connects.
+func Open(ctx context.Context, connector driver.Connector) (*SQL, error) {
+	opened, err := connector.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	raw, ok := opened.(ContextConn)
+	if !ok {
+		_ = opened.Close()
+		return nil, fmt.Errorf("fencegate: %T takes no contexts: use pgx or lib/pq", opened)
+	}
+	return &SQL{Raw: raw, Pgx: AsPgx(get(reflect.ValueOf(raw).MethodByName("Conn")))}, nil
+}
+
+// Exec sends a statement without parameters, or a script.
+func (c *SQL) Exec(ctx context.Context, sql string) error {
+	_, err := c.Raw.ExecContext(ctx, sql, nil)
+	return err
+}
+
+// Query returns the first row of a query, or nil. A null is "".
+func (c *SQL) Query(ctx context.Context, sql string, args ...string) ([]string, error) {
+	values := make([]driver.NamedValue, len(args))
+	for i, arg := range args {
+		values[i] = driver.NamedValue{Ordinal: i + 1, Value: arg}
+	}
+	rows, err := c.Raw.QueryContext(ctx, sql, values)
+	if err != nil {
+		return nil, err
+	}
+	var row []string
+	columns := make([]driver.Value, len(rows.Columns()))
+	if err = rows.Next(columns); err == nil {
+		row = make([]string, len(columns))
+		for i, value := range columns {
+			if value != nil {
+				row[i] = fmt.Sprintf("%s", value)
+			}
+		}
+	}
+	// An error of the commit comes after the rows.
+	for err == nil {
+		err = rows.Next(columns)
+	}
+	if closeErr := rows.Close(); err == io.EOF {
+		err = closeErr
+	}
+	return row, err
+}
+
+// BeginAndQuery begins a transaction with a query.
+//
+// lib/pq has no pipeline, and takes two round trips for parameters. So it gets one script with literals. A
+// wrapper around a driver gets parameters, because tracers export the text of statements.
+func (c *SQL) BeginAndQuery(ctx context.Context, sql string, args ...string) ([]string, error) {
+	raw := reflect.TypeOf(c.Raw)
+	if raw.Kind() == reflect.Pointer && raw.Elem().PkgPath() == "github.com/lib/pq" {
+		// The driver's errors quote the script. The second try fails in the same way, without the literals.
+		if row, err := c.Query(ctx, "begin; "+withLiterals(sql, args)); !quotesScript(err) {
+			return row, err
+		} else if err := c.Exec(ctx, "rollback"); err != nil {
+			return nil, err
+		}
+	}
+	if err := c.Exec(ctx, "begin"); err != nil {
+		return nil, err
+	}
+	return c.Query(ctx, sql, args...)
+}
+
+func quotesScript(err error) bool {
+	_, isFromServer := err.(interface{ SQLState() string })
+	return isFromServer
+}
+
+// withLiterals replaces $1 to $9. Hex digits mean the same under every setting of the server.
+func withLiterals(sql string, args []string) string {
+	var pairs []string
+	for i, arg := range args {
+		literal := fmt.Sprintf("convert_from(decode('%x', 'hex'), 'utf8')", arg)
+		pairs = append(pairs, fmt.Sprint("$", i+1), literal)
+	}
+	return strings.NewReplacer(pairs...).Replace(sql)
+}
+
+// TxStatus returns 0, because database/sql has no interface for it.
+func (c *SQL) TxStatus() byte { return 0 }
+
+// PID returns 0, because database/sql has no interface for it.
+func (c *SQL) PID() uint32 { return 0 }
+
+// Discard ends the session, even if the driver's Close would only return it to a pgxpool.
+func (c *SQL) Discard() {
+	if c.Pgx != nil && !c.IsClosed() {
+		c.Pgx.Discard()
+	}
+	_ = c.Close()
+}
+
+// Close closes the driver's connection, once.
+func (c *SQL) Close() error {
+	if c.isClosed.Swap(true) {
+		return nil
+	}
+	return c.Raw.Close()
+}
+
+// IsClosed reports whether Close or Discard was called.
+func (c *SQL) IsClosed() bool { return c.isClosed.Load() }

@@ -1,0 +1,116 @@
+package guard
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"fencegate.invalid/fencegate/internal/lease"
+)
+
+const (
+	// ReadAheadBytes is how much of a result the guard reads before the application gets the first row.
+	//
+	// Without the guard, Postgres commits as soon as the socket's buffers have taken the last row. Programs
+	// rely on that when they write to the returned rows on another connection, or never close the result. So
+	// the guard commits first whenever those buffers could have taken the result. It streams a larger one.
+	ReadAheadBytes = 4 << 20
+	// RowBytes and ValueBytes are what the protocol adds to each row and to each value.
+	RowBytes, ValueBytes = 7, 4
+
+	// cleanupTimeout is how long the guard goes on with a commit after the context has ended.
+	cleanupTimeout = 5 * time.Second
+)
+
+// startTransaction begins a transaction for one statement.
+func (g *Guard) startTransaction(ctx context.Context, leases []*lease.Lease) (Finish, error) {
+	g.status = statusOpen
+	if _, err := g.admit(ctx, leases, g.conn.BeginAndQuery); err != nil {
+		if g.endTransaction(ctx, "rollback") != nil {
+			g.conn.Discard()
+		}
+		return nil, err
+	}
+	return func(err error) error { return g.Observe(ctx, g.commit(ctx, err)) }, nil
+}
+
+// commit commits even after an error. If the statement has failed, Postgres rolls back instead. Any other
+// error is from the client, such as from a scan, and would not have kept autocommit from committing.
+func (g *Guard) commit(ctx context.Context, statementErr error) error {
+	err := g.endTransaction(ctx, "commit")
+	switch {
+	case err == nil:
+		return statementErr
+	case lease.SQLState(err) != "" && !lease.IsDisconnection(err):
+		if statementErr != nil {
+			return errors.Join(statementErr, err)
+		}
+		return err
+	}
+	g.conn.Discard()
+	// Not wrapped: after driver.ErrBadConn, database/sql would send the statement again.
+	return cmp.Or(statementErr, fmt.Errorf("%w: %v", lease.ErrOutcomeUnknown, err))
+}
+
+func (g *Guard) endTransaction(ctx context.Context, sql string) error {
+	ctx, cancel := forCleanup(ctx)
+	defer cancel()
+	g.status = statusIdle
+	return g.conn.Exec(ctx, sql)
+}
+
+// startSession has the session hold the tokens' locks for one statement, so that a successor disconnects it.
+func (g *Guard) startSession(ctx context.Context, leases []*lease.Lease) (Finish, error) {
+	if err := g.requireDirect(ctx); err != nil {
+		return nil, err
+	} else if _, err := g.admit(ctx, leases, g.conn.Query); err != nil {
+		return nil, err
+	}
+	for _, l := range leases {
+		if token, err := g.callEach(ctx, "enter_session", l); err != nil {
+			g.conn.Discard()
+			return nil, l.Refused(token, err)
+		}
+	}
+	return func(err error) error { return g.Observe(ctx, g.leaveSession(ctx, leases, err)) }, nil
+}
+
+func (g *Guard) leaveSession(ctx context.Context, leases []*lease.Lease, statementErr error) error {
+	if g.conn.TxStatus() != statusIdle {
+		g.conn.Discard()
+		return cmp.Or(statementErr,
+			fmt.Errorf("%w: it left a transaction open, which was rolled back", lease.ErrUnguardable))
+	}
+	ctx, cancel := forCleanup(ctx)
+	defer cancel()
+	sql, args := Tokens(leases).Call("leave_session")
+	if _, err := g.conn.Query(ctx, sql, args...); err != nil {
+		g.conn.Discard() // Otherwise the next user of the connection would write with the token.
+	}
+	return statementErr
+}
+
+// requireDirect fails unless the connection has a session of its own. A pooler makes a process id up.
+func (g *Guard) requireDirect(ctx context.Context) error {
+	if g.conn.PID() != 0 {
+		row, err := g.conn.Query(ctx, "select pg_backend_pid()::text")
+		if err != nil || row[0] == strconv.FormatUint(uint64(g.conn.PID()), 10) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: it does not run in one transaction, which needs the driver pgx and no pooler. "+
+		"To send it all the same, pass Unguarded(ctx)", lease.ErrUnguardable)
+}
+
+// forCleanup returns a context that ends some time after its parent.
+func forCleanup(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
+	stop := context.AfterFunc(parent, func() { time.AfterFunc(cleanupTimeout, cancel) })
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}

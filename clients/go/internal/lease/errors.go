@@ -1,0 +1,62 @@
+package lease
+
+import (
+	"database/sql/driver"
+	"errors"
+	"io"
+	"net"
+	"strings"
+)
+
+// The package fencegate exports and explains these.
+var (
+	ErrLockHeld = errors.New("fencegate: the lock is held")
+	ErrLost     = errors.New("fencegate: the lease was lost")
+	ErrNoLease  = errors.New(
+		"fencegate: the statement's context has no lease: pass the context of the work, or Unguarded(ctx)")
+	ErrUnguardable    = errors.New("fencegate: the statement cannot be guarded")
+	ErrUncommitted    = errors.New("fencegate: a transaction was left open")
+	ErrOutcomeUnknown = errors.New(
+		"fencegate: the connection broke during the commit, so its outcome is unknown")
+	ErrNoAnswer       = errors.New("fencegate: no answer from the database")
+	ErrMalformedToken = errors.New("fencegate: this is no token: pass the result of Lease.Token as it is")
+	ErrClosed         = errors.New("fencegate: the client is closed")
+)
+
+// The SQLSTATEs with which Postgres refuses a token.
+const (
+	Stale      = "ZF001"
+	NotRenewed = "ZF002"
+)
+
+// SQLState returns the code of an error from Postgres, or "".
+func SQLState(err error) string {
+	var coded interface{ SQLState() string }
+	if errors.As(err, &coded) {
+		return coded.SQLState()
+	}
+	return ""
+}
+
+// IsRefusal reports whether Postgres has refused a token: it is stale, or was not renewed after a restart.
+func IsRefusal(err error) bool {
+	state := SQLState(err)
+	return state == Stale || state == NotRenewed
+}
+
+// IsDisconnection reports whether Postgres or a pooler has ended or refused the connection.
+func IsDisconnection(err error) bool {
+	state := SQLState(err)
+	return strings.HasPrefix(state, "08") || strings.HasPrefix(state, "57P") ||
+		state == "53300" || state == "25P03"
+}
+
+// IsOutage reports whether a connection broke, or could not be made. The error does not say which connection.
+func IsOutage(err error) bool {
+	if err == nil {
+		return false
+	}
+	var network *net.OpError
+	return IsDisconnection(err) || errors.Is(err, ErrNoAnswer) || errors.Is(err, ErrOutcomeUnknown) ||
+		errors.Is(err, driver.ErrBadConn) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &network)
+}

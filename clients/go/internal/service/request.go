@@ -1,0 +1,50 @@
+package service
+
+import (
+	"context"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"fencegate.invalid/fencegate/internal/lease"
+)
+
+// Forever as a Wait or a MaxHold means no limit.
+const Forever = time.Duration(math.MaxInt64)
+
+// Request says which locks a caller wants, and on what terms.
+type Request struct {
+	Fences             []string
+	TTL, Wait, MaxHold time.Duration
+	// Once reserves the fence for this time, unless it is zero.
+	Once time.Duration
+	// Limit is the number of slots of a semaphore, or zero.
+	Limit int
+	Label string
+}
+
+// wants reports whether the fence is one of the locks, or one of the slots.
+func (r *Request) wants(fence string) bool {
+	if r.Limit == 0 {
+		return slices.Contains(r.Fences, fence)
+	}
+	digits, isSlot := strings.CutPrefix(fence, r.Fences[0]+".slot-")
+	slot, err := strconv.Atoi(digits)
+	return isSlot && err == nil && 1 <= slot && slot <= r.Limit
+}
+
+func (r *Request) limitWait(ctx context.Context) (context.Context, context.CancelFunc) {
+	if r.Wait == Forever {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, r.Wait)
+}
+
+func (r *Request) limitHold(l *lease.Lease) {
+	if r.MaxHold != Forever {
+		timer := time.AfterFunc(r.MaxHold, func() { l.Lose("was held for longer than MaxHold") })
+		l.AfterEnd(func() { timer.Stop() })
+	}
+}

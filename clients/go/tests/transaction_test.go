@@ -1,0 +1,93 @@
+package tests
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"testing"
+
+	"fencegate.invalid/fencegate"
+	"fencegate.invalid/fencegate/fencepgx"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// Transactions that begin before the work, or end after it.
+
+func (f *fixture) lastOutcome() string {
+	const query = "select outcome from fencegate.history where fence = $1 order by number desc limit 1"
+	return ask[string](query, f.name)
+}
+
+func TestTransactionThatIsLeftOpenIsAnErrorOnlyIfItHasWritten(t *testing.T) {
+	for _, isolation := range []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead} {
+		for name, connector := range map[string]func() *fixture{
+			"pgx": func() *fixture { return newFixture(t, pgxConnector(directURL)) },
+			"pq":  func() *fixture { return newFixture(t, pqConnector(poolerURL+"&binary_parameters=yes")) },
+		} {
+			t.Log(name, isolation)
+			f := connector()
+			leaveOpen := func(texts ...string) error {
+				return f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+					tx := must(f.db.BeginTx(ctx, &sql.TxOptions{Isolation: isolation}))
+					for _, text := range texts {
+						must(tx.Exec(f.sql(text)))
+					}
+					return nil
+				})
+			}
+			expect(t, leaveOpen("select * from @.written"), nil)
+			expect(t, leaveOpen(insert, "savepoint a", "rollback to a"), fencegate.ErrUncommitted)
+			expect(t, leaveOpen("create table @.made ()"), fencegate.ErrUncommitted)
+			equal(t, f.lastOutcome(), "failed")
+			equal(t, f.written(), 0)
+		}
+	}
+}
+
+func TestCancelledTransactionIsNotLeftOpen(t *testing.T) {
+	f := parallel(t)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		return only(must(f.db.BeginTx(ctx, nil)).Exec(f.sql(insert)))
+	}), nil)
+	equal(t, f.written(), 0)
+}
+
+func TestOlderTransactionThatHasOnlyReadGoesOnAfterTheLock(t *testing.T) {
+	f := parallel(t)
+	outside := fencegate.Unguarded(t.Context())
+	tx := must(guardedPool(t, f).Begin(outside))
+	defer tx.Rollback(outside)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		return only(tx.Exec(ctx, "select 1"))
+	}, fencegate.TTL(10*conditionTimeout)), nil)
+	expect(t, errors.Join(only(tx.Exec(outside, f.sql(insert))), tx.Commit(outside)), nil)
+	equal(t, f.written(), 1)
+	eventually(t, "the release", func() bool { return !f.isHeld() })
+}
+
+func TestConnectionOfAnOlderTransactionCommitsOnlyUnderTheLease(t *testing.T) {
+	j := newJudge(t, pgxConnector(directURL), false)
+	raw := must(pgxpool.New(t.Context(), directURL))
+	defer raw.Close()
+	pool := fencepgx.GuardShared(j.locks, raw)
+	for way, use := range map[string]func(context.Context, pgx.Tx) error{
+		"Conn": func(ctx context.Context, tx pgx.Tx) error {
+			return only(tx.Conn().Exec(ctx, j.sql(insert)))
+		},
+		"Conn of a savepoint that has ended": func(ctx context.Context, tx pgx.Tx) error {
+			nested := must(tx.Begin(t.Context()))
+			return errors.Join(nested.Commit(t.Context()), only(nested.Conn().Exec(ctx, j.sql(insert))))
+		},
+	} {
+		write := func(ctx context.Context, lose func()) error {
+			tx := must(pool.Begin(t.Context()))
+			lose()
+			return errors.Join(use(ctx, tx), tx.Commit(ctx))
+		}
+		j.expect(way, "held", j.locked(false, write), nil)
+		j.expect(way, "lost", j.locked(true, write), fencegate.ErrLeaseLost)
+	}
+}
