@@ -17,6 +17,8 @@ class Network:
         self.connections: dict[socket.socket, int] = {}
         # Connections that lose all data, as behind a NAT that has forgotten them.
         self.silent: set[socket.socket] = set()
+        # While this is true, each new connection is closed at once.
+        self.is_down = False
         # Called before an answer of a server is passed on. True closes its connection instead.
         self.loses_answer: Callable[[], bool] = lambda: False
 
@@ -37,7 +39,8 @@ class Network:
     def serve(self, client: socket.socket, port: int) -> None:
         self.connections[client] = port
         with client, suppress(OSError), socket.create_connection(("127.0.0.1", port)) as server:
-            self.forward(client, server)
+            if not self.is_down:
+                self.forward(client, server)
             while client in self.silent and client.recv(65536):
                 pass
         del self.connections[client]
@@ -51,6 +54,12 @@ class Network:
                 if not data or client in self.silent or (source is server and self.loses_answer()):
                     return
                 (client if source is server else server).sendall(data)
+
+    def go_down(self) -> None:
+        self.is_down = True
+        for client in list(self.connections):
+            with suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         for listener in self.listeners:

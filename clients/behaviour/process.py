@@ -18,9 +18,9 @@ class Failure(Exception):
 
 
 class Process:
-    def __init__(self, adapter: list[str], database: str, gateway: str | None) -> None:
+    def __init__(self, adapter: list[str], database: str, gateway: str | None, **variables: str) -> None:
         self.network = Network()
-        environment = {**os.environ, "DATABASE_URL": self.network.proxy(database)}
+        environment = {**os.environ, **variables, "DATABASE_URL": self.network.proxy(database)}
         if gateway:
             environment["GATEWAY_URL"] = self.network.proxy(gateway)
         self.errors = tempfile.TemporaryFile("a+")

@@ -12,12 +12,19 @@ database is at DATABASE_URL, Redis at REDIS_URL. If GATEWAY_URL is set, it locks
 GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
 
     lock TTL WAIT FENCE...   acquires all of these locks: `held` or `LockHeld`. Options may follow:
-                             label=TEXT, limit=N, max_hold=TIME. SIGUSR2 cancels it: `interrupted`
-    take TTL WAIT FENCE      acquires a lock in Redis, then takes the fence with it: `held`
+                             label=TEXT, limit=N, max_hold=TIME, and deadline=TIME for the caller's own time
+                             limit, such as that of a context. SIGUSR2 cancels it: `interrupted`
+    nest TTL WAIT FENCE      as `lock`, but inside the block of the held lock
+    why                      answers with the message of the last error
+    take TTL WAIT FENCE      acquires a lock in Redis, then takes the fence with it: `held`. With the option
+                             renew=hangs, the function that renews the lock in Redis never gets a response
     token                    answers with the value of the header Fencing-Token
     adopt FENCE TOKEN...     writes under that value from now on: `adopted`
     write VALUE              in a transaction that is guarded by all held locks: `written` or `LeaseLost`
                              update behaviour set value = VALUE where fence = any (FENCES)
+    begin [VALUE]            begins a transaction in the block of the held lock, through the guard, and leaves
+                             it open: `begun`. It writes the value as above. Without one, it reads the table
+    commit                   commits that transaction: `committed`
     release [failed]         releases all locks: `released` or `LeaseLost`
     once PERIOD FENCE VALUE  runs `write VALUE` at most once in the period: `ran` or `skipped`.
                              With the value `fail` the work ends with an error: `failed`
@@ -56,6 +63,8 @@ CLIENTS = {
 }
 # Situations mostly wait.
 SIDE_BY_SIDE = 5
+# Begins a line that names the clients to which a situation does not apply, and the reason.
+EXCEPTION = "except "
 
 
 class Test(NamedTuple):
@@ -91,6 +100,12 @@ def situations(table: Path) -> list[list[str]]:
     return [lines for lines in paragraphs if lines]
 
 
+def applies_to(client: str, steps: list[str]) -> bool:
+    lists = [step.removeprefix(EXCEPTION).partition(":")[0] for step in steps if step.startswith(EXCEPTION)]
+    excepted = {name for names in lists for name in names.split(", ")}
+    return client not in excepted and not ("GATEWAY_URL" in os.environ and "gateway" in excepted)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--table", type=Path, default=FOLDER / "situations.txt", help="another table")
@@ -102,10 +117,10 @@ def main() -> int:
     names = options.clients or list(ADAPTERS)
     adapters = {name: CLIENTS[name] for name in names} if set(names) <= set(CLIENTS) else {names[0]: names}
     tests = [
-        Test(client, adapter, title, steps)
+        Test(client, adapter, title, [step for step in steps if not step.startswith(EXCEPTION)])
         for client, adapter in adapters.items()
         for title, *steps in situations(options.table)
-        if options.only in title
+        if options.only in title and applies_to(client, steps)
     ]
     if not tests:
         sys.exit(f"no situation has `{options.only}` in its title")

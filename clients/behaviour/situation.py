@@ -52,10 +52,10 @@ class Situation:
     def column(self, fence: str, expression: str) -> str:
         return self.sql(f"select {expression} from fencegate.fences where name = {self.name(fence)}")
 
-    def process(self, who: str, database: str | None = None) -> Process:
+    def process(self, who: str, database: str | None = None, **variables: str) -> Process:
         if who not in self.processes:
             gateway = os.environ.get("GATEWAY_URL" if who == "A" else "OTHER_GATEWAY_URL")
-            self.processes[who] = Process(self.adapter, database or self.database, gateway)
+            self.processes[who] = Process(self.adapter, database or self.database, gateway, **variables)
         return self.processes[who]
 
     def check(self, step: str) -> None:
@@ -69,7 +69,7 @@ class Situation:
         if self.observe(words, expected):
             return
         answer = self.act(words) or ""
-        if not fnmatchcase(answer, expected):
+        if not any(fnmatchcase(answer, pattern) for pattern in expected.split(" or ")):
             raise Failure(f"it answered: {answer}")
 
     def observe(self, words: list[str], expected: str) -> bool:
@@ -147,6 +147,16 @@ class Situation:
             case [who, "connections", "go", "silent"]:
                 network = self.process(who).network
                 network.silent = set(network.connections)
+            case [who, "is", "cut", "off"]:
+                self.process(who).network.go_down()
+            case [who, "is", "connected", "again"]:
+                self.process(who).network.is_down = False
+            case [who, "is", "the", "job", "of", holder]:
+                # What `fencegate run` passes to its command.
+                outer = self.process(holder)
+                self.process(who, FENCEGATE_LEASES=f"{self.prefix}{outer.fence}/{outer.ask('token')}")
+            case [who, "release", "and", "commit", value]:
+                self.release_and_commit(self.process(who), value)
             case [who, "and", other, "take", "turns", "with", fence]:
                 with ThreadPoolExecutor() as pool:
                     list(pool.map(lambda name: self.take_turns(name, fence), [who, other]))
@@ -173,7 +183,7 @@ class Situation:
         if what in ("lock", "take", "lead", "once"):
             process.fence = rest[0]
         match what:
-            case "lock" | "take":
+            case "lock" | "take" | "nest":
                 fences = [self.prefix + fence for fence in rest]
                 return " ".join([what, ttl, wait, *fences, *map("=".join, options.items())])
             case "lead":
@@ -206,13 +216,23 @@ class Situation:
         give_up = time.monotonic() + TIMEOUT
         while (answer := process.ask(f"write {value}")).startswith("error") and time.monotonic() < give_up:
             time.sleep(0.1)
-        rows = f"behaviour where value = {value} and fence like {self.name('%')}"
-        is_written = self.sql(f"select exists (select from {rows})") == "t"
+        is_written = self.is_written(value)
         if (answer == "written") != is_written:
             raise Failure(
                 f"it answered {answer}, but the database {'has' if is_written else 'lacks'} the write"
             )
         return answer
+
+    def release_and_commit(self, process: Process, value: str) -> None:
+        """The open transaction has written the value. It commits, or one of the two calls has an error."""
+        answers = [process.ask("release"), process.ask("commit")]
+        has_error = any(answer == "LeaseLost" or answer.startswith("error") for answer in answers)
+        if not has_error and not self.is_written(value):
+            raise Failure(f"it answered {' and '.join(answers)}, but the database lacks the write")
+
+    def is_written(self, value: str) -> bool:
+        rows = f"behaviour where value = {value} and fence like {self.name('%')}"
+        return self.sql(f"select exists (select from {rows})") == "t"
 
     def take_turns(self, who: str, fence: str) -> None:
         for _ in range(TURNS):
