@@ -20,11 +20,16 @@ const locks = new Client(pool, { gateway: GATEWAY_URL, apiKey: GATEWAY_API_KEY, 
 
 /** @type {Lease} */
 let lease
+/** @type {import('pg').PoolClient} */
+let transaction
+let lastError = ''
 let isWorking = false
 // A leader keeps the process alive until it is told to stop.
 const shutdown = new AbortController()
 let interruption = new AbortController()
 process.on('SIGUSR2', () => interruption.abort())
+
+const UPDATE = 'update behaviour set value = $1 where fence = any ($2)'
 
 class WorkFailed extends Error {}
 
@@ -37,8 +42,7 @@ async function writeUnder(lease, value) {
   try {
     await client.query('begin')
     await lease.enter(client)
-    const names = Object.keys(lease.tokens)
-    await client.query('update behaviour set value = $1 where fence = any ($2)', [value, names])
+    await client.query(UPDATE, [value, Object.keys(lease.tokens)])
     await client.query('commit')
   } finally {
     // Also ends the transaction after an error.
@@ -53,7 +57,7 @@ const commands = {
     const names = words.filter((word) => !word.includes('='))
     lease = await locks.lock(names, {
       ttl: Number(ttl),
-      wait: Number(wait),
+      wait: Number(options.deadline ?? wait),
       label: options.label,
       limit: options.limit && Number(options.limit),
       maxHold: options.max_hold && Number(options.max_hold),
@@ -62,11 +66,21 @@ const commands = {
     return 'held'
   },
 
-  async take(ttl, _wait, name) {
+  async nest(ttl, wait, name) {
+    await lease.wrap(() => locks.lock(name, { ttl: Number(ttl), wait: Number(wait) }))()
+    return 'held'
+  },
+
+  async why() {
+    return lastError
+  },
+
+  async take(ttl, _wait, name, option) {
     const redis = new (load('ioredis').Redis)(REDIS_URL)
     const secret = String(process.pid)
     while ((await redis.set(name, secret, 'PX', ttl, 'NX')) === null) await setTimeout(50)
     const renew = async () => {
+      if (option === 'renew=hangs') await new Promise(() => undefined)
       if ((await redis.get(name)) !== secret) throw new LeaseLost('the lock in Redis is lost')
     }
     lease = await locks.take(name, { renew })
@@ -85,6 +99,21 @@ const commands = {
   async write(value) {
     await writeUnder(lease, value)
     return 'written'
+  },
+
+  async begin(value) {
+    transaction = await pool.connect()
+    await lease.wrap(async () => {
+      await transaction.query('begin')
+      if (value) await transaction.query(UPDATE, [value, Object.keys(lease.tokens)])
+      else await transaction.query('select count(*) from behaviour')
+    })()
+    return 'begun'
+  },
+
+  async commit() {
+    await transaction.query('commit').finally(() => transaction.release(true))
+    return 'committed'
   },
 
   async release(how) {
@@ -116,10 +145,11 @@ const commands = {
 
 /** @param {unknown} error */
 function answerTo(error) {
+  lastError = String(error).replaceAll('\n', ' ')
   if (interruption.signal.aborted) return 'interrupted'
   if (error instanceof WorkFailed) return 'failed'
   if (error instanceof LeaseLost || error instanceof LockHeld) return error.name
-  return `error ${error}`.replaceAll('\n', ' ')
+  return `error ${lastError}`
 }
 
 for await (const line of createInterface({ input: process.stdin })) {

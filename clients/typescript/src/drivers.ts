@@ -7,6 +7,18 @@ export interface PgPool {
   on(event: 'acquire', listener: (client: never) => void): unknown
 }
 
+/** A `Connection` of node-postgres: the socket of one of its clients. */
+export interface Connection {
+  readonly stream: { emit(...event: unknown[]): boolean; destroy(): void; cork?(): void; uncork?(): void }
+  readonly parsedStatements: Record<string, string | undefined>
+  readonly submittedNamedStatements?: Record<string, string | undefined>
+  emit(event: string, ...values: unknown[]): boolean
+  parse(statement: { text: string }): void
+  bind(portal: { values: readonly (string | null)[] }): void
+  execute(portal: object): void
+  sync(): void
+}
+
 /** `sql` of postgres.js, outside or inside a transaction. */
 export interface PostgresJs {
   unsafe(query: string, parameters: never[]): PromiseLike<readonly unknown[]>
@@ -27,52 +39,7 @@ export type Transaction =
   | { $queryRawUnsafe(query: string, ...values: unknown[]): PromiseLike<unknown> }
   | { executeQuery(query: never): Promise<unknown> }
 
-/** Creates a pool of node-postgres with the settings of the program's, and with `changes`. */
-export type CreatePool = (changes: object) => Promise<unknown>
-
-export function copyOfPool(pool: PgPool): CreatePool {
-  const Pool = pool.constructor as new (options: object) => unknown
-  // The password is not enumerable.
-  return (changes) =>
-    Promise.resolve(new Pool({ ...pool.options, password: pool.options.password, ...changes }))
-}
-
-interface SequelizeSettings {
-  host?: string
-  port?: number
-  database?: string
-  username?: string
-  password?: string
-  dialectOptions?: object
-  replication?: { write?: SequelizeSettings }
-}
-
-interface SequelizeInternals {
-  connectionManager: { lib: { Pool: new (options: object) => unknown }; config: SequelizeSettings }
-  runHooks(name: 'beforeConnect', settings: SequelizeSettings): Promise<void>
-}
-
-export function poolOfSequelize(sequelize: Sequelize): CreatePool {
-  const internals = sequelize as unknown as SequelizeInternals
-  const { lib, config } = internals.connectionManager
-  // Programs set rotating passwords in this hook.
-  const settings = async () => {
-    const primary = { ...(config.replication?.write ?? config) }
-    await internals.runHooks('beforeConnect', primary)
-    return primary
-  }
-  return async (changes) => {
-    const { host, port, database, username, dialectOptions } = await settings()
-    const password = async () => (await settings()).password ?? undefined
-    return new lib.Pool({
-      ...dialectOptions,
-      host,
-      port,
-      database,
-      user: username,
-      password,
-      binary: false,
-      ...changes,
-    })
-  }
+/** An array of Postgres, as text: drivers differ in how they pass arrays. */
+export function arrayOf(texts: readonly string[]): string {
+  return `{${texts.map((text) => `"${text.replace(/["\\]/g, '\\$&')}"`).join(',')}}`
 }

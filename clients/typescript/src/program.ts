@@ -3,10 +3,10 @@
 import { createRequire } from 'node:module'
 import { resolve } from 'node:path'
 import { parseArgs } from 'node:util'
-import { ignore } from './errors.ts'
-import { findProgram, runProgram } from './platform.ts'
-import { migrate } from './program/migrate.ts'
-import { parseDuration, showHistory, showStatus, type Connection } from './program/reports.ts'
+import { migrate } from './integrations/migrate.ts'
+import { findProgram, runProgram } from './integrations/platform.ts'
+import { parseDuration, showHistory, showStatus, type Connection } from './integrations/reports.ts'
+import { ignore } from './lease/errors.ts'
 
 const USAGE = `Prepares a database for locks, and shows them. It needs the package pg.
 

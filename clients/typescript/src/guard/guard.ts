@@ -6,10 +6,11 @@
  * - A query whose lease is lost runs in a read-only transaction, so a program can still read.
  * - A statement that spans transactions runs while the session holds the token's lock.
  */
-import { sqlstate, warn } from '../errors.ts'
-import type { Lease } from '../lease.ts'
-import type { Fence } from '../provider.ts'
-import type { Statement } from './statement.ts'
+import { sqlstate, warn } from '../lease/errors.ts'
+import type { Lease } from '../lease/lease.ts'
+import type { Fence } from '../lease/token.ts'
+import type { OpenTransaction } from '../lease/transactions.ts'
+import type { Submission } from './submission.ts'
 import { endsTransaction, type Answer, type Call, type Wire } from './wire.ts'
 
 // Not `select fencegate.enter(...)`, which the server takes for a call that guards nothing.
@@ -21,7 +22,7 @@ const LEAVE_SESSION = 'select fencegate.leave_session($1, $2)'
 /** A pooler makes up the process id of its handshake. */
 const CAN_ENTER_SESSION = `select 'yes' where pg_backend_pid()::text = $1
   and to_regprocedure('fencegate.enter_session(text, text)') is not null`
-const HAS_WRITTEN = "select 'yes' where pg_current_xact_id_if_assigned() is not null"
+export const HAS_WRITTEN = "select 'yes' where pg_current_xact_id_if_assigned() is not null"
 
 /** "Cannot run inside a transaction block", and "invalid transaction termination". */
 const NEEDS_OWN_TRANSACTIONS = ['25001', '2D000']
@@ -43,15 +44,23 @@ export class Guard {
   readonly #processId: string
   /** The leases that the open transaction has entered. */
   readonly #entered = new Set<Lease>()
+  /** The leases whose release has to wait for the open transaction. A savepoint does not change them. */
+  readonly #joined = new Set<Lease>()
+  readonly #transaction: OpenTransaction
   /** The fences whose locks the session holds. */
   readonly #session = new Set<Fence>()
   #canEnterSession: boolean | undefined
   /** Settles when the running statement has been given its error. */
   #failure: Promise<void> | undefined
 
-  constructor(wire: Wire, processId: unknown) {
+  constructor(wire: Wire, processId: unknown, hasOnlyRead: () => Promise<boolean>) {
     this.#wire = wire
     this.#processId = String(processId)
+    this.#transaction = {
+      isEntered: () => wire.status === 'T' && (this.#entered.size > 0 || this.isInSession),
+      isDisconnected: () => wire.isBroken,
+      hasOnlyRead,
+    }
   }
 
   /** Whether the session holds locks, which it has to give up after the open transaction. */
@@ -59,20 +68,35 @@ export class Guard {
     return this.#session.size > 0
   }
 
-  forgetTransaction(): void {
+  /** Notes that the transaction has ended, or was rolled back to a savepoint. */
+  forgetEntered(): void {
     this.#entered.clear()
   }
 
+  /** Notes that the transaction has ended. */
+  leaveTransaction(): void {
+    for (const lease of this.#joined) lease.transactions.delete(this.#transaction)
+    this.#joined.clear()
+  }
+
   /** Runs the statement, and gives the driver its results or its error. */
-  async run(statement: Statement, leases: readonly Lease[]): Promise<void> {
+  async run(statement: Submission, leases: readonly Lease[]): Promise<void> {
     this.#failure = undefined
     if (this.#wire.status === undefined) await this.#wire.send([])
     const outcome = await this.#guard(statement, leases, this.#wire.status ?? 'I')
     if (this.isInSession && this.#wire.status === 'I') await this.#leaveSession()
+    if (this.#wire.status === 'T' && !statement.isControl('I')) this.#join(leases)
     if (outcome.error) await this.#fail(outcome)
   }
 
-  async #guard(statement: Statement, leases: readonly Lease[], status: string): Promise<Outcome> {
+  #join(leases: readonly Lease[]): void {
+    for (const lease of leases) {
+      this.#joined.add(lease)
+      lease.transactions.add(this.#transaction)
+    }
+  }
+
+  async #guard(statement: Submission, leases: readonly Lease[], status: string): Promise<Outcome> {
     if (leases.length === 0 || statement.isControl(status)) return this.#send([], statement)
     const inTransactions = () =>
       status === 'I'
@@ -86,7 +110,7 @@ export class Guard {
     })
   }
 
-  async #inOpenTransaction(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+  async #inOpenTransaction(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
     const missing = leases.filter((lease) => !this.#entered.has(lease))
     // Before it is sent: the statement may end the transaction. If `enter` fails, only a rollback can follow.
     for (const lease of missing) this.#entered.add(lease)
@@ -96,7 +120,7 @@ export class Guard {
     return outcome
   }
 
-  async #outsideTransaction(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+  async #outsideTransaction(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
     // A cursor cannot be sent a second time.
     if (statement.isQuery && (!statement.isPlain || leases.some((lease) => lease.isOver))) {
       return this.#readOnlyIfRefused(statement, leases)
@@ -112,7 +136,7 @@ export class Guard {
     return this.#inSession(statement, leases, () => this.#afterCheck(statement, leases))
   }
 
-  async #inOneTransaction(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+  async #inOneTransaction(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
     const enter = calls(ENTER, leases)
     // In a transaction block a procedure cannot commit. In a pipeline it can.
     if (statement.isPipelined && !statement.maySpanTransactions('I')) return this.#send(enter, statement)
@@ -126,7 +150,7 @@ export class Guard {
     return this.#endTransaction(outcome, 'commit')
   }
 
-  async #readOnlyIfRefused(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+  async #readOnlyIfRefused(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
     const outcome = await this.#send([{ text: 'begin' }, ...calls(ENTER_OR_READ_ONLY, leases)], statement)
     const refused = calls(ENTER_OR_READ_ONLY, leases)[outcome.values.indexOf('on') - 1]?.lease
     if (!refused) return this.#endTransaction(outcome, 'commit')
@@ -142,7 +166,7 @@ export class Guard {
    * @param otherwise Runs the statement behind a pooler, where the next transaction may have another session.
    */
   async #inSession(
-    statement: Statement,
+    statement: Submission,
     leases: readonly Lease[],
     otherwise: () => Promise<Outcome>,
   ): Promise<Outcome> {
@@ -173,7 +197,7 @@ export class Guard {
     if (leave.length > 0 && (await this.#wire.send(leave)).error) this.#wire.close()
   }
 
-  async #afterCheck(statement: Statement, leases: readonly Lease[]): Promise<Outcome> {
+  async #afterCheck(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
     const check = await this.#send(calls(ENTER, leases))
     if (check.error) return check
     warnOfCommit(leases)
@@ -181,7 +205,7 @@ export class Guard {
   }
 
   /** After a restart of the server, a token writes again once its lease is renewed. */
-  async #afterRestart(statement: Statement, attempt: () => Promise<Outcome>): Promise<Outcome> {
+  async #afterRestart(statement: Submission, attempt: () => Promise<Outcome>): Promise<Outcome> {
     const renewed = new Set<Lease>()
     for (;;) {
       const outcome = await attempt()
@@ -200,7 +224,7 @@ export class Guard {
   }
 
   /** Sends the calls and, unless one of them fails, the statement. */
-  async #send(before: readonly FenceCall[], statement?: Statement): Promise<Outcome> {
+  async #send(before: readonly FenceCall[], statement?: Submission): Promise<Outcome> {
     const outcomeOf = (answer: Answer): Outcome => ({ ...answer, refused: refusedLease(before, answer) })
     if (!statement) return outcomeOf(await this.#wire.send(before))
     const values: Answer['values'] = []
@@ -234,7 +258,7 @@ function refusedLease(before: readonly FenceCall[], { values, error }: Answer): 
 }
 
 /** Whether the statement failed before the program could learn anything of it. */
-function canRepeat(statement: Statement, { error, hasResults }: Outcome): boolean {
+function canRepeat(statement: Submission, { error, hasResults }: Outcome): boolean {
   return error !== undefined && !hasResults && (statement.isPlain || !statement.wasSubmitted)
 }
 

@@ -1,154 +1,145 @@
 /**
- * A statement of the program. Its text never says whether it writes: it only chooses how the statement is
- * guarded, and names the few statements that change no data and cannot follow `enter`.
+ * The little that the guard reads from the text of a statement. The text never says whether it writes: it only
+ * chooses how the statement is guarded. clients/behaviour/statements.txt defines the kinds for all clients.
  */
-import type { Connection } from './wire.ts'
 
-/** What node-postgres has in its queue: a `Query`, a cursor, a stream of rows, or a COPY stream. */
-export interface Submittable {
-  readonly text?: unknown
-  readonly name?: string
-  readonly rows?: number
-  readonly cursor?: Submittable
-  readonly handlePortalSuspended?: unknown
-  binary?: boolean
-  callback?: unknown
-  /** Only in a `Query`: whether it uses the extended protocol. */
-  requiresPreparation?(): boolean
-  submit(connection: Connection): unknown
-  handleError(error: unknown, connection: Connection): void
+export type Kind = 'control' | 'commit' | 'spanning' | 'procedure' | 'query' | 'other'
+
+export interface Statement {
+  readonly kind: Kind
+  /** The first word, if the text has exactly one command. */
+  readonly only: string | undefined
+  /** Whether a command sets a property of the transaction. */
+  readonly setsTransaction: boolean
+  /** The isolation level that a script begins with. It can be set only before `enter`. */
+  readonly isolationLevel: string | undefined
 }
 
-/** They have to come before the first snapshot, or clean up after a refusal. */
-const SESSION_CONTROL = 'begin start set reset show lock listen unlisten discard rollback abort'.split(' ')
-const COMMITS = ['commit', 'end']
-const TRANSACTION_CONTROL = [...COMMITS, 'begin', 'start', 'rollback', 'abort', 'prepare', 'set']
-/** Outside a transaction block they can commit. */
-const PROCEDURES = ['call', 'do']
-/** A read-only transaction keeps them from writing. */
-const QUERIES = ['select', 'with', 'values', 'table']
+/** A statement whose text is not known gets the strictest guard. */
+export const UNKNOWN: Statement = {
+  kind: 'spanning',
+  only: undefined,
+  setsTransaction: false,
+  isolationLevel: undefined,
+}
 
-export class Statement {
-  readonly #query: Submittable
-  readonly #connection: Connection
-  readonly #text: string
-  /** The first words of its commands. Undefined if its text is not known. */
-  readonly #words: readonly string[] | undefined
-  readonly #isExtended: boolean
-  /** Whether the driver's `Query` reads all its rows at once. Other kinds take part in the protocol. */
-  readonly isPlain: boolean
-  wasSubmitted = false
+/** The first two tokens of a command, in lower case. */
+type Head = [first: string, second?: string]
 
-  constructor(query: Submittable, connection: Connection) {
-    this.#query = query
-    this.#connection = connection
-    const text = (query.cursor ?? query).text ?? connection.parsedStatements[query.name ?? '']
-    this.#text = typeof text === 'string' ? text : ''
-    this.#isExtended = query.requiresPreparation?.() ?? query.handlePortalSuspended !== undefined
-    // The extended protocol refuses a text with several commands.
-    if (typeof text === 'string') this.#words = firstWords(text, this.#isExtended ? 1 : Infinity)
-    this.isPlain = query.requiresPreparation !== undefined && !query.rows
+/** A boundary begins a transaction, or rolls all or a part of it back. */
+type Role = 'boundary' | 'commit' | 'setting' | 'procedure' | 'query' | 'other'
+
+const FIRST_WORDS: Partial<Record<Role, string>> = {
+  boundary: 'begin start rollback abort',
+  commit: 'commit end',
+  setting: 'savepoint release set reset show lock listen unlisten discard',
+  procedure: 'call do',
+  query: 'select with values table (',
+}
+const ROLES = new Map(
+  Object.entries(FIRST_WORDS).flatMap(([role, words]) =>
+    words.split(' ').map((word) => [word, role as Role]),
+  ),
+)
+
+const BLANK = /[ \t\n\r\f\v]+|--[^\n\r]*/y
+const WORD = /[a-zA-Z_\x80-\uffff][\w$\x80-\uffff]*/y
+const DOLLAR_QUOTE = /\$(?:[a-zA-Z_\x80-\uffff][\w\x80-\uffff]*)?\$/y
+const COMMENT_MARK = /\/\*|\*\//g
+const ISOLATION_LEVEL = /\bisolation\s+level\s+(serializable|repeatable\s+read|read\s+(?:un)?committed)\b/i
+
+export function classify(text: string): Statement {
+  const heads = readHeads(text, false)
+  // Where a string ends depends on the setting standard_conforming_strings, so both readings count.
+  if (text.includes(';') && text.includes('\\')) {
+    const others = readHeads(text, true)
+    if (JSON.stringify(others) !== JSON.stringify(heads)) for (const head of others) heads.push(head)
   }
-
-  /** Whether it is sent as it is, in a connection with this transaction status. */
-  isControl(status: string): boolean {
-    // The text of a cursor or a stream may not be all that it sends.
-    if (!this.#query.requiresPreparation) return false
-    // After a failure, the server refuses every command but one that ends the transaction or the savepoint.
-    if (status === 'E' && this.#words?.length === 1) return true
-    return this.#hasOnly(status === 'T' ? SESSION_CONTROL : [...SESSION_CONTROL, ...COMMITS])
-  }
-
-  /** Whether it may begin or end a transaction, and go on in another one. */
-  maySpanTransactions(status: string): boolean {
-    if (!this.#words) return true
-    if (status === 'I' && this.#words.some((word) => PROCEDURES.includes(word))) return true
-    return this.#words.length > 1 && this.#words.some((word) => TRANSACTION_CONTROL.includes(word))
-  }
-
-  get isQuery(): boolean {
-    return this.#hasOnly(QUERIES)
-  }
-
-  get isCommit(): boolean {
-    return this.#hasOnly(COMMITS)
-  }
-
-  /** The isolation level that a script asks for. It can be set only before `enter`. */
-  get isolationLevel(): string | undefined {
-    if (!['begin', 'start', 'set'].includes(this.#words?.[0] ?? '')) return undefined
-    return /\bisolation\s+level\s+(serializable|repeatable\s+read|read\s+(?:un)?committed)\b/i.exec(
-      this.#text,
-    )?.[1]
-  }
-
-  /**
-   * Whether it can share a round trip with the guard's calls, and the server skips it if one of these fails.
-   */
-  get isPipelined(): boolean {
-    if (this.#words?.length !== 1 || this.#words[0] === 'copy' || this.#query.rows) return false
-    return this.isPlain || this.#isExtended
-  }
-
-  /** Sends it, or returns why the driver sent nothing. */
-  submit(isAfterCalls: boolean): unknown {
-    const query = this.#query
-    if (isAfterCalls && !this.#isExtended) {
-      query.requiresPreparation = () => true
-      // As in the simple protocol.
-      query.binary = false
-    }
-    // The driver takes a named statement for prepared once it was sent, but the server may have skipped it.
-    if (this.wasSubmitted && query.name) delete this.#connection.submittedNamedStatements?.[query.name]
-    this.wasSubmitted = true
-    try {
-      return query.submit(this.#connection)
-    } catch (error) {
-      return error
-    }
-  }
-
-  #hasOnly(allowed: readonly string[]): boolean {
-    return this.#words?.every((word) => allowed.includes(word)) ?? false
+  const first = heads[0]?.[0]
+  return {
+    kind: kindOf(heads.map(roleOf)),
+    only: heads.length === 1 ? first : undefined,
+    setsTransaction: heads.some(([first, second]) => first === 'set' && second === 'transaction'),
+    isolationLevel: ['begin', 'start', 'set'].includes(first ?? '')
+      ? ISOLATION_LEVEL.exec(text)?.[1]
+      : undefined,
   }
 }
 
-/**
- * Returns the first word of the text, and the first word after each semicolon. Semicolons in strings and
- * comments count, too. So the list may have too many words, but it lacks the first word of no command.
- */
-function firstWords(text: string, limit: number): string[] {
-  const words: string[] = []
-  const word = /\w+|[^]/y
-  let start = 0
-  do {
-    word.lastIndex = skipBlanks(text, start)
-    let first = word.exec(text)?.[0].toLowerCase()
-    if (first === 'commit' || first === 'rollback') {
-      word.lastIndex = skipBlanks(text, word.lastIndex)
-      if (word.exec(text)?.[0].toLowerCase() === 'prepared') first += ' prepared'
-    }
-    if (first !== undefined && first !== ';') words.push(first)
-    start = text.indexOf(';', start) + 1
-  } while (start > 0 && words.length < limit)
-  return words
+function kindOf(roles: readonly Role[]): Kind {
+  const hasOnly = (...allowed: Role[]) => roles.every((role) => allowed.includes(role))
+  if (hasOnly('boundary', 'setting')) return 'control'
+  if (hasOnly('boundary', 'setting', 'commit')) return 'commit'
+  if (roles.includes('boundary') || roles.includes('commit')) return 'spanning'
+  if (roles.includes('procedure')) return 'procedure'
+  return hasOnly('query') ? 'query' : 'other'
 }
 
-/** Returns the first position from `start` that is no white space, comment or opening parenthesis. */
+function roleOf([first, second]: Head): Role {
+  if (first === 'prepare' && second === 'transaction') return 'commit'
+  // They decide about the writes of another transaction.
+  if ((first === 'commit' || first === 'rollback') && second === 'prepared') return 'other'
+  return ROLES.get(first) ?? 'other'
+}
+
+/** @param backslashEscapes Whether a backslash escapes in every string, or only in `e'...'`. */
+function readHeads(text: string, backslashEscapes: boolean): Head[] {
+  const heads: Head[] = []
+  const lastSemicolon = text.lastIndexOf(';')
+  let head: Head | undefined
+  let isEscapeString = false
+  for (let start = skipBlanks(text, 0); start < text.length;) {
+    if (head?.length === 2 && start > lastSemicolon) break
+    const end = tokenEnd(text, start, backslashEscapes || isEscapeString)
+    const token = text.slice(start, end)
+    // A string that follows another one continues it.
+    isEscapeString = token[0] === "'" ? isEscapeString : (token === 'e' || token === 'E') && text[end] === "'"
+    if (token === ';') head = undefined
+    else if (!head) heads.push((head = [token.toLowerCase()]))
+    else head[1] ??= token.toLowerCase()
+    start = skipBlanks(text, end)
+  }
+  return heads
+}
+
+/** Returns the position after a word, a string, a quoted name, or any other character. */
+function tokenEnd(text: string, start: number, backslashEscapes: boolean): number {
+  const first = text[start]
+  if (first === "'" || first === '"') {
+    let end = start + 1
+    while (end < text.length && text[end] !== first) {
+      end += backslashEscapes && first === "'" && text[end] === '\\' ? 2 : 1
+    }
+    return end + 1
+  }
+  const tag = first === '$' ? matchAt(DOLLAR_QUOTE, text, start) : undefined
+  if (tag === undefined) return start + (matchAt(WORD, text, start)?.length ?? 1)
+  const closing = text.indexOf(tag, start + tag.length)
+  return closing < 0 ? text.length : closing + tag.length
+}
+
+/** Returns the first position from `start` that is no white space or comment. */
 function skipBlanks(text: string, start: number): number {
-  const blanks = /[\s(]+|--[^\n\r]*|\/\*/y
-  const commentMarks = /\/\*|\*\//g
-  let position = start
-  for (;;) {
-    blanks.lastIndex = position
-    const blank = blanks.exec(text)?.[0]
-    if (blank === undefined) return position
-    position = commentMarks.lastIndex = blanks.lastIndex
-    // Comments nest.
-    for (let depth = blank === '/*' ? 1 : 0; depth > 0; position = commentMarks.lastIndex) {
-      const mark = commentMarks.exec(text)
-      if (!mark) return text.length
-      depth += mark[0] === '/*' ? 1 : -1
-    }
+  for (let position = start; ;) {
+    const blank = matchAt(BLANK, text, position)
+    if (blank !== undefined) position += blank.length
+    else if (text.startsWith('/*', position)) position = commentEnd(text, position)
+    else return position
   }
+}
+
+/** Comments nest. */
+function commentEnd(text: string, start: number): number {
+  COMMENT_MARK.lastIndex = start + 2
+  for (let depth = 1; depth > 0;) {
+    const mark = COMMENT_MARK.exec(text)
+    if (!mark) return text.length
+    depth += mark[0] === '/*' ? 1 : -1
+  }
+  return COMMENT_MARK.lastIndex
+}
+
+function matchAt(pattern: RegExp, text: string, position: number): string | undefined {
+  pattern.lastIndex = position
+  return pattern.exec(text)?.[0]
 }

@@ -5,18 +5,7 @@
  * The driver submits its next statement when it gets ReadyForQuery. The wire keeps that message back until
  * `finish`, so the driver's own queue keeps all statements in order.
  */
-
-/** What the guard uses of a `Connection` of node-postgres. */
-export interface Connection {
-  readonly stream: { emit(...event: unknown[]): boolean; destroy(): void; cork?(): void; uncork?(): void }
-  readonly parsedStatements: Record<string, string | undefined>
-  readonly submittedNamedStatements?: Record<string, string | undefined>
-  emit(event: string, ...values: unknown[]): boolean
-  parse(statement: { text: string }): void
-  bind(portal: { values: readonly (string | null)[] }): void
-  execute(portal: object): void
-  sync(): void
-}
+import type { Connection } from '../drivers.ts'
 
 /** A statement of the guard. It returns at most one value. */
 export interface Call {
@@ -55,7 +44,9 @@ export interface WireListener {
   /** The driver has received ReadyForQuery. */
   onReady(): void
   /** The transaction has ended, or was rolled back to a savepoint. */
-  onTransactionEnd(): void
+  onLocksReleased(): void
+  /** The server has said that no transaction is open. */
+  onIdle(): void
   onBreak(): void
 }
 
@@ -140,7 +131,8 @@ export class Wire {
   #observe(event: string, { status, text = '', severity, code = '' }: Message): void {
     if (event === 'readyForQuery') this.status = status
     const hasEnded = event === 'commandComplete' ? endsTransaction(text) : status === 'I'
-    if (hasEnded) this.#listener.onTransactionEnd()
+    if (hasEnded) this.#listener.onLocksReleased()
+    if (status === 'I') this.#listener.onIdle()
     // The severity is in the server's language.
     const isFatal = event === 'errorMessage' && (severity === 'FATAL' || code.startsWith('57P'))
     if (!this.isBroken && (isFatal || event === 'error' || event === 'end')) {

@@ -1,48 +1,49 @@
-/** Leases that Postgres grants, and tokens for locks that are held elsewhere. */
+/** Leases that Postgres grants. */
 import { randomUUID } from 'node:crypto'
-import { now } from '../clock.ts'
-import { ignore, isLostAnswer, LeaseLost, LockHeld, sqlstate, warn } from '../errors.ts'
-import type { Waiter } from '../line.ts'
-import {
-  LONGEST_SILENCE,
-  type Ending,
-  type Fence,
-  type Grant,
-  type LeaseProvider,
-  type LeaseRequest,
-} from '../provider.ts'
-import { arrayOf, isOldSchema, REQUEST_TIMEOUT, type Connections, type Question } from './connections.ts'
-import { Listener } from './listener.ts'
-import { Renewals } from './renewals.ts'
+import { Listener } from '../connection/listener.ts'
+import { isOldSchema, REQUEST_TIMEOUT, type Connections, type Query } from '../connection/pool.ts'
+import { arrayOf } from '../drivers.ts'
+import { now, within } from '../lease/clock.ts'
+import { ignore, isLostAnswer, LockHeld, OpenTransactionError, sqlstate, warn } from '../lease/errors.ts'
+import type { Ending, Grant } from '../lease/grant.ts'
+import type { Fence } from '../lease/token.ts'
+import { heldBy, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
+import { RenewalBatches } from './renewal-batches.ts'
+import type { Waiter } from './waiter.ts'
 
 /** The pause of a waiter that Postgres has told none. */
 const DEFAULT_PAUSE = 500
 /** `acquire` may take this long to end the last holder's transactions. */
 const LONGEST_TAKEOVER = 5000
+/** The caller's wait is over by then, so the name of the holder is not worth more. */
+const HOLDERS_TIMEOUT = 2000
+
+const HOLDERS = `select json_agg(holder)::text from (
+  select label, service, expires_at is null as has_no_end from fencegate.fences
+  where name = any ($1::text::text[]) and held order by has_no_end desc, name limit 3) holder`
 
 /** Postgres did not grant the lease. */
 interface Refusal {
   pause: number
-  /** The service of a holder whose lock has no known end. */
-  service?: string
+  /** Whether the holder has an external lock, whose end Postgres does not know. */
+  isExternal?: boolean
 }
 
-export interface TakeRequest {
-  name: string
-  label: string
-  number: string | undefined
-  renew: (() => unknown) | undefined
+interface Holder {
+  label: string | null
+  service: string | null
+  has_no_end: boolean
 }
 
 export class PostgresLeases implements LeaseProvider {
   readonly #connections: Connections
   readonly #listener: Listener
-  readonly #renewals: Renewals
+  readonly #renewals: RenewalBatches
 
   constructor(connections: Connections) {
     this.#connections = connections
     this.#listener = new Listener(connections)
-    this.#renewals = new Renewals(connections)
+    this.#renewals = new RenewalBatches(connections)
   }
 
   async acquire(request: LeaseRequest, waiter: Waiter): Promise<Grant> {
@@ -62,12 +63,17 @@ export class PostgresLeases implements LeaseProvider {
         })
         if (answer && 'fences' in answer) return answer
         if (answer) answeredAt = now()
-        if (wait === 0) throw lockHeld(request, answer?.service)
-        if (answer?.service && !hasWarned) {
-          hasWarned = true
-          warn(`waiting, because ${lockHeld(request, answer.service).message}`)
+        if (wait === 0) {
+          // A call that only tries, such as `once`, is spared the further query.
+          throw waiter.isPatient || answer?.isExternal
+            ? await this.lockHeld(request)
+            : new LockHeld(request.names)
         }
-        unsubscribe ??= this.#listener.subscribe(nonce, waiter)
+        if (answer?.isExternal && !hasWarned) {
+          hasWarned = true
+          warn(`waiting, because ${(await this.lockHeld(request)).message}`)
+        }
+        unsubscribe ??= this.#listener.subscribe(nonce, () => waiter.wake())
         const pause = answer?.pause ?? DEFAULT_PAUSE
         // Two slots that are released at once notify the same waiter. The next one has to poll.
         await waiter.pause(request.limit ? pause : this.#listener.stretch(pause))
@@ -81,48 +87,37 @@ export class PostgresLeases implements LeaseProvider {
     }
   }
 
-  async take({ name, label, number, renew }: TakeRequest): Promise<Grant> {
-    const ask = async (text: string, values: (string | null)[]) =>
-      (await this.#connections.askAgain({ text, values, lane: 'acquire' })).row as (string | null)[]
-    for (;;) {
-      const [current = '0', ...state] = await ask(
-        'select number::text, server_run, generation::text from fencegate.fence_state($1)',
-        [name],
+  /** Returns the error for a request whose wait has ended. It names the holders, if Postgres tells in time. */
+  async lockHeld({ names, limit }: LeaseRequest): Promise<LockHeld> {
+    const slots = Array.from({ length: limit ?? 0 }, (_, place) => `${names.join()}.slot-${place + 1}`)
+    const values = [arrayOf(limit ? slots : names)]
+    const reply = this.#connections.query({
+      text: HOLDERS,
+      values,
+      lane: 'acquire',
+      timeout: HOLDERS_TIMEOUT,
+    })
+    const [json] = (await within(HOLDERS_TIMEOUT, reply, ignore).catch(ignore))?.row ?? []
+    const holders = typeof json === 'string' ? (JSON.parse(json) as Holder[]) : []
+    const external = holders.find(({ has_no_end }) => has_no_end)
+    if (!external)
+      return heldBy(
+        names,
+        holders.map(({ label }) => label),
       )
-      // The lock was held after the state was read. So `take` comes in time if the state is still the same.
-      await renew?.()
-      if (number !== undefined && BigInt(number) <= BigInt(current ?? 0)) {
-        throw new LeaseLost(
-          `the number ${number} of the lock "${name}" is not above that of its last token, ` +
-            `${current}: acquire the lock again, or leave number out if its service has lost its count`,
-        )
-      }
-      const [token] = await ask('select fencegate.take($1, $2, $3, $4, $5, label => $6, nonce => $7)', [
-        name,
-        number ?? null,
-        current,
-        ...state,
-        label,
-        randomUUID(),
-      ])
-      if (!token) continue
-      const grant = this.#grant([{ name, token }], Infinity, 0)
-      return {
-        ...grant,
-        async renew(timeout) {
-          if (!renew)
-            throw new Error('without `renew`, the client cannot tell whether the lock is still held')
-          await renew()
-          return grant.renew(timeout)
-        },
-      }
-    }
+    const client = `a client of ${external.service ?? 'another service'}`
+    return new LockHeld(names, client, 'if it is gone, call fencegate.force_release')
+  }
+
+  /** Returns the grant for the token of an external lock, which has no end in Postgres. */
+  externalGrant(fence: Fence): Grant {
+    return this.#grant([fence], Infinity, 0)
   }
 
   /** Throws the refusal of the server unless the token may write now. */
   async check({ name, token }: Fence): Promise<void> {
     const text = 'select 1 where fencegate.enter($1, $2)'
-    await this.#connections.askAgain({ text, values: [name, token], lane: 'acquire' })
+    await this.#connections.queryWithRetry({ text, values: [name, token], lane: 'acquire' })
   }
 
   async isCurrent(fence: Fence): Promise<boolean> {
@@ -144,7 +139,7 @@ export class PostgresLeases implements LeaseProvider {
   async #tryToAcquire(request: LeaseRequest, nonce: string, wait: number): Promise<Grant | Refusal> {
     const timeout = Math.min(wait + LONGEST_TAKEOVER, REQUEST_TIMEOUT)
     try {
-      const { row, sentAt } = await this.#connections.askAgain({
+      const { row, sentAt } = await this.#connections.queryWithRetry({
         ...acquisition(request, nonce, wait > 0),
         timeout,
       })
@@ -155,8 +150,7 @@ export class PostgresLeases implements LeaseProvider {
       return this.#grant(fences, request.ttl, sentAt)
     } catch (error) {
       if (sqlstate(error) !== 'ZF007') throw error
-      const service = / is held by a lock in (.*): acquire it there/.exec((error as Error).message)?.[1]
-      return { pause: DEFAULT_PAUSE, service: service ?? 'another service' }
+      return { pause: DEFAULT_PAUSE, isExternal: true }
     }
   }
 
@@ -187,28 +181,19 @@ export class PostgresLeases implements LeaseProvider {
     // If the first answer was lost, the lease may be released already. Then no newer token exists.
     const repeated = `${call} or (fencegate.fence_state(fence)).number = split_part(token, '-', 1)::bigint`
     try {
-      const { row } = await this.#connections.askAgain(forEach(fences, call), forEach(fences, repeated))
+      const { row } = await this.#connections.queryWithRetry(forEach(fences, call), forEach(fences, repeated))
       return row[0] === 'yes'
     } catch (error) {
       if (ending.failed && isOldSchema(error)) return this.#release(fences, {})
       if (sqlstate(error) !== '55006') throw error
-      const release = (ending: Ending) => this.#connections.ask(forEach(fences, releaseCall(ending, true)))
+      const release = (ending: Ending) => this.#connections.query(forEach(fences, releaseCall(ending, true)))
       await release({ failed: true }).catch(() => release({}))
-      const names = fences.map(({ name }) => name).join(', ')
-      throw new TypeError(
-        `a transaction was still open when the lock "${names}" ended, and was rolled back: ` +
-          `commit it inside the lock`,
-        { cause: error },
-      )
+      throw new OpenTransactionError(fences.map(({ name }) => name).join(', '), error)
     }
   }
 }
 
-function acquisition(
-  { names, ttl, label, once, limit }: LeaseRequest,
-  nonce: string,
-  waits: boolean,
-): Question {
+function acquisition({ names, ttl, label, once, limit }: LeaseRequest, nonce: string, waits: boolean): Query {
   const pause = 'extract(epoch from pause)::float8 * 1000 as pause'
   const values = [`${ttl} ms`, label, nonce, String(waits)]
   if (limit !== undefined) {
@@ -228,7 +213,7 @@ function releaseCall({ failed = false, unused = false }: Ending, endsWriters: bo
 }
 
 /** A statement that evaluates `condition` for each `fence` and `token`, and returns `yes` if all are true. */
-function forEach(fences: readonly Fence[], condition: string): Question {
+function forEach(fences: readonly Fence[], condition: string): Query {
   const [only] = fences
   // Programs can tell their driver to return booleans in another form.
   if (only && fences.length === 1) {
@@ -240,9 +225,4 @@ function forEach(fences: readonly Fence[], condition: string): Question {
     from unnest($1::text::text[], $2::text::text[]) held(fence, token)`
   const values = [arrayOf(fences.map(({ name }) => name)), arrayOf(fences.map(({ token }) => token))]
   return { text, values, lane: 'release' }
-}
-
-function lockHeld({ names }: LeaseRequest, service: string | undefined): LockHeld {
-  if (!service) return new LockHeld(names)
-  return new LockHeld(names, `a client of ${service}`, 'if it is gone, call fencegate.force_release')
 }

@@ -1,7 +1,8 @@
 /** Renews the fences that are due at the same time with one statement. */
-import { now } from '../clock.ts'
-import type { Fence } from '../provider.ts'
-import { arrayOf, isOldSchema, type Connections } from './connections.ts'
+import { isOldSchema, type Connections } from '../connection/pool.ts'
+import { arrayOf } from '../drivers.ts'
+import { now } from '../lease/clock.ts'
+import type { Fence } from '../lease/token.ts'
 
 const MAX_BATCH_FENCES = 500
 /** For how long fences are renewed one by one if the schema lacks `renew_many`. */
@@ -21,7 +22,7 @@ interface Renewed {
   sentAt: number
 }
 
-export class Renewals {
+export class RenewalBatches {
   readonly #connections: Connections
   #open: { batch: Batch; renewed: Promise<Renewed | undefined> } | undefined
   #nextTry = 0
@@ -40,7 +41,7 @@ export class Renewals {
     // The batch skips rows that are locked, so only this answer says that a lease is over. Its wait for the
     // row must not delay other renewals.
     const values = [fence.name, fence.token]
-    const { row, sentAt } = await this.#connections.ask({
+    const { row, sentAt } = await this.#connections.query({
       text: RENEW,
       values,
       lane: result ? 'release' : 'renew',
@@ -63,7 +64,7 @@ export class Renewals {
     if (now() < this.#nextTry) return undefined
     const values = [arrayOf(fences.map(({ name }) => name)), arrayOf(fences.map(({ token }) => token))]
     try {
-      const { row, sentAt } = await this.#connections.ask({
+      const { row, sentAt } = await this.#connections.query({
         text: RENEW_MANY,
         values,
         lane: 'renew',

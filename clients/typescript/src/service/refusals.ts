@@ -1,8 +1,9 @@
 /** Reports refused writes to the database, for `fencegate status` and the dashboard. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { ignore } from '../errors.ts'
-import type { Fence } from '../provider.ts'
-import { arrayOf, type Connections } from './connections.ts'
+import { type Connections } from '../connection/pool.ts'
+import { arrayOf } from '../drivers.ts'
+import { ignore } from '../lease/errors.ts'
+import type { Fence } from '../lease/token.ts'
 
 /** A program that is refused in a loop sends one report in this time. */
 const REPORT_INTERVAL = 1000
@@ -45,7 +46,7 @@ export class Refusals {
     this.#pending.clear()
     const column = (key: 'name' | 'number' | 'count') => arrayOf(entries.map((entry) => String(entry[key])))
     const values = [this.#client, column('name'), column('number'), column('count')]
-    return (this.#sent = this.#connections.ask({ text: REPORT, values, lane: 'release' }).catch(ignore))
+    return (this.#sent = this.#connections.query({ text: REPORT, values, lane: 'release' }).catch(ignore))
   }
 
   async #sendAndRest(): Promise<void> {

@@ -1,23 +1,36 @@
 /** Runs work under a lease: once with `hold`, and again after every loss with `lead`. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { ignore, isLostAnswer, isOutage, LeaseLost, warn } from './errors.ts'
-import { GatewayError } from './gateway/http.ts'
-import type { Lease } from './lease.ts'
+import { ignore, isOutage, LeaseLost, OpenTransactionError, warn } from '../lease/errors.ts'
+import type { Lease } from '../lease/lease.ts'
+import { isTransient } from '../service/acquisition.ts'
+import { failAtExit } from '../service/renewer.ts'
 
 /** Between the tries of a candidate whose server is out of reach. */
 const OUTAGE_PAUSE = 1000
 
 export type Work<T> = (lease: Lease) => Promise<T> | T
 
+/** What a leader needs of the client. */
+export interface Election {
+  acquire(): Promise<Lease>
+  /** Returns whether the lease is still held, and the client reaches its lock service and its database. */
+  isHealthy(lease: Lease): Promise<boolean>
+}
+
 /** Runs `work` with guarded writes, then releases the lease. */
 export async function hold<T>(lease: Lease, work: Work<T>): Promise<T> {
-  const [outcome] = await Promise.allSettled([lease.wrap(async () => work(lease))()])
+  const [outcome] = await Promise.allSettled([
+    failAtExit(
+      lease,
+      lease.wrap(async () => work(lease)),
+    ),
+  ])
   const wasHeld = await lease.release({ failed: outcome.status === 'rejected' }).catch((error: unknown) => {
-    const wasTransactionOpen = error instanceof TypeError
-    if (wasTransactionOpen && outcome.status === 'fulfilled') throw error
-    if (!wasTransactionOpen) {
-      warn(`could not release the lock "${lease.name}", which ends with its ttl: ${String(error)}`)
-    }
+    if (!(error instanceof OpenTransactionError)) {
+      warn(
+        `could not release the lock "${lease.name}" yet, which ends with its ttl at the latest: ${String(error)}`,
+      )
+    } else if (outcome.status === 'fulfilled') throw error
     return !lease.signal.aborted
   })
   const error: unknown = outcome.status === 'rejected' ? outcome.reason : undefined
@@ -30,23 +43,24 @@ export async function hold<T>(lease: Lease, work: Work<T>): Promise<T> {
 
 /** Runs `work` under one lease after the other, until it ends by itself or `signal` is aborted. */
 export async function lead<T>(
-  acquire: () => Promise<Lease>,
+  election: Election,
   work: Work<T>,
   signal?: AbortSignal,
 ): Promise<T | undefined> {
   for (;;) {
-    const lease = await standFor(acquire, signal)
+    const lease = await campaign(election, signal)
     if (!lease) return undefined
-    const term = await serve(lease, work, signal)
+    const term = await serve(election, lease, work, signal)
     if (term) return term.value
     if (signal?.aborted) return undefined
-    warn(`the leader of "${lease.name}" lost its lock or its server, and stands again`)
-    if (!lease.isLost) await pause(signal)
+    warn(`the leader of "${lease.name}" lost its lock or its server, and campaigns again`)
+    if (lease.state !== 'lost') await pause(signal)
   }
 }
 
 /** Returns undefined if the work was told to stop, or has failed because the server was out of reach. */
 async function serve<T>(
+  election: Election,
   lease: Lease,
   work: Work<T>,
   signal?: AbortSignal,
@@ -65,14 +79,16 @@ async function serve<T>(
       } catch (error) {
         // A leader that was asked to stop has not failed.
         if (signal?.aborted) return undefined
-        // While the server is down, a renewal fails, too.
         wasCutShort =
-          lease.signal.aborted || lease.wasInterrupted || isOutage(error) || !(await lease.renew())
+          lease.signal.aborted ||
+          lease.wasInterrupted ||
+          isOutage(error) ||
+          !(await election.isHealthy(lease))
         throw error
       }
     })
   } catch (error) {
-    if (!wasCutShort && !lease.isLost) throw error
+    if (!wasCutShort && lease.state !== 'lost') throw error
     return undefined
   } finally {
     clearInterval(keepAlive)
@@ -81,13 +97,13 @@ async function serve<T>(
 }
 
 /** Waits for the lease, also through an outage. Returns undefined once `signal` is aborted. */
-async function standFor(acquire: () => Promise<Lease>, signal?: AbortSignal): Promise<Lease | undefined> {
+async function campaign(election: Election, signal?: AbortSignal): Promise<Lease | undefined> {
   for (let tries = 0; !signal?.aborted; tries++) {
     try {
-      return await acquire()
+      return await election.acquire()
     } catch (error) {
       if (signal?.aborted) break
-      if (error instanceof GatewayError ? !error.retryable : !isLostAnswer(error)) throw error
+      if (!isTransient(error)) throw error
       if (tries === 0) warn(`a candidate for leadership gets no answer, and goes on trying: ${String(error)}`)
       await pause(signal)
     }

@@ -1,18 +1,7 @@
 /** The options of the client's calls, and their checks. Times are in milliseconds. */
 import { hostname } from 'node:os'
 import { basename } from 'node:path'
-import { warn } from './errors.ts'
-
-export interface ClientOptions {
-  /**
-   * The URL of a gateway, or of several. Leases then come from its lock service, such as etcd or ZooKeeper.
-   */
-  gateway?: string | URL | readonly (string | URL)[] | undefined
-  apiKey?: string | undefined
-  /** For `https`: the authority of the gateway's certificate, and the client's own certificate, as PEM. */
-  tls?:
-    { ca?: string | Buffer; cert?: string | Buffer; key?: string | Buffer; passphrase?: string } | undefined
-}
+import { warn } from '../lease/errors.ts'
 
 export interface LeadOptions {
   /** How long the lock outlives a process that stalls or dies. By default 30 seconds. */

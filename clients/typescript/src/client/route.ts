@@ -1,7 +1,7 @@
 /** The answers of a route that needs a fencing token. They are those of the gateway. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
-import { LeaseLost, sqlstate } from './errors.ts'
-import { isToken } from './provider.ts'
+import { LeaseLost, sqlstate } from '../lease/errors.ts'
+import { isTokenList } from '../lease/token.ts'
 
 const PROBLEMS = {
   'token-required': {
@@ -53,10 +53,6 @@ export async function withToken(
     if (!problem || response.headersSent) throw error
     answer(response, problem, fence)
   }
-}
-
-export function isTokenList(text: string): boolean {
-  return text.split(/ +/).every(isToken)
 }
 
 function problemOf(error: unknown): Problem | undefined {

@@ -1,10 +1,11 @@
 /** Hooks the guard into one connection of node-postgres, below every library that uses it. */
-import { bindLeases, currentLeases, withLeases } from '../context.ts'
-import { surviveErrors } from '../errors.ts'
-import type { Lease } from '../lease.ts'
-import { Guard } from './guard.ts'
-import { Statement, type Submittable } from './statement.ts'
-import { Wire, type Connection } from './wire.ts'
+import type { Connection } from '../drivers.ts'
+import { bindLeases, currentLeases, unguarded, withLeases } from '../lease/context.ts'
+import { surviveErrors } from '../lease/errors.ts'
+import type { Lease } from '../lease/lease.ts'
+import { Guard, HAS_WRITTEN } from './guard.ts'
+import { Submission, type Submittable } from './submission.ts'
+import { Wire } from './wire.ts'
 
 /** What the guard uses of a `Client` of node-postgres. */
 export interface PgClient {
@@ -14,6 +15,7 @@ export interface PgClient {
   readonly pipeline?: boolean
   /** Whether the program has closed the connection. */
   readonly _ending?: boolean
+  readonly readyForQuery?: boolean
   readonly _activeQuery?: Submittable | null
   readonly _queryQueue?: Submittable[]
   /** The name of the queue in older versions. */
@@ -31,11 +33,22 @@ export function markGuarded(target: object): boolean {
   return !(GUARDED in target) && Reflect.defineProperty(target, GUARDED, { value: true })
 }
 
+/** Throws unless the class is the driver in JavaScript. libpq, below pg-native, has no place for the guard. */
+export function refuseNative(Client: unknown): void {
+  const { Query } = Object(Client) as { Query?: { prototype: object } }
+  if (!Query || 'requiresPreparation' in Query.prototype) return
+  throw new TypeError(
+    'fencegate cannot guard pg-native: use pg.Pool, without pg.native, ' +
+      "NODE_PG_FORCE_NATIVE or Sequelize's `native`",
+  )
+}
+
 /** Guards the statements that code with a lease of `database` sends through `client`. */
 export function guardConnection(client: PgClient, database: object): void {
   const { connection } = client
   const queue = client._queryQueue ?? client.queryQueue
-  if (!connection || !queue) throw new TypeError('fencegate guards the Pool of pg 8, not that of pg.native')
+  if (!connection || !queue)
+    throw new TypeError('fencegate cannot guard this connection: use the Pool of pg 8')
   if (!markGuarded(client)) return
   surviveErrors(client)
   const guarded = new GuardedConnection(client, connection, database)
@@ -62,10 +75,14 @@ class GuardedConnection {
     this.#database = database
     this.#wire = new Wire(connection, client.getTransactionStatus?.() ?? undefined, {
       onReady: () => this.#runNext(),
-      onTransactionEnd: () => this.#guard.forgetTransaction(),
-      onBreak: () => this.#explainLaterQueries(),
+      onLocksReleased: () => this.#guard.forgetEntered(),
+      onIdle: () => this.#guard.leaveTransaction(),
+      onBreak: () => {
+        this.#guard.leaveTransaction()
+        this.#explainLaterQueries()
+      },
     })
-    this.#guard = new Guard(this.#wire, client.processID)
+    this.#guard = new Guard(this.#wire, client.processID, () => this.#hasOnlyRead())
     this.#routeEvents()
   }
 
@@ -94,6 +111,16 @@ class GuardedConnection {
     return leases.filter((lease) => lease.database === this.#database)
   }
 
+  async #hasOnlyRead(): Promise<boolean> {
+    // Behind other statements, the query might run in the transaction of the connection's next user.
+    if (!this.#client.readyForQuery || this.#client._activeQuery || this.#wire.status !== 'T') return false
+    const result = unguarded(() => this.#client.query(HAS_WRITTEN)) as Promise<{ rowCount: number }>
+    return result.then(
+      ({ rowCount }) => rowCount === 0,
+      () => false,
+    )
+  }
+
   #runNext(): void {
     const [next] = this.#waiting
     if (!next || this.#isRunning) return
@@ -103,7 +130,7 @@ class GuardedConnection {
     this.#isRunning = true
     this.#context = next.context
     void withLeases(next.context, async () => {
-      await this.#guard.run(new Statement(next.query, this.#connection), this.#own(next.context))
+      await this.#guard.run(new Submission(next.query, this.#connection), this.#own(next.context))
       this.#isRunning = false
       this.#context = []
       this.#wire.finish()

@@ -1,13 +1,15 @@
 /** One timer for all leases of the process. It does not keep the process alive, and an exit releases them. */
-import { now } from './clock.ts'
-import { unguarded } from './context.ts'
-import { ignore } from './errors.ts'
-import type { Lease } from './lease.ts'
+import { now } from '../lease/clock.ts'
+import { unguarded } from '../lease/context.ts'
+import { ignore } from '../lease/errors.ts'
+import type { Lease } from '../lease/lease.ts'
 
 /** Often, because timers stop while the machine sleeps. */
 const LONGEST_TICK = 250
 
 const leases = new Set<Lease>()
+/** The leases whose work has not ended. An exit cuts that work short, whatever its status. */
+const working = new WeakSet<Lease>()
 let timer: NodeJS.Timeout | undefined
 let tick = Infinity
 
@@ -28,21 +30,31 @@ export function forget(lease: Lease): void {
   tick = Infinity
 }
 
+/** Runs the work of a lease. If the process exits before its end, the history says that it failed. */
+export async function failAtExit<T>(lease: Lease, work: () => Promise<T>): Promise<T> {
+  working.add(lease)
+  try {
+    return await work()
+  } finally {
+    working.delete(lease)
+  }
+}
+
 function renewDue(): void {
   const time = now()
-  for (const lease of leases) lease.look(time)
+  for (const lease of leases) lease.poll(time)
 }
 
 /** The event loop has nothing left to do. */
 function releaseAll(): void {
-  for (const lease of leases) lease.release({ failed: hasFailed(process.exitCode) }).catch(ignore)
+  for (const lease of leases) lease.release(endingAtExit(lease, process.exitCode)).catch(ignore)
 }
 
 /** After `process.exit` or an uncaught error, nothing can be awaited any more. */
 function releaseAllAtExit(code: number): void {
-  for (const lease of leases) lease.releaseAtExit({ failed: hasFailed(code) })
+  for (const lease of leases) lease.releaseAtExit(endingAtExit(lease, code))
 }
 
-function hasFailed(exitCode: unknown): boolean {
-  return Number(exitCode ?? 0) !== 0
+function endingAtExit(lease: Lease, exitCode: unknown): { failed: boolean } {
+  return { failed: working.has(lease) || Number(exitCode ?? 0) !== 0 }
 }

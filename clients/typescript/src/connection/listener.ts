@@ -2,10 +2,9 @@
  * Wakes a waiter when Postgres says that its fence was released. Waiters poll as well, so a loss is harmless.
  */
 import { createHash } from 'node:crypto'
-import { now } from '../clock.ts'
-import { ignore } from '../errors.ts'
-import type { Waiter } from '../line.ts'
-import { discard, REQUEST_TIMEOUT, type Connections, type OwnConnection } from './connections.ts'
+import { now } from '../lease/clock.ts'
+import { ignore } from '../lease/errors.ts'
+import { discard, REQUEST_TIMEOUT, type Connections, type OwnConnection } from './pool.ts'
 
 /** How long the connection stays open without waiters, and how long the listener rests after a failure. */
 const LINGER = 10_000
@@ -16,7 +15,7 @@ const MAX_EXTRA_PAUSE = 100
 export class Listener {
   readonly #connections: Connections
   /** By the payload of their notification. */
-  readonly #waiters = new Map<string, Waiter>()
+  readonly #waiters = new Map<string, () => void>()
   #connection: Promise<OwnConnection | undefined> | undefined
   #isListening = false
   #nextTry = 0
@@ -27,9 +26,9 @@ export class Listener {
   }
 
   /** Returns the function that ends the subscription. */
-  subscribe(nonce: string, waiter: Waiter): () => void {
+  subscribe(nonce: string, wake: () => void): () => void {
     const payload = createHash('sha256').update(nonce).digest('hex').slice(0, 16)
-    this.#waiters.set(payload, waiter)
+    this.#waiters.set(payload, wake)
     clearTimeout(this.#closing)
     if (!this.#connection && now() >= this.#nextTry) {
       this.#nextTry = now() + LINGER
@@ -72,7 +71,7 @@ export class Listener {
         connection.release()
         return undefined
       }
-      connection.on('notification', ({ payload }: { payload: string }) => this.#waiters.get(payload)?.wake())
+      connection.on('notification', ({ payload }: { payload: string }) => this.#waiters.get(payload)?.())
       await run('listen fencegate')
     } catch (error) {
       discard(connection)

@@ -1,18 +1,12 @@
 /** Leases that a gateway grants, from its lock service. */
 import { randomBytes } from 'node:crypto'
-import { now } from '../clock.ts'
-import { ignore, LockHeld, warn } from '../errors.ts'
-import type { Waiter } from '../line.ts'
-import {
-  isToken,
-  LONGEST_SILENCE,
-  type Ending,
-  type Fence,
-  type Grant,
-  type LeaseProvider,
-  type LeaseRequest,
-} from '../provider.ts'
-import { GatewayError, type Gateways, type Request, type Response } from './http.ts'
+import { GatewayError, type Gateways, type Request, type Response } from '../connection/http.ts'
+import { now } from '../lease/clock.ts'
+import { ignore, LockHeld, warn } from '../lease/errors.ts'
+import type { Ending, Grant } from '../lease/grant.ts'
+import { isToken, type Fence } from '../lease/token.ts'
+import { heldBy, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
+import type { Waiter } from './waiter.ts'
 
 const REQUEST_TIMEOUT = 10_000
 /** Added to the `wait` of an acquisition. */
@@ -90,8 +84,9 @@ export class GatewayLeases implements LeaseProvider {
         waiter.signal?.throwIfAborted()
         if (!isProblem(error, ['lock-held', 'lock-external'])) throw error
         const isExternal = error.problem === 'lock-external'
-        if (waiter.remaining === 0)
-          throw new LockHeld([name], undefined, isExternal ? error.message : undefined)
+        if (waiter.remaining === 0) {
+          throw isExternal ? new LockHeld([name], undefined, error.message) : heldBy([name], [error.holder])
+        }
         if (isExternal && !hasWarned) warn(`waiting for the lock "${name}", because ${error.message}`)
         hasWarned ||= isExternal
         if (longest > 0) await waiter.pause(isExternal ? EXTERNAL_PAUSE : Math.min(error.retryAfter, 50))

@@ -1,9 +1,9 @@
 /** The client's own connections. Those of the program may all be busy when a lease has to be renewed. */
 import type { EventEmitter } from 'node:events'
-import { now, within } from '../clock.ts'
-import type { CreatePool, PostgresJs } from '../drivers.ts'
-import { isLostAnswer, sqlstate, surviveErrors } from '../errors.ts'
-import type { Connection } from '../guard/wire.ts'
+import type { Connection, PostgresJs } from '../drivers.ts'
+import { now, within } from '../lease/clock.ts'
+import { isLostAnswer, sqlstate, surviveErrors } from '../lease/errors.ts'
+import type { CreatePool } from './settings.ts'
 
 export const REQUEST_TIMEOUT = 10_000
 const CONNECT_TIMEOUT = 5000
@@ -20,7 +20,7 @@ const MAX_CONNECTIONS = LANES.acquire + LANES.renew + LANES.release + 1
 
 export type Values = (string | null)[]
 
-export interface Question {
+export interface Query {
   text: string
   values: Values
   lane: keyof typeof LANES
@@ -59,7 +59,7 @@ export abstract class Connections {
   #answeredAt = -Infinity
 
   /** Runs a statement in a transaction of its own. */
-  async ask({ text, values, lane, timeout = REQUEST_TIMEOUT }: Question): Promise<Reply> {
+  async query({ text, values, lane, timeout = REQUEST_TIMEOUT }: Query): Promise<Reply> {
     const queuedAt = now()
     await this.#lanes[lane].enter()
     try {
@@ -78,13 +78,13 @@ export abstract class Connections {
     }
   }
 
-  /** Asks again if the answer was lost: an idle connection may have been closed long ago. */
-  async askAgain(question: Question, repeated: Question = question): Promise<Reply> {
+  /** Repeats the query if the answer was lost: an idle connection may have been closed long ago. */
+  async queryWithRetry(query: Query, repeated: Query = query): Promise<Reply> {
     try {
-      return await this.ask(question)
+      return await this.query(query)
     } catch (error) {
       if (!isLostAnswer(error)) throw error
-      return this.ask(repeated)
+      return this.query(repeated)
     }
   }
 
@@ -266,9 +266,4 @@ function explained(cause: unknown): unknown {
   return new Error("the database lacks fencegate's functions, or has old ones: run `npx fencegate migrate`", {
     cause,
   })
-}
-
-/** An array of Postgres, as text: drivers differ in how they pass arrays. */
-export function arrayOf(texts: readonly string[]): string {
-  return `{${texts.map((text) => `"${text.replace(/["\\]/g, '\\$&')}"`).join(',')}}`
 }

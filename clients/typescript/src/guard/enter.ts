@@ -1,8 +1,7 @@
 /** `lease.enter`, for the transactions of pools and drivers that the guard does not see. */
-import type { Transaction } from '../drivers.ts'
-import { surviveErrors } from '../errors.ts'
-import type { Fence } from '../provider.ts'
-import { arrayOf } from './connections.ts'
+import { arrayOf, type Transaction } from '../drivers.ts'
+import { surviveErrors } from '../lease/errors.ts'
+import type { Fence } from '../lease/token.ts'
 
 const ENTER = `select count(*) from unnest($1::text::text[], $2::text::text[]) held(fence, token)
   where fencegate.enter(fence, token)`

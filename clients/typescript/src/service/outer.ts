@@ -2,9 +2,11 @@
  * Leases of the `fencegate run` processes around this one. A job that locks their fence would wait for
  * itself.
  */
-import { LockHeld } from './errors.ts'
-import type { Waiter } from './line.ts'
-import { isToken, type Fence, type Grant, type LeaseProvider, type LeaseRequest } from './provider.ts'
+import { LockHeld } from '../lease/errors.ts'
+import type { Grant } from '../lease/grant.ts'
+import { isToken, type Fence } from '../lease/token.ts'
+import type { LeaseProvider, LeaseRequest } from './acquisition.ts'
+import type { Waiter } from './waiter.ts'
 
 /** Adopts what `fencegate run` holds, and asks another provider for the rest. */
 export class OuterLeases implements LeaseProvider {

@@ -3,8 +3,7 @@ import http from 'node:http'
 import https from 'node:https'
 import { text as readText } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { now } from '../clock.ts'
-import type { ClientOptions } from '../options.ts'
+import { now } from '../lease/clock.ts'
 
 type Lane = 'acquire' | 'renew' | 'release' | 'wait'
 
@@ -19,6 +18,17 @@ const IDLE_TIMEOUT = 15_000
 const FIRST_BACKOFF = 50
 const LONGEST_BACKOFF = 1000
 const MAX_REDIRECTS = 3
+
+export interface ClientOptions {
+  /**
+   * The URL of a gateway, or of several. Leases then come from its lock service, such as etcd or ZooKeeper.
+   */
+  gateway?: string | URL | readonly (string | URL)[] | undefined
+  apiKey?: string | undefined
+  /** For `https`: the authority of the gateway's certificate, and the client's own certificate, as PEM. */
+  tls?:
+    { ca?: string | Buffer; cert?: string | Buffer; key?: string | Buffer; passphrase?: string } | undefined
+}
 
 export interface Request {
   method: string
@@ -48,6 +58,8 @@ export class GatewayError extends Error {
   readonly retryable: boolean
   /** @internal In milliseconds. */
   retryAfter = 0
+  /** @internal The label of the holder, after `lock-held`. */
+  holder: unknown
 
   constructor(message: string, retryable: boolean, problem?: string, cause?: unknown) {
     super(message, cause === undefined ? undefined : { cause })
@@ -141,6 +153,7 @@ export class Gateways {
     const detail = problem ? String(body?.['detail']) : 'this is no answer of a gateway: check the URL'
     const error = new GatewayError(`${url.origin} answered ${status}: ${detail}`, retryable, problem)
     error.retryAfter = 1000 * Math.min(Number(response.headers['retry-after']) || 0, 60)
+    error.holder = (body?.['holder'] as { label?: unknown } | null | undefined)?.label
     throw error
   }
 

@@ -1,0 +1,95 @@
+/** A statement of the program, as node-postgres submits it to a connection. */
+import type { Connection } from '../drivers.ts'
+import { classify, UNKNOWN, type Statement } from './statement.ts'
+
+/** What node-postgres has in its queue: a `Query`, a cursor, a stream of rows, or a COPY stream. */
+export interface Submittable {
+  readonly text?: unknown
+  readonly name?: string
+  readonly rows?: number
+  readonly cursor?: Submittable
+  readonly handlePortalSuspended?: unknown
+  binary?: boolean
+  callback?: unknown
+  /** Only in a `Query`: whether it uses the extended protocol. */
+  requiresPreparation?(): boolean
+  submit(connection: Connection): unknown
+  handleError(error: unknown, connection: Connection): void
+}
+
+export class Submission {
+  readonly #query: Submittable
+  readonly #connection: Connection
+  readonly #statement: Statement
+  readonly #isExtended: boolean
+  /** Whether the driver's `Query` reads all its rows at once. Other kinds take part in the protocol. */
+  readonly isPlain: boolean
+  wasSubmitted = false
+
+  constructor(query: Submittable, connection: Connection) {
+    this.#query = query
+    this.#connection = connection
+    const text = (query.cursor ?? query).text ?? connection.parsedStatements[query.name ?? '']
+    this.#statement = typeof text === 'string' ? classify(text) : UNKNOWN
+    this.#isExtended = query.requiresPreparation?.() ?? query.handlePortalSuspended !== undefined
+    this.isPlain = query.requiresPreparation !== undefined && !query.rows
+  }
+
+  /** Whether it is sent as it is, in a connection with this transaction status. */
+  isControl(status: string): boolean {
+    const { kind, only } = this.#statement
+    // The text of a cursor or a stream may not be all that it sends.
+    if (!this.#query.requiresPreparation) return false
+    // After a failure, the server refuses every command but one that ends the transaction or the savepoint.
+    if (status === 'E' && only !== undefined) return true
+    // An open transaction may have written before the lock.
+    return kind === 'control' || (kind === 'commit' && status !== 'T')
+  }
+
+  /** Whether it may begin or end a transaction, and go on in another one. */
+  maySpanTransactions(status: string): boolean {
+    const { kind, only, setsTransaction } = this.#statement
+    if (kind === 'procedure' && status === 'I') return true
+    // `set transaction` cannot follow `enter`, so its script is guarded in the same way.
+    return kind === 'spanning' || (only === undefined && (kind === 'commit' || setsTransaction))
+  }
+
+  get isQuery(): boolean {
+    return this.#statement.kind === 'query'
+  }
+
+  get isCommit(): boolean {
+    return this.#statement.kind === 'commit'
+  }
+
+  get isolationLevel(): string | undefined {
+    return this.#statement.isolationLevel
+  }
+
+  /**
+   * Whether it can share a round trip with the guard's calls, and the server skips it if one of these fails.
+   */
+  get isPipelined(): boolean {
+    const { only } = this.#statement
+    if (only === undefined || only === 'copy' || this.#query.rows) return false
+    return this.isPlain || this.#isExtended
+  }
+
+  /** Sends it, or returns why the driver sent nothing. */
+  submit(isAfterCalls: boolean): unknown {
+    const query = this.#query
+    if (isAfterCalls && !this.#isExtended) {
+      query.requiresPreparation = () => true
+      // As in the simple protocol.
+      query.binary = false
+    }
+    // The driver takes a named statement for prepared once it was sent, but the server may have skipped it.
+    if (this.wasSubmitted && query.name) delete this.#connection.submittedNamedStatements?.[query.name]
+    this.wasSubmitted = true
+    try {
+      return query.submit(this.#connection)
+    } catch (error) {
+      return error
+    }
+  }
+}

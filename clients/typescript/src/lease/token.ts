@@ -1,0 +1,17 @@
+/** A token is `number-secret`. A lease of several locks has one for each fence. */
+
+export interface Fence {
+  readonly name: string
+  readonly token: string
+}
+
+/** Returns whether the text has the form of one token. */
+export function isToken(text: string): boolean {
+  const number = /^([1-9]\d{0,18})-[0-9a-f]{32}$/.exec(text)?.[1]
+  return number !== undefined && BigInt(number) < 2n ** 63n
+}
+
+/** Returns whether the text is one token, or several with spaces between them. */
+export function isTokenList(text: string): boolean {
+  return text.split(/ +/).every(isToken)
+}

@@ -1,0 +1,38 @@
+/** Where leases come from: Postgres itself, or a gateway. */
+import { GatewayError } from '../connection/http.ts'
+import { isLostAnswer, LockHeld } from '../lease/errors.ts'
+import type { Grant } from '../lease/grant.ts'
+import type { Fence } from '../lease/token.ts'
+import type { Waiter } from './waiter.ts'
+
+export interface LeaseRequest {
+  /** Sorted, so that two clients never wait for each other. */
+  names: readonly string[]
+  ttl: number
+  label: string
+  once: number | undefined
+  limit: number | undefined
+}
+
+export interface LeaseProvider {
+  /** Waits for the locks, and throws LockHeld after `waiter.remaining`. An abort leaves none of them held. */
+  acquire(request: LeaseRequest, waiter: Waiter): Promise<Grant>
+  /** Returns whether this is the fence's current token. */
+  isCurrent(fence: Fence): Promise<boolean>
+  close(): Promise<void>
+}
+
+/** For how long a waiter goes on without an answer from a server that has answered before. It may restart. */
+export const LONGEST_SILENCE = 60_000
+
+/** Returns whether a request of either provider failed for an outage, and may succeed later. */
+export function isTransient(error: unknown): boolean {
+  return error instanceof GatewayError ? error.retryable : isLostAnswer(error)
+}
+
+/** Returns the error for the end of a wait. It names the holders that have a label. */
+export function heldBy(names: readonly string[], labels: readonly unknown[]): LockHeld {
+  // The quoting keeps another client's control characters out of logs and terminals.
+  const quoted = [...new Set(labels)].filter(Boolean).map((label) => JSON.stringify(label))
+  return new LockHeld(names, undefined, quoted.length > 0 ? `held by ${quoted.join(', ')}` : undefined)
+}

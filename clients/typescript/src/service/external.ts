@@ -1,0 +1,71 @@
+/** Tokens for external locks: those that the program itself holds in another service, such as Redis. */
+import { randomUUID } from 'node:crypto'
+import { REQUEST_TIMEOUT, type Connections, type Values } from '../connection/pool.ts'
+import { within } from '../lease/clock.ts'
+import { LeaseLost } from '../lease/errors.ts'
+import type { Grant } from '../lease/grant.ts'
+import type { PostgresLeases } from './postgres.ts'
+
+const FENCE_STATE = 'select number::text, server_run, generation::text from fencegate.fence_state($1)'
+const TAKE = 'select fencegate.take($1, $2, $3, $4, $5, label => $6, nonce => $7)'
+
+export interface TakeRequest {
+  name: string
+  label: string
+  number: string | undefined
+  renew: (() => unknown) | undefined
+}
+
+export class ExternalLocks {
+  readonly #connections: Connections
+  readonly #leases: PostgresLeases
+
+  constructor(connections: Connections, leases: PostgresLeases) {
+    this.#connections = connections
+    this.#leases = leases
+  }
+
+  async take(request: TakeRequest): Promise<Grant> {
+    const grant = this.#leases.externalGrant({ name: request.name, token: await this.#takeToken(request) })
+    return {
+      ...grant,
+      async renew(timeout) {
+        if (!request.renew) {
+          throw new Error('without `renew`, the client cannot tell whether the lock is still held')
+        }
+        await renewExternalLock(request)
+        return grant.renew(timeout)
+      },
+    }
+  }
+
+  async #takeToken(request: TakeRequest): Promise<string> {
+    const { name, label, number } = request
+    for (;;) {
+      const [current = '0', ...state] = await this.#query(FENCE_STATE, [name])
+      // The lock was held after the state was read. So `take` comes in time if the state is still the same.
+      await renewExternalLock(request)
+      if (number !== undefined && BigInt(number) <= BigInt(current ?? 0)) {
+        throw new LeaseLost(
+          `the number ${number} of the lock "${name}" is not above that of its last token, ` +
+            `${current}: acquire the lock again, or leave number out if its service has lost its count`,
+        )
+      }
+      const [token] = await this.#query(TAKE, [name, number ?? null, current, ...state, label, randomUUID()])
+      if (token) return token
+    }
+  }
+
+  async #query(text: string, values: Values): Promise<Values> {
+    return (await this.#connections.queryWithRetry({ text, values, lane: 'acquire' })).row as Values
+  }
+}
+
+/** Has a time limit, because clients of Redis wait for a silent server without end. */
+async function renewExternalLock({ name, renew }: TakeRequest): Promise<void> {
+  await within(REQUEST_TIMEOUT, Promise.resolve(renew?.()), () => {
+    throw new Error(
+      `\`renew\` of the lock "${name}" did not return within ${REQUEST_TIMEOUT} ms: check its lock service`,
+    )
+  })
+}
