@@ -1,6 +1,8 @@
 /** How the client talks to Postgres: bursts, batches, silent connections, notifications, and exits. */
 import assert from 'node:assert/strict'
-import { hostname } from 'node:os'
+import { mkdtemp, rm, writeFile } from 'node:fs/promises'
+import { hostname, tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { after, test } from 'node:test'
 import { Client, LeaseLost, LockHeld } from 'fencegate'
 import pg from 'pg'
@@ -133,6 +135,39 @@ test('a waiter names the service of a holder whose lock has no end', async (t) =
   await until(() => warnings.some((text) => /redis.*force_release/.test(text)))
   await one('select fencegate.force_release($1)', [name])
   assert.equal(await next, 'held')
+})
+
+test('the end of a wait names the holders', async () => {
+  const [name, slots] = [fence(), fence()]
+  await using lease = await locks.lock(name, { label: 'a\x1b[2J' })
+  // The second one waits behind the first, and never sends an acquisition.
+  const calls = [400, 100].map((wait) => locks.lock(lease.name, { wait }))
+  const message = String.raw`another client holds the lock "${name}": held by "a\u001b[2J"`
+  await Promise.all(calls.map((call) => assert.rejects(call, { code: 'LOCK_HELD', message })))
+  const holders = [
+    await locks.lock(slots, { limit: 2, label: 'b' }),
+    await locks.lock(slots, { limit: 2, label: 'c' }),
+  ]
+  await assert.rejects(locks.lock(slots, { limit: 2, wait: 100 }), /held by "b", "c"$/)
+  await Promise.all(holders.map((holder) => holder.release()))
+})
+
+test('pg-native is refused when the client is created', async (t) => {
+  // The binding needs a compiler. The classes above it are part of pg, and only load it.
+  const modules = await mkdtemp(join(tmpdir(), 'modules-'))
+  t.after(() => rm(modules, { recursive: true }))
+  await writeFile(join(modules, 'pg-native.js'), '')
+  const source = `
+    import assert from 'node:assert'
+    import { Sequelize } from 'sequelize'
+    const databases = [
+      new pg.native.Pool(),
+      new pg.Pool({ Client: pg.native.Client }),
+      new Sequelize(process.env.DATABASE_URL, { native: true }),
+    ]
+    for (const database of databases) assert.throws(() => new Client(database), /cannot guard pg-native/)`
+  const program = startProgram(t, source, { NODE_PATH: modules })
+  assert.equal(await program.exit, 0, program.output)
 })
 
 test('a new lock drops an inherited lease that was released, but not one that was lost', async () => {

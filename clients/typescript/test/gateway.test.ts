@@ -7,7 +7,6 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { createInterface } from 'node:readline'
 import { after, before, describe, test } from 'node:test'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { inspect } from 'node:util'
 import { Client, LeaseLost, LockHeld, type ClientOptions } from 'fencegate'
 import pg from 'pg'
@@ -100,7 +99,7 @@ for (const service of ['etcd', 'zookeeper']) {
       for (const delay of [0, 2, 5, 10, 20]) {
         const signal = AbortSignal.timeout(delay)
         await locks
-          .lock(name, { signal, ttl: 60_000 }, () => sleep(1))
+          .lock(name, { signal, ttl: 60_000 }, () => undefined)
           .catch((error) => assert.equal(error, signal.reason))
         await others.lock(name, { wait: 20_000 }, () => undefined)
       }
@@ -117,6 +116,31 @@ for (const service of ['etcd', 'zookeeper']) {
       assert.equal(await third, second.name)
       await pool.query('select fencegate.force_release($1), fencegate.take($1)', [first.name])
       assert.equal(await first.release(), false)
+    })
+
+    test('a release reports the transaction that it has rolled back, and waits for one that reads', async () => {
+      const [reader, writer] = [await pool.connect(), await pool.connect()]
+      const name = fence()
+      await locks.lock(name, () => reader.query('begin; table written'))
+      await reader.query('commit').finally(() => reader.release())
+      const forgetful = locks.lock(name, { wait: 20_000 }, () =>
+        writer.query('begin; insert into written values (7)'),
+      )
+      await assert.rejects(forgetful, /a transaction was still open/).finally(() => writer.release(true))
+      assert.equal((await pool.query('select from written where n = 7')).rowCount, 0)
+    })
+
+    test('a leader comes back after Postgres was out of its reach', async (t) => {
+      const proxy = await startProxy(t, servers.DATABASE_URL)
+      const remote = new pg.Pool({ connectionString: proxy.url })
+      const leader = new Client(remote, options(servers.GATEWAY_URL))
+      let terms = 0
+      const result = await leader.lead(fence(), async () => {
+        proxy.cut(++terms === 1)
+        return (await remote.query('select 1')).rowCount
+      })
+      assert.deepEqual([result, terms], [1, 2])
+      await Promise.all([remote.end(), leader.close()])
     })
 
     test('errors name the remedy, and show no key', async () => {

@@ -7,15 +7,26 @@ import { promisify } from 'node:util'
 import { Client, LeaseLost, LockHeld, type Lease } from 'fencegate'
 import pg from 'pg'
 import { startProxy } from './proxy.js'
-import { fence, isHeld, isPaid, one, other, startNode, startProgram, steal, until, url } from './setup.js'
+import {
+  fence,
+  isHeld,
+  isPaid,
+  one,
+  other,
+  outcomes,
+  startNode,
+  startProgram,
+  steal,
+  until,
+  url,
+  warningsOf,
+} from './setup.js'
 
 const pool = new pg.Pool({ connectionString: url })
 const [locks, others] = [new Client(pool), new Client(pool)]
 after(() => Promise.all([pool.end(), locks.close(), others.close()]))
 
 const pay = (id: number) => pool.query('update invoice set paid = true where id = $1', [id])
-const outcomes = (name: string) =>
-  one('select array(select outcome from fencegate.history where fence = $1 order by number)', [name])
 
 async function npx(t: TestContext, ...words: string[]): Promise<[number | null, string]> {
   const program = startNode(t, ['node_modules/fencegate/dist/program.js', ...words])
@@ -79,6 +90,44 @@ test('maxHold frees the lock of a job that hangs', async () => {
   assert.equal(await isPaid(1), false)
 })
 
+test('the history says that a job succeeded only if its work was done', async (t) => {
+  const endings: [work: string, outcome: string][] = [
+    ['', 'released'],
+    ['throw new Error()', 'failed'],
+    ['process.exit(0)', 'failed'],
+    // The event loop runs empty.
+    ['await new Promise(() => {})', 'failed'],
+    ["await (await pool.connect()).query('begin; update invoice set paid = true')", 'failed'],
+    ['while (!lease.signal.aborted) await sleep(10)', 'failed'],
+  ]
+  for (const [work, outcome] of endings) {
+    const name = fence()
+    const maxHold = work.includes('aborted') ? 100 : 600_000
+    await startProgram(
+      t,
+      `await locks.once('${name}', 100, { maxHold: ${maxHold} }, async (lease) => { ${work} })`,
+    ).exit
+    await until(async () => !(await isHeld(name)))
+    assert.deepEqual([work, await outcomes(name)], [work, [outcome]])
+  }
+})
+
+test('a leader whose release failed in an outage does not wait for its own lease', async (t) => {
+  const proxy = await startProxy(t, url)
+  const remote = new pg.Pool({ connectionString: proxy.url })
+  const leader = new Client(remote)
+  const warnings = warningsOf(t)
+  let terms = 0
+  const leading = leader.lead(fence(), { ttl: 600_000, signal: AbortSignal.timeout(60_000) }, async () => {
+    proxy.cut(++terms === 1)
+    return (await remote.query('select 1')).rowCount
+  })
+  await until(() => warnings.some((text) => text.includes('could not release')))
+  proxy.cut(false)
+  assert.deepEqual([await leading, terms], [1, 2])
+  await Promise.all([remote.end(), leader.close()])
+})
+
 test('a limit or a period that is not above zero is named', async () => {
   for (const value of [0, -1]) {
     for (const option of ['limit', 'once', 'maxHold']) {
@@ -96,13 +145,14 @@ test('a limit or a period that is not above zero is named', async () => {
   )
 })
 
-test('a leader stands again after a loss, once its work has ended', async () => {
+test('a leader campaigns again after a loss, once its work has ended', async () => {
   const name = fence()
   const events: string[] = []
   const result = await locks.lead(name, { ttl: 600 }, async ({ signal }) => {
     if (events.push('begin') > 1) return 'done'
     await Promise.all([once(signal, 'abort'), one('select fencegate.force_release($1)', [name])])
-    await other.query('select pg_sleep(0.2)')
+    // The lock is free, and the leader leaves it to others while its work goes on.
+    await others.lock(name, { wait: 0 }, () => undefined)
     return events.push('end')
   })
   assert.deepEqual([result, events], ['done', ['begin', 'end', 'begin']])

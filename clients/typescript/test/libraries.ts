@@ -12,7 +12,7 @@ import { PrismaClient } from './prisma/client.js'
 export type Table = 'invoice' | 'billed'
 export type Libraries = Awaited<ReturnType<typeof connect>>
 
-export async function connect(url: string, settings: { max: number; pipeline?: boolean }) {
+export async function connect(url: string, settings: pg.PoolConfig & { max: number }) {
   const pool = new pg.Pool({ connectionString: url, ...settings })
   const typeorm = await new DataSource({ type: 'postgres', url, poolSize: settings.max }).initialize()
   const sequelize = new Sequelize(url, { logging: false, pool: { max: settings.max } })

@@ -4,7 +4,6 @@ import { exec } from 'node:child_process'
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { after, test } from 'node:test'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import express from 'express'
 import { Client, LeaseLost, LockHeld } from 'fencegate'
@@ -71,7 +70,7 @@ test('a lock adopts the lease of `fencegate run`, one call at a time', async (t)
     `${foreign}/${outer.token}/${outer.name}/${outer.token}/${slot.name}/${slot.token}`
   t.after(() => delete process.env['FENCEGATE_LEASES'])
   const order: number[] = []
-  const work = async () => order.push(1) && (await sleep(20, true)) && order.push(2)
+  const work = async () => order.push(1) && (await pool.query('select 1')) && order.push(2)
   await Promise.all([locks.lock(outer.name, work), locks.lock(outer.name, work)])
   assert.deepEqual(order, [1, 2, 1, 2])
   assert.equal(

@@ -33,7 +33,7 @@ interface Row extends Libraries {
   pay: string
 }
 
-type Way = (row: Row) => PromiseLike<unknown>
+export type Way = (row: Row) => PromiseLike<unknown>
 
 export function rowOf(libraries: Libraries, table: Table, id: number): Row {
   const update = `update ${table} set paid = true where id = ${id}`
@@ -41,11 +41,11 @@ export function rowOf(libraries: Libraries, table: Table, id: number): Row {
 }
 
 /** The connection stays in the pool after an error, so the next way finds what this one has left. */
-function onConnection(write: (client: pg.PoolClient, row: Row) => Promise<unknown>): Way {
+export function onConnection(write: (client: pg.PoolClient, row: Row) => Promise<unknown>): Way {
   return async (row) => {
     const client = await row.pool.connect()
     try {
-      await write(client, row)
+      return await write(client, row)
     } catch (error) {
       await client.query('rollback')
       throw error
@@ -56,9 +56,11 @@ function onConnection(write: (client: pg.PoolClient, row: Row) => Promise<unknow
 }
 
 /** Sends the texts one after the other, on one connection. */
-function texts(list: (row: Row) => string[]): Way {
+export function texts(list: (row: Row) => string[]): Way {
   return onConnection(async (client, row) => {
-    for (const text of list(row)) await client.query(text)
+    const results = []
+    for (const text of list(row)) results.push(await client.query(text))
+    return results
   })
 }
 
@@ -115,10 +117,11 @@ export const WAYS: Record<string, Way> = {
   'a function that writes': ({ pool, pay }) => pool.query(`select ${pay}`),
   'values of a function': ({ pool, pay }) => pool.query(`values (${pay})`),
   parentheses: ({ pool, update }) => pool.query(`(with a as (${update} returning 1) select from a)`),
-  explain: ({ pool, update }) => pool.query(`explain analyze ${update}`),
+  explain: ({ pool, update }) =>
+    pool.query(`explain (analyze, timing off, summary off, costs off, buffers off) ${update}`),
   'create table as': texts(({ pay, id }) => [`create table c${id} as select ${pay}`, `drop table c${id}`]),
   'explain of create table as': texts(({ pay, id }) => [
-    `explain analyze create table c${id} as select ${pay}`,
+    `explain (analyze, timing off, summary off, costs off, buffers off) create table c${id} as select ${pay}`,
     `drop table c${id}`,
   ]),
   'select into': texts(({ pay, id }) => [`select ${pay} into c${id}`, `drop table c${id}`]),

@@ -1,0 +1,31 @@
+/** OpenTelemetry for pg and Prisma, with its spans in memory. Import it before these libraries. */
+import { createRequire } from 'node:module'
+import { trace } from '@opentelemetry/api'
+import { PgInstrumentation } from '@opentelemetry/instrumentation-pg'
+import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node'
+import { PrismaInstrumentation } from '@prisma/instrumentation'
+
+const exporter = new InMemorySpanExporter()
+new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register()
+new PgInstrumentation({ enhancedDatabaseReporting: true }).enable()
+new PrismaInstrumentation().enable()
+// The instrumentation sees only `require`.
+createRequire(import.meta.url)('pg')
+
+/** Runs `work` in a trace of its own. Returns its result, and the spans of that trace in the order of their end. */
+export function traced<T>(work: () => Promise<T>): Promise<{ result: T; spans: object[] }> {
+  exporter.reset()
+  return trace.getTracer('test').startActiveSpan('work', { root: true }, async (root) => {
+    const result = await work()
+    root.end()
+    const { traceId } = root.spanContext()
+    const spans = exporter.getFinishedSpans().filter((span) => span.spanContext().traceId === traceId)
+    const names = new Map(spans.map((span) => [span.spanContext().spanId, span.name]))
+    return {
+      result,
+      spans: spans.map(({ name, attributes, status, parentSpanContext }) => {
+        return { name, attributes, status, parent: names.get(parentSpanContext?.spanId ?? '') }
+      }),
+    }
+  })
+}
