@@ -1,4 +1,4 @@
-/** Runs each program plain and in a held lock. Its results, its errors, the rows and its trace are the same. */
+/** Runs each program plain and in a held lock. Results, errors, rows and traces are the same. */
 import { traced } from './tracer.js'
 import assert from 'node:assert/strict'
 import { after, before, describe, test } from 'node:test'
@@ -70,7 +70,7 @@ const RESULTS: Record<string, Way> = {
     return [await client.query(update), await client.query('commit')]
   }),
   'a script that sets its transaction': texts(() => [
-    'set transaction isolation level serializable, read only, deferrable; show transaction_deferrable; select 1',
+    'set transaction isolation level serializable, deferrable; show transaction_deferrable; select 1',
   ]),
   'Prisma, requests that it merges': ({ prisma }) =>
     Promise.all([1, 2, 0].map((id) => prisma.invoice.findUnique({ where: { id } }))),

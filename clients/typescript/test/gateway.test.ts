@@ -118,7 +118,7 @@ for (const service of ['etcd', 'zookeeper']) {
       assert.equal(await first.release(), false)
     })
 
-    test('a release reports the transaction that it has rolled back, and waits for one that reads', async () => {
+    test('a release waits for a transaction that reads, and reports one that it rolls back', async () => {
       const [reader, writer] = [await pool.connect(), await pool.connect()]
       const name = fence()
       await locks.lock(name, () => reader.query('begin; table written'))

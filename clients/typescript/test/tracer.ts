@@ -12,7 +12,7 @@ new PrismaInstrumentation().enable()
 // The instrumentation sees only `require`.
 createRequire(import.meta.url)('pg')
 
-/** Runs `work` in a trace of its own. Returns its result, and the spans of that trace in the order of their end. */
+/** Runs `work` in a trace of its own. Returns its result, and the spans of that trace. */
 export function traced<T>(work: () => Promise<T>): Promise<{ result: T; spans: object[] }> {
   exporter.reset()
   return trace.getTracer('test').startActiveSpan('work', { root: true }, async (root) => {

@@ -27,9 +27,7 @@ export async function hold<T>(lease: Lease, work: Work<T>): Promise<T> {
   ])
   const wasHeld = await lease.release({ failed: outcome.status === 'rejected' }).catch((error: unknown) => {
     if (!(error instanceof OpenTransactionError)) {
-      warn(
-        `could not release the lock "${lease.name}" yet, which ends with its ttl at the latest: ${String(error)}`,
-      )
+      warn(`could not release the lock "${lease.name}" yet: ${String(error)}`)
     } else if (outcome.status === 'fulfilled') throw error
     return !lease.signal.aborted
   })

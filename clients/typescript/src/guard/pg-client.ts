@@ -33,7 +33,7 @@ export function markGuarded(target: object): boolean {
   return !(GUARDED in target) && Reflect.defineProperty(target, GUARDED, { value: true })
 }
 
-/** Throws unless the class is the driver in JavaScript. libpq, below pg-native, has no place for the guard. */
+/** Throws unless the class is the driver in JavaScript. pg-native has no place for the guard. */
 export function refuseNative(Client: unknown): void {
   const { Query } = Object(Client) as { Query?: { prototype: object } }
   if (!Query || 'requiresPreparation' in Query.prototype) return

@@ -1,6 +1,6 @@
 /**
- * The little that the guard reads from the text of a statement. The text never says whether it writes: it only
- * chooses how the statement is guarded. clients/behaviour/statements.txt defines the kinds for all clients.
+ * The little that the guard reads from the text of a statement. The text never says whether it writes: it
+ * only chooses how it is guarded. clients/behaviour/statements.txt defines the kinds for all clients.
  */
 
 export type Kind = 'control' | 'commit' | 'spanning' | 'procedure' | 'query' | 'other'

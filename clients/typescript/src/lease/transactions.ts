@@ -43,7 +43,7 @@ export class OpenTransactions {
     return within(COMMIT_PATIENCE, end, () => false)
   }
 
-  /** Waits for a release that has just begun, and returns whether it has closed the connection of an open transaction. */
+  /** Waits for a release that has just begun, and returns whether it has closed one of their connections. */
   async areDisconnectedBy(release: Promise<unknown>): Promise<boolean> {
     const open = [...this.#open]
     await release

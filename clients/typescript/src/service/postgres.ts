@@ -87,7 +87,7 @@ export class PostgresLeases implements LeaseProvider {
     }
   }
 
-  /** Returns the error for a request whose wait has ended. It names the holders, if Postgres tells in time. */
+  /** Returns the error for the end of a wait. It names the holders, if Postgres tells in time. */
   async lockHeld({ names, limit }: LeaseRequest): Promise<LockHeld> {
     const slots = Array.from({ length: limit ?? 0 }, (_, place) => `${names.join()}.slot-${place + 1}`)
     const values = [arrayOf(limit ? slots : names)]

@@ -14,7 +14,7 @@ export class Releaser {
   readonly #sending = new Set<Promise<unknown>>()
   #closing = new AbortController()
 
-  /** Returns the grant with a release that goes on in the background after it has thrown a transient error. */
+  /** Returns the grant with a release that goes on in the background after a transient error. */
   repeating(grant: Grant): Grant {
     let { deadline } = grant
     return {
