@@ -7,6 +7,7 @@ import functools
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -44,6 +45,13 @@ def test_once_passes_errors_of_the_work_on(fence: str, sql: Sql) -> None:
     assert sql(OUTCOMES, fence) == ["failed"]
     with pytest.raises(TypeError, match="would run after the lock"):
         Client(URL).once(fence + "async", 600, lambda: asyncio.sleep(0))
+
+
+@pytest.mark.parametrize("work", [lambda: sys.exit(0), lambda lease: lease.wait()], ids=["exit", "max_hold"])
+def test_job_that_stops_in_the_middle_has_failed(work: Any, fence: str, sql: Sql) -> None:
+    with contextlib.suppress(SystemExit):
+        Client(URL).once(fence, 600, work, max_hold=0.5)
+    assert sql(OUTCOMES, fence) == ["failed"]
 
 
 def test_once_as_a_decorator_of_async_work(fence: str) -> None:

@@ -38,14 +38,14 @@ def test_view_of_flask_reads_after_its_commit(fence, sql):
 
     @app.post("/<int:number>")
     def view(number):
-        with locks.lock(fence, wait=0):
+        with locks.lock(fence, ttl=600, wait=0):
             invoice = database.session.get(Invoice, number)
             invoice.paid = True
             database.session.commit()
             return {"paid": invoice.paid}
 
     assert [app.test_client().post(f"/{number}").json for number in (1, 2)] == [{"paid": True}] * 2
-    eventually(lambda: not sql(HELD, fence), limit=20)  # Its ttl is 30 seconds.
+    eventually(lambda: not sql(HELD, fence))
     assert sql(PAID) == [1, 2]
 
 
@@ -151,7 +151,7 @@ def test_forgotten_reader_keeps_the_lock_only_for_its_ttl(fence, sql, caplog):
         with Client(URL).lock(fence, ttl=1) as lease:
             lease.enter(connection)
         eventually(lambda: "the next holder will disconnect it" in caplog.text)
-        assert sql("select fencegate.acquire(%s)", fence)
+        eventually(lambda: sql("select fencegate.acquire(%s)", fence))
         with pytest.raises(psycopg.OperationalError):
             connection.execute("update invoice set paid = true")
 

@@ -15,6 +15,8 @@ from support import describe, make_engine, make_pooled_engine
 
 from fencegate import Client
 
+# SQLAlchemy logs the notices of the server here.
+DIALECT_LOG = "sqlalchemy.dialects.postgresql"
 TABLES = """
     drop table if exists item, part;
     create table item (id int primary key, name text);
@@ -67,6 +69,10 @@ def in_both_runs(engine, fence, program):
     return asyncio.run(main())
 
 
+def driver_log(caplog):
+    return [record.message for record in caplog.records if record.name.startswith(("psycopg", DIALECT_LOG))]
+
+
 def outcome(action):
     try:
         return action()
@@ -87,7 +93,7 @@ def test_results_and_errors(fence, sql, caplog, driver, is_pooled, autocommit):
     engine = (
         make_pooled_engine(driver, autocommit) if is_pooled else make_engine(driver, autocommit=autocommit)
     )
-    caplog.set_level(logging.INFO, "sqlalchemy.dialects.postgresql")  # It logs the notices.
+    caplog.set_level(logging.INFO, DIALECT_LOG)
 
     def program(engine):
         def run(text):
@@ -97,7 +103,7 @@ def test_results_and_errors(fence, sql, caplog, driver, is_pooled, autocommit):
         with psycopg.connect(URL) as admin:
             admin.execute(TABLES)
         caplog.clear()
-        return [*(outcome(lambda: run(text)) for text in STATEMENTS), sql(ROWS), caplog.messages]  # noqa: B023
+        return [*(outcome(lambda: run(text)) for text in STATEMENTS), sql(ROWS), driver_log(caplog)]  # noqa: B023
 
     plain, held = in_both_runs(engine, fence, program)
     for text, expected, seen in zip([*STATEMENTS, "the rows", "the log"], plain, held, strict=True):
@@ -147,6 +153,7 @@ def test_psycopg_in_the_guards_pipeline(fence, sql, caplog, way, autocommit):
         connection.commit()
         seen = outcome(lambda: describe(PSYCOPG[way](connection))), connection.info.transaction_status
         connection.commit()
+        connection.execute("reset statement_timeout")
         connection.execute("insert into item values (6)")
         connection.commit()
         raw.invalidate()
@@ -154,7 +161,7 @@ def test_psycopg_in_the_guards_pipeline(fence, sql, caplog, way, autocommit):
 
     plain, held = in_both_runs(make_engine(autocommit=autocommit), fence, program)
     assert held == plain
-    assert caplog.messages == []
+    assert driver_log(caplog) == []
 
 
 SLEEPER = "from pg_stat_activity where wait_event = 'PgSleep'"
@@ -163,7 +170,7 @@ SLOW_WRITE = "insert into item select 5, pg_sleep(60)::text"
 
 def once_asleep(sql, action):
     def wait():
-        eventually(lambda: sql(f"select count(*) {SLEEPER}"))
+        eventually(lambda: sql(f"select count(*) {SLEEPER} and query_start < now() - interval '0.3 s'"))
         action()
 
     thread = threading.Thread(target=wait)

@@ -140,6 +140,16 @@ def test_take_async(url, fence):
     asyncio.run(main())
 
 
+def test_async_renew_has_a_time_limit(url, fence, monkeypatch):
+    async def main():
+        async with Client(url).take(fence, renew=asyncio.Event().wait):
+            pass
+
+    monkeypatch.setattr("fencegate._client.blocks.REQUEST_TIMEOUT", 0.1)
+    with pytest.raises(fencegate.Error, match="has timed out"):
+        asyncio.run(main())
+
+
 def test_celery(url, fence, steal, sql):
     "a task that loses its lock runs again"
     app, locks, runs = celery.Celery(broker="memory://", backend="cache+memory://"), Client(url), []
