@@ -36,11 +36,11 @@ test-others: ## Run the other tests, on real servers (installs those that are mi
 
 # 17.6 leaves more rows out of transition tables than the versions around it.
 POSTGRES_VERSIONS ?= 14 17.6 18
-test-postgres-versions: ## Run the generated writes on other versions of Postgres (POSTGRES_VERSIONS="14 18")
+test-postgres-versions: ## Run the generated writes and orders on other versions of Postgres (POSTGRES_VERSIONS="14 18")
 	@tools/install-dependencies core
 	@failed=0; for version in $(POSTGRES_VERSIONS); do \
 		echo "Postgres $$version"; \
-		tools/with-version postgresql=$$version tools/test only core generated_writes:: || failed=1; \
+		tools/with-version postgresql=$$version tools/test only core generated_ waiters::notifications:: || failed=1; \
 	done; exit $$failed
 
 test-interop: ## Run the tests with other programs that take the same locks (installs those that are missing)
@@ -95,7 +95,7 @@ test-node-versions: ## After test-node: run its table of ways to write on other 
 			clients/servers.py npm --prefix clients/typescript run --silent test:ways || failed=1; \
 	done; exit $$failed
 
-test-released-clients: clients ## Run the released clients on this schema, and these on the released schema
+test-released-clients: clients ## Run the released clients on this schema and through its upgrade, and these on a released one
 	@tools/test-released-clients $(PYTHON)
 
 test-api: ## Ask a running gateway what its OpenAPI description allows, and what it does not

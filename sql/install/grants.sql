@@ -1,2 +1,2 @@
 -- The functions of this folder that programs may call.
-grant execute on function fencegate.revision() to public;
+grant execute on function fencegate.revision(), fencegate.longest_lock_wait() to public;

@@ -29,20 +29,18 @@ begin
             over := null;
         end if;
     end if;
-    -- Postgres computes the columns before it locks the row, and checks the conditions again afterwards.
-    select fencegate.make_token(t.number + 1, nonce, run) as token, fencegate.prepare_handover() into free
-      from fencegate.current_token t
-     where t.name = fence collate "C" and t.holder is null and t.once is null and t.server_run = run
+    update fencegate.current_token t
+       set number = t.number + 1,
+           holder = fencegate.token_hash(fencegate.make_token(t.number + 1, nonce, run)),
+           ttl = acquire_free.ttl, expires_at = clock_timestamp() + acquire_free.ttl, service = 'postgres',
+           label = left(acquire_free.label, 200), granted_at = clock_timestamp()
+     -- With `holder is null`, the planner could read all free fences from the index of holders.
+     where t.name = fence collate "C" and num_nonnulls(t.holder, t.once) = 0 and t.server_run = run
        and (over is null or t.number = over)
-       for update skip locked;
+    returning fencegate.make_token(t.number, nonce, run) as token, fencegate.prepare_handover() into free;
     if not found then
         return null;
     end if;
-    update fencegate.current_token t
-       set number = t.number + 1, holder = fencegate.token_hash(free.token), ttl = acquire_free.ttl,
-           expires_at = clock_timestamp() + acquire_free.ttl, service = 'postgres',
-           label = left(acquire_free.label, 200), granted_at = clock_timestamp()
-     where t.name = fence collate "C";
     if first_waiter = nonce then
         perform fencegate.leave_queues(array[fence], nonce);
     end if;

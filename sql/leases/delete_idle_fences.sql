@@ -35,7 +35,7 @@ begin
          where case when t.holder is null then coalesce(t.granted_at, t.expires_at, '-infinity')
                     when t.expires_at is not null then fencegate.lease_end(t)
                     when split_part(t.server_run, ' ', 1) <> started then pg_postmaster_start_time() end < before
-           and (t.granted_at + t.once > clock_timestamp()) is not true
+           and (fencegate.reserved_until(t) > clock_timestamp()) is not true
            for update skip locked
     loop
         if seen.holder is not null then

@@ -2,5 +2,5 @@
 -- be repeated with its nonce, because its answer was lost.
 create or replace function fencegate.is_reserved(seen fencegate.current_token, nonce uuid) returns boolean
     language sql volatile
-    return seen.granted_at + seen.once > clock_timestamp()
+    return fencegate.reserved_until(seen) > clock_timestamp()
            and fencegate.is_granted_to(seen, nonce) is not true;

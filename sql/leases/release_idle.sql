@@ -10,24 +10,22 @@ create or replace function fencegate.release_idle(fence text, token text) return
 as $$
 declare
     hash bytea := fencegate.token_hash(token);
-    seen record;
+    ended fencegate.current_token;
     -- An assignment starts no executor, as `perform` would.
     is_done boolean;
 begin
-    -- Postgres computes the columns before it locks the row, and checks the conditions again afterwards.
-    select fencegate.is_brief(t) as is_brief, fencegate.prepare_handover() into seen
-      from fencegate.current_token t
-     where t.name = fence collate "C"
-       and case when t.holder = hash then pg_try_advisory_xact_lock(fencegate.token_lock(hash)) end
-       for update;
+    update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
+     where t.holder = hash and t.name = fence collate "POSIX"
+       and pg_try_advisory_xact_lock(fencegate.token_lock(hash))
+    returning t.* into ended;
     if not found then
         return false;
-    elsif not seen.is_brief then
-        perform fencegate.record_lease(t, 'released')
-           from fencegate.current_token t where t.name = fence collate "C";
     end if;
-    update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
-     where t.name = fence collate "C";
+    is_done := fencegate.prepare_handover() is null;
+    if not fencegate.is_brief(ended) then
+        ended.holder := hash;
+        is_done := fencegate.record_lease(ended, 'released') is null;
+    end if;
     is_done := fencegate.wake_next(fence) is null;
     return true;
 end;

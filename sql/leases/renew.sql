@@ -20,7 +20,7 @@ begin
     perform fencegate.require_token(fence, token);
     perform fencegate.require_ttl(coalesce(ttl, '30 s'));
     perform from fencegate.current_token t
-      where t.name = fence collate "C" and t.holder = hash and t.expires_at is null and t.server_run = run
+      where t.holder = hash and t.name = fence collate "POSIX" and t.expires_at is null and t.server_run = run
         and not regained;
     if found then
         return true;
@@ -38,7 +38,7 @@ begin
            expires_at = case when t.expires_at is not null
                              then clock_timestamp() + coalesce(renew.ttl, t.ttl, t.lock_ttl) end,
            generation = case when regained then gen_random_uuid() else t.generation end, server_run = run
-     where t.name = fence collate "C" and t.holder = hash and fencegate.is_renewable(t, run);
+     where t.holder = hash and t.name = fence collate "POSIX" and fencegate.is_renewable(t, run);
     return found;
 end;
 $$;

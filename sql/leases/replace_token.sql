@@ -14,8 +14,6 @@ begin
        and not fencegate.end_writers(seen.holder, case when next.holder is not null then seen end) then
         return false;
     end if;
-    -- An update by itself would not conflict with the `for key share` of fencegate.admits.
-    perform from fencegate.current_token t where t.name = seen.name for update;
     update fencegate.current_token t
        set number = next.number, holder = next.holder, generation = next.generation, server_run = run,
            timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,

@@ -40,7 +40,7 @@ begin
                    and case when w.released is null
                             then w.server_run = run and w.generation = t.generation
                                  and w.number > t.number and w.number <= 1::bigint << 62
-                                 and (t.granted_at + t.once > clock_timestamp()) is not true
+                                 and (fencegate.reserved_until(t) > clock_timestamp()) is not true
                                  and (w.ttl is null or fencegate.is_ttl(w.ttl)
                                                        and not fencegate.is_held_elsewhere(t, w.service))
                             else t.holder = fencegate.token_hash(w.released) end

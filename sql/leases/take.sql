@@ -46,7 +46,8 @@ begin
             end if;
             return null;
         elsif fencegate.is_reserved(seen, nonce) then
-            raise exception '% is reserved until %', fence, date_trunc('second', seen.granted_at + seen.once)
+            raise exception '% is reserved until %', fence,
+                date_trunc('second', fencegate.reserved_until(seen))
                 using errcode = 'ZF007', detail = 'Its last holder acquired it with `once`.',
                       hint = 'Give your lock back, and try again then. To end it: select fencegate.force_release(...)';
         end if;

@@ -1,6 +1,9 @@
 -- Notifies the first waiter of a fence at the commit, on the channel `fencegate`. That only ends its pause
--- early: a waiter that does not listen gets the fence with its next call. Without a waiter nothing is sent,
--- since transactions that notify commit one at a time.
+-- early: a waiter that is not notified gets the fence with its next call.
+--
+-- So nothing is sent where it could cost the release. Transactions that notify commit one at a time, and each
+-- waits for the disk and for synchronous standbys: only one release at a time may notify. And a commit fails
+-- if the server's queue of notifications is full.
 create or replace function fencegate.wake_next(fence text) returns void
     language plpgsql volatile
 as $$
@@ -13,7 +16,9 @@ begin
         perform pg_notify('fencegate', fencegate.wake_key(first.nonce))
            from (select w.nonce from fencegate.waiter w
                   where w.fence = any (queues collate "C") and w.expires_at > clock_timestamp()
-                  order by w.since, w.nonce limit 1) first;
+                  order by w.since, w.nonce limit 1) first
+          where pg_notification_queue_usage() < 0.5
+            and pg_try_advisory_xact_lock(hashtextextended('fencegate.wake_next', 7411));
     end if;
 end;
 $$;

@@ -1,6 +1,6 @@
 -- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
--- from an earlier version, or another table has their name. A table that was dropped or renamed is not listed
--- until another one has its name.
+-- from an earlier version, or another has taken the name of the table or its fence column. A table that was
+-- dropped or renamed is not listed until another one has its name.
 --
 -- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
 create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
@@ -10,6 +10,21 @@ begin atomic
     select o.relation::text,
            'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
       from outdated o
+    union all
+    select p.relation::text,
+           case when r.is_renamed then 'its fence column was renamed, and another has its name'
+                else 'a trigger was dropped, disabled or replaced' end
+      from fencegate.present_protections() p
+      join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
+     cross join lateral (
+          select bool_or(fencegate.condition_column(p.relation, t.tgname) not in ('', p.fence_column))
+                     and fencegate.is_fence_column(p.relation, p.fence_column),
+                 bool_or(t.tgenabled <> 'A')
+            from fencegate.own_triggers(p.relation) t) r (is_renamed, is_disabled)
+     -- The last part knows no detached partitions.
+     where r.is_renamed or r.is_disabled and not exists (
+               select from fencegate.protected_table s
+                where (s.schema_name, s.table_name) = (n.nspname, c.relname))
     union all
     select format('%I.%I', p.schema_name, p.table_name),
            case when c.oid <> p.relation then 'another table has its name now'

@@ -6,6 +6,7 @@ create or replace function fencegate.check_row() returns trigger
 as $$
 declare
     is_report boolean := tg_argv[2] = 'report';
+    watched text;
     before text;
     after text;
     -- As in fencegate.check_write.
@@ -15,25 +16,33 @@ begin
         is_done := fencegate.check_write(tg_argv[1], tg_relid, is_report) is null;
         return new;
     end if;
-    if not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
-        is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
-        return new;
+    -- The condition stays with its column, whatever its name. If another column has taken the name, the
+    -- condition has passed over rows of other fences.
+    watched := fencegate.condition_column(tg_relid, tg_name);
+    if watched is distinct from tg_argv[1] then
+        if watched is null and not is_report then
+            raise exception '% was protected after this transaction began', tg_relid::regclass
+                using errcode = 'serialization_failure', hint = 'Repeat the transaction.';
+        -- The triggers of earlier versions have no such condition.
+        elsif watched <> '' or not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
+            is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
+            return new;
+        end if;
     end if;
-    -- Only this column is read, and never the whole row: a cast that another role defined would run with the rights of fencegate's owner.
-    if tg_op = 'INSERT' then
-        execute format('select ($1).%I::text', tg_argv[1]) into after using new;
-        is_done := fencegate.check_write(after, tg_relid, is_report) is null;
-    elsif tg_op = 'DELETE' then
-        execute format('select ($1).%I::text', tg_argv[1]) into before using old;
-        is_done := fencegate.check_write(before, tg_relid, is_report) is null;
-    else
-        execute format('select ($1).%1$I::text, ($2).%1$I::text', tg_argv[1]) into before, after using old, new;
+    -- `concat` calls no cast. One that another role defined would run with the rights of fencegate's owner.
+    if tg_op = 'UPDATE' then
+        execute format('select concat(($1).%1$I), concat(($2).%1$I)', tg_argv[1])
+           into before, after using old, new;
         -- The holder of a fence may put a row that has none under it.
-        if after is distinct from before and fencegate.is_fence_name(before) then
+        if after <> before and fencegate.is_fence_name(before) then
             is_done := fencegate.check_write(before, tg_relid, is_report) is null;
         end if;
-        is_done := fencegate.check_write(after, tg_relid, is_report) is null;
+    elsif tg_op = 'INSERT' then
+        execute format('select concat(($1).%I)', tg_argv[1]) into after using new;
+    else
+        execute format('select concat(($1).%I)', tg_argv[1]) into after using old;
     end if;
+    is_done := fencegate.check_write(nullif(after, ''), tg_relid, is_report) is null;
     return new;
 end;
 $$;

@@ -6,23 +6,26 @@ create or replace function fencegate.check_rows() returns trigger
     set plan_cache_mode = force_generic_plan
 as $$
 declare
-    is_report boolean := tg_argv[2] = 'report';
+    covered oid;
+    is_report boolean;
     row_count int;
     query text;
     fences text[];
     fence text;
-    is_pair boolean := true;
+    is_pair boolean;
     -- As in fencegate.check_write.
     is_done boolean;
 begin
     -- The row triggers may be gone with their column, or be those of an earlier version. A table that
     -- inherits from this one may have none yet.
-    perform from pg_trigger t join pg_class c on c.oid = t.tgrelid
-      where t.tgrelid = tg_relid and t.tgname like 'fencegate\_row\_%'
-        and (c.relkind = 'p' or not c.relhassubclass) limit 1;
+    select t.tgrelid into covered from pg_trigger t
+     where t.tgrelid = tg_relid and t.tgname between 'fencegate_row_a' and 'fencegate_row_z';
+    perform from pg_class c where c.oid = covered and (c.relkind = 'p' or not c.relhassubclass);
     if found then
         return null;
     end if;
+    is_report := tg_argv[2] = 'report';
+    is_pair := true;
     if tg_op = 'INSERT' then
         perform from new_rows limit 2;
     else

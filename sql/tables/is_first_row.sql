@@ -4,13 +4,21 @@
 --
 -- The keys are kept in 64 settings of the transaction. A session can change those, but gains nothing: it
 -- cannot foresee a key, and a key that is missing only repeats the check. For that reason old keys may drop
--- out. It is a single expression, so that Postgres inlines it.
+-- out.
+--
+-- As a function in SQL, Postgres would parse it again for each statement. It runs with the writer's search
+-- path, so its names are qualified: `set search_path` would take longer than all the rest.
 create or replace function fencegate.is_first_row(key bigint) returns boolean
-    language sql volatile
-    return case
-        when strpos(current_setting('fencegate.rows_' || (key & 63)::text, true), key::text collate "C") > 0
-        then false
-        else set_config('fencegate.rows_' || (key & 63)::text,
-                        left(concat(key, ' ', current_setting('fencegate.rows_' || (key & 63)::text, true)), 2000),
-                        true) is not null
-    end;
+    language plpgsql volatile
+as $$
+declare
+    setting pg_catalog.text := pg_catalog.concat('fencegate.rows_', key operator(pg_catalog.&) 63);
+    keys pg_catalog.text := pg_catalog.current_setting(setting, true);
+begin
+    if pg_catalog.strpos(keys, key::pg_catalog.text collate pg_catalog."C") operator(pg_catalog.>) 0 then
+        return false;
+    end if;
+    return pg_catalog.set_config(setting, pg_catalog.left(pg_catalog.concat(key, ' ', keys), 2000), true)
+           is not null;
+end;
+$$;

@@ -1,24 +1,20 @@
--- Lists the tables that have the triggers of an earlier version, with the arguments that these were created
--- with. It reads the triggers, because fencegate.protected_table does not know detached partitions.
+-- Lists the tables that have the triggers of an earlier version, with the arguments of their protection.
 create or replace function fencegate.outdated_protections()
     returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
     language sql stable set search_path = pg_catalog, pg_temp
 begin atomic
-    select s.tgrelid::regclass, case a.arguments[1] when 'fence' then a.arguments[2] end,
-           case a.arguments[1] when 'fence_column' then a.arguments[2]::name end, a.arguments[3],
-           -- The bits of pg_trigger.tgtype. fencegate_partition had one more.
-           array(select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
-                  where exists (select from fencegate.own_triggers(s.tgrelid) t
-                                 where t.tgtype & e.bit > 0 and t.tgname <> 'fencegate_partition'))
-      from pg_trigger s
-     cross join lateral (
-          -- A zero byte ends each argument.
-          select array_agg(convert_from(decode(m.hex[1], 'hex'), current_setting('server_encoding')) order by m.n)
-            from regexp_matches(encode(s.tgargs, 'hex'), '((?:[1-9a-f].|0[1-9a-f])*)00', 'g')
-                 with ordinality m (hex, n)) a (arguments)
-     where s.tgname = 'fencegate_statement' and s.tgfoid = 'fencegate.check_statement()'::regprocedure
-       and not exists (select from fencegate.own_triggers(s.tgrelid) t where t.tgname like 'fencegate\_row\_%')
-       -- With the table that it is a partition of.
-       and not exists (select from pg_partition_ancestors(s.tgrelid) p join pg_trigger t on t.tgrelid = p.relid
-                        where p.relid <> s.tgrelid and t.tgname = 'fencegate_statement');
+    select p.* from fencegate.present_protections() p
+     where not exists (select from fencegate.own_triggers(p.relation) t
+                        where t.tgname like 'fencegate\_row\_%')
+        -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers locks the
+        -- partitions, so it comes last.
+        or case when p.fence is null and 'insert' <> all (p.operations) and exists (
+                    select from pg_trigger t
+                     where t.tgname ~ '^fencegate_row_update_[1-9]' and t.tgparentid = 0
+                       and p.relation in (select a.relid from pg_partition_ancestors(t.tgrelid) a)
+                       and not exists (select from fencegate.own_triggers(t.tgrelid) o
+                                        where o.tgname like 'fencegate\_move%'))
+           then exists (
+               select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
+                where w.name = 'fencegate_move') end;
 end;

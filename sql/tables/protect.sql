@@ -61,6 +61,13 @@ begin
     end if;
     perform fencegate.remember_protection(target, fence, fence_column, mode, guarded);
 
+    for child in
+        select p.relid from pg_partition_tree(target) p join pg_class c on c.oid = p.relid
+         where c.relkind = 'f'
+    loop
+        raise warning 'the partition % is a foreign table: its server can commit after the lease', child
+            using hint = 'Postgres cannot end that commit. Keep the rows that need a fence in this database.';
+    end loop;
     if fencegate.missing_grant() is not null and not exists (select from pg_inherits i where i.inhrelid = target) then
         raise warning 'a writer of % that stalls keeps jobs of other roles waiting', target
             using hint = 'If jobs use several roles, have an administrator run: ' || fencegate.missing_grant();

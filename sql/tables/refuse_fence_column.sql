@@ -6,7 +6,7 @@ begin
     if is_report then
         perform fencegate.check_write(null, relation, true);
     else
-        raise exception 'write to % refused: its column "%", which named the fence of each row, is gone or has another type', relation::regclass, name
+        raise exception 'write to % refused: its column "%", which named the fence of each row, is gone, replaced or has another type', relation::regclass, name
             using errcode = 'ZF003', hint = 'Its owner has to call fencegate.protect again.';
     end if;
 end;

@@ -4,7 +4,8 @@
 --   fencegate_row_*         see every written row, whichever table the statement names. A partition inherits
 --                           those of the tables above it, which have their level as a suffix. It has its own,
 --                           too, because Postgres drops the inherited ones when it detaches the partition.
---   fencegate_move          sees the new fence of a row that moves to another partition, if inserts are free.
+--   fencegate_move*         see the new fence of a row that moves to another partition, if inserts are free.
+--                           Each level has its own, for the time when it is detached.
 --   fencegate_insert, ...   are a second line for a fence column: see fencegate.check_rows.
 --   fencegate_statement     sees truncate. With one fence, it refuses a statement before any work is done.
 create or replace function fencegate.wanted_triggers(
@@ -62,9 +63,9 @@ begin
         end loop;
 
         -- Before a row is written, it has no generated value yet.
-        if part.relkind = 'p' and part.level = 0 and fence is null and not is_generated
+        if part.relkind = 'p' and fence is null and not is_generated
            and 'update' = any (operations) and 'insert' <> all (operations) then
-            name := 'fencegate_move';
+            name := 'fencegate_move' || case when part.level > 0 then '_' || part.level else '' end;
             condition := format('old.%1$I::text collate "C" is distinct from new.%1$I::text', fence_column);
             definition := format(template, name, 'before update', relation,
                                  format('for each row when (%s)', condition), 'check_row', arguments);

@@ -254,15 +254,22 @@ impl Fences for PostgresFences {
     }
 
     async fn renew(&self, fence: &FenceName, token: &Token) -> Result<Option<Duration>, Error> {
-        let row = database::run_alone(&self.pool, || {
-            sqlx::query(
-                "select fencegate.renew($1, $2) as renewed,
-                        (select (extract(epoch from f.ttl) * 1000)::bigint from fencegate.fences f where f.name = $1) as ttl_ms",
-            )
-            .bind(fence.as_str())
-            .bind(token.expose())
-        })
-        .await?;
+        let renew = |ttl: &str| {
+            let query = format!(
+                "select fencegate.renew($1, $2) as renewed, (extract(epoch from {ttl}) * 1000)::bigint as ttl_ms"
+            );
+            sqlx::query(AssertSqlSafe(query))
+                .bind(fence.as_str())
+                .bind(token.expose())
+        };
+        let row = match database::run_alone(&self.pool, || renew("fencegate.lease_ttl($1)")).await {
+            // An older schema tells the TTL only in its view.
+            Err(DatabaseError::NotMigrated(_)) => {
+                let from_view = || renew("(select f.ttl from fencegate.fences f where f.name = $1)");
+                database::run_alone(&self.pool, from_view).await?
+            }
+            row => row?,
+        };
         if !row.try_get::<bool, _>("renewed")? {
             return Err(Error::LeaseLost);
         }

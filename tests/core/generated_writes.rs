@@ -6,7 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::support::{Backend, Session, random::Random, session::ISOLATION_LEVELS};
+use crate::{
+    protected_tables::with,
+    support::{
+        Backend, Session,
+        random::{Random, seeds},
+        session::ISOLATION_LEVELS,
+    },
+};
 
 const FENCES: [&str; 3] = ["f", "g", "h"];
 const STATEMENTS_PER_TABLE: usize = 25;
@@ -66,11 +73,15 @@ const LAYOUTS: &[Layout] = &[
         tables: &["u", "u", "p1"],
         is_partitioned: false,
     },
+    Layout {
+        statements: "create table p (COLUMNS) partition by list (id);
+            create table p0 partition of p default partition by list (state);
+            create table p00 partition of p0 for values in (0); create table p01 partition of p0 default;
+            PROTECT; alter table p detach partition p0",
+        tables: &["p0", "p0", "p00", "p01"],
+        is_partitioned: true,
+    },
 ];
-
-fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
-    choices[random.below(choices.len())]
-}
 
 /// A layout with the arguments of its protection.
 struct Table {
@@ -95,8 +106,8 @@ impl Table {
         }
         Self {
             layout,
-            fence_column: pick(random, &[None, Some("owner"), Some("owner"), Some("fence")]),
-            operations: pick(random, &operations),
+            fence_column: *random.pick(&[None, Some("owner"), Some("owner"), Some("fence")]),
+            operations: *random.pick(&operations),
         }
     }
 
@@ -119,6 +130,13 @@ impl Table {
             )
         });
         schemas.concat()
+    }
+
+    fn protects_an_operation_of(&self, statement: &str) -> bool {
+        let statement = statement.replace("copy", "insert");
+        self.operations
+            .split(", ")
+            .any(|operation| statement.contains(operation))
     }
 
     /// Returns the fences whose tokens the change from `before` to `after` needs.
@@ -190,12 +208,12 @@ impl Statements<'_> {
             1 => "false".into(),
             2 => format!("t.id = {}", self.random.below(9)),
             3 => format!("t.state = {}", self.random.below(3)),
-            _ => format!("t.owner = '{}'", pick(self.random, &FENCES)),
+            _ => format!("t.owner = '{}'", *self.random.pick(&FENCES)),
         }
     }
 
     fn assignments(&mut self) -> String {
-        let (state, owner) = (self.random.below(3), pick(self.random, &FENCES));
+        let (state, owner) = (self.random.below(3), *self.random.pick(&FENCES));
         match self.random.below(4) {
             0 => "n = 1".into(),
             1 => format!("state = {state}"),
@@ -206,7 +224,7 @@ impl Statements<'_> {
 
     fn new_row(&mut self) -> String {
         self.next_id += 1;
-        let (owner, state) = (pick(self.random, &FENCES), self.random.below(3));
+        let (owner, state) = (*self.random.pick(&FENCES), self.random.below(3));
         format!("{}, '{owner}', {state}", self.next_id)
     }
 
@@ -247,7 +265,7 @@ impl Statements<'_> {
     }
 
     fn next(&mut self) -> String {
-        let table = pick(self.random, self.tables);
+        let table = *self.random.pick(self.tables);
         if self.random.percent(5) {
             let row = self.new_row().replace(['\'', ' '], "");
             return format!("copy {table} (id, owner, state) from program 'echo {row}' (format csv)");
@@ -286,10 +304,6 @@ async fn try_write(
     needed
 }
 
-fn number_in(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().map(|number| number.parse().unwrap())
-}
-
 #[tokio::test]
 async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
     let backend = Backend::postgres().await;
@@ -300,12 +314,8 @@ async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
         stale.push(session.take(fence).await.expose().to_owned());
         current.push(session.take(fence).await.expose().to_owned());
     }
-    let seeds = match number_in("FENCEGATE_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number_in("FENCEGATE_TABLES").unwrap_or(120),
-    };
-    let (mut accepted, mut refused, mut faults) = (0, 0, Vec::new());
-    for seed in seeds {
+    let (mut accepted, mut free, mut refused, mut faults) = (0, 0, 0, Vec::new());
+    for seed in seeds("FENCEGATE_TABLES", 120) {
         let mut random = Random::new(seed);
         let table = Table::new(&mut random);
         session.must(&table.definition()).await;
@@ -344,20 +354,21 @@ async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
                     }
                 }
             }
-            session.begin(pick(statements.random, &ISOLATION_LEVELS)).await;
+            session.begin(*statements.random.pick(&ISOLATION_LEVELS)).await;
             let on_twin = try_write(&mut session, &table, "twin", "", &statement).await;
             let written = try_write(&mut session, &table, "protected", &tokens.join(" "), &statement).await;
             session.must("rollback").await;
             let fault = match (written, on_twin) {
                 (Ok(needed), _) => {
                     accepted += usize::from(!needed.is_empty());
+                    free += usize::from(held.is_empty() && !table.protects_an_operation_of(&statement));
                     (!needed.is_subset(&held)).then(|| format!("it wrote rows of {needed:?}"))
                 }
                 (Err(code), Ok(needed)) => {
                     refused += 1;
-                    // With one fence, a statement needs the token even if it changes nothing.
-                    let is_holder =
-                        needed.is_subset(&held) && (table.fence_column.is_some() || held.contains("f"));
+                    // With one fence, a protected operation needs the token even if it changes nothing.
+                    let needs_f = table.fence_column.is_none() && table.protects_an_operation_of(&statement);
+                    let is_holder = needed.is_subset(&held) && (held.contains("f") || !needs_f);
                     (is_holder || !code.starts_with("ZF")).then(|| format!("it was refused with {code}"))
                 }
                 // Postgres itself refuses it, as with a row that belongs into another partition.
@@ -366,12 +377,29 @@ async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
             faults.extend(fault.map(|fault| format!("seed {seed}, holding {held:?}: {statement}: {fault}")));
         }
     }
-    println!("PostgreSQL {version}: {accepted} protected writes accepted, {refused} refused");
+    println!("PostgreSQL {version}: {accepted} protected writes accepted, {free} free, {refused} refused");
     assert!(
         faults.is_empty(),
         "{} faults:\n{}",
         faults.len(),
         faults.join("\n")
     );
-    assert!(accepted > 0 && refused > 0);
+    assert!(accepted > 0 && free > 0 && refused > 0);
+}
+
+/// A table whose updates are protected has a trigger for deletes, too, in case it becomes a partition.
+#[tokio::test]
+async fn delete_is_free_where_only_updates_are_protected() {
+    for by in ["fence => 'f'", "fence_column => 'owner'"] {
+        let mut table = with(&format!(
+            "create table p as select 'f' as owner; select fencegate.protect('p', {by}, operations => 'update')"
+        ))
+        .await;
+        table.needs_f("update p set owner = 'f'").await;
+        assert_eq!(
+            table.session.run("delete from p returning 1").await,
+            Ok(1),
+            "{by}"
+        );
+    }
 }

@@ -6,7 +6,7 @@
 //!
 //! | promise | tests |
 //! | --- | --- |
-//! | locked out before you begin | `handover` |
+//! | locked out before you begin | `handover`, `generated_orders` |
 //! | only the current token writes | `enter`, `protected_tables`, `rows_of_statements`, `connection_tokens`, `transactions`, `records`, `random_schedules` |
 //! | one holder per token | `lock_to_token`, `sql_leases`, `conformance` |
 //! | released is dead | `enter`, `records`, `conformance` |
@@ -23,6 +23,7 @@ mod durability;
 mod enter;
 #[cfg(feature = "etcd")]
 mod external_locks;
+mod generated_orders;
 mod generated_writes;
 mod handover;
 mod idle_fences;

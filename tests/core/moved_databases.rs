@@ -9,13 +9,17 @@ use crate::support::{
     postgres::{command, run},
 };
 
-/// The statements on the page: for the new server before the copy, and after it.
-fn statements() -> (&'static str, &'static str) {
+/// The statement on the page, for the new server before the copy.
+fn before_copy() -> &'static str {
     let page = include_str!("../../docs/operations.md");
     let section = page.split("## Move to another server").nth(1).unwrap();
-    let mut blocks = section.split("```sql\n").skip(1);
-    let mut next = || blocks.next().unwrap().split("```").next().unwrap();
-    (next(), next())
+    section
+        .split("```sql\n")
+        .nth(1)
+        .unwrap()
+        .split("```")
+        .next()
+        .unwrap()
 }
 
 /// `archive` sorts before the tables that it is a part of.
@@ -27,7 +31,10 @@ const TABLES: &str = "
     create table invoice (n int primary key); select fencegate.protect('invoice', fence => 'f');
     create table account (n int primary key, fence text); select fencegate.protect('account', fence_column => 'fence', operations => 'update, delete');
     create table entry (n int primary key) partition by range (n); create table entry_1 partition of entry for values from (0) to (9);
-    select fencegate.protect('entry', fence => 'f')";
+    create table detached partition of entry for values from (9) to (99);
+    select fencegate.protect('entry', fence => 'f'); alter table entry detach partition detached;
+    select fencegate.release('job', fencegate.acquire('job'), failed => true);
+    select fencegate.record_rejections('guard', '{c}', '{f}', '{stale}', '{1}', '{2}', '{0}', '{1}')";
 
 /// Each table refuses writes without a token, also those of logical replication.
 async fn is_protected(session: &mut Session) {
@@ -39,6 +46,7 @@ async fn is_protected(session: &mut Session) {
             "insert into invoice values (8)",
             "delete from account",
             "insert into entry values (8)",
+            "insert into detached values (9)",
             "insert into orders values (8)",
             "insert into archive values (8)",
             "insert into new_name values (8)",
@@ -74,7 +82,6 @@ fn copy(arguments: &[&str], from: &str, to: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn by_logical_replication() {
-    let (before_copy, after_copy) = statements();
     let start = || Postgres::builder().set("wal_level", "logical").start();
     let (old, new) = tokio::join!(start(), start());
     let mut source = create_tables(&old.url()).await;
@@ -95,7 +102,7 @@ async fn by_logical_replication() {
 
     copy(&["--schema-only"], &old.url(), &new.url());
     let mut target = Session::open(&new.url()).await;
-    target.must(before_copy).await;
+    target.must(before_copy()).await;
     let connection = format!("host=127.0.0.1 port={} user=postgres dbname=postgres", old.port());
     target
         .must(&format!(
@@ -107,21 +114,33 @@ async fn by_logical_replication() {
         .await;
     write(&mut source, 2).await;
     target.until("select count(*) = 2 from entry").await;
+    assert_eq!(
+        target.run("insert into invoice values (8)").await,
+        Err("ZF003".into())
+    );
+    // A deployment that migrates too early does not stop the replication.
+    let pool = PgPool::connect(&new.url()).await.unwrap();
+    migrate(&pool).await.unwrap();
+    write(&mut source, 3).await;
+    target.until("select count(*) = 3 from entry").await;
     target.must("drop subscription upgrade").await;
-    migrate(&PgPool::connect(&new.url()).await.unwrap())
-        .await
-        .unwrap();
-    target.must(after_copy).await;
+    migrate(&pool).await.unwrap();
 
     assert_eq!(target.call("renew", "f", &token).await, Ok(false));
     assert!(target.acquire("f").await.number() > token.number());
-    assert_eq!(target.run("select from invoice").await, Ok(2));
+    assert_eq!(target.run("select from invoice").await, Ok(3));
+    // The history and the rejections go on behind their copied rows.
+    target
+        .must(
+            "select fencegate.release('job', fencegate.acquire('job'), failed => true),
+                    fencegate.record_rejections('guard', '{c}', '{f}', '{stale}', '{1}', '{2}', '{0}', '{1}')",
+        )
+        .await;
     is_protected(&mut target).await;
 }
 
 #[tokio::test]
 async fn by_a_restore_without_triggers() {
-    let (_, after_copy) = statements();
     let server = Postgres::start().await;
     let (old, new) = (server.create_database().await, server.create_database().await);
     let mut source = create_tables(&old).await;
@@ -134,8 +153,8 @@ async fn by_a_restore_without_triggers() {
         .await;
     assert_eq!(
         target.run("select from fencegate.broken_protections()").await,
-        Ok(5)
+        Ok(6)
     );
-    target.must(after_copy).await;
+    migrate(&PgPool::connect(&new).await.unwrap()).await.unwrap();
     is_protected(&mut target).await;
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     protected_tables::with,
-    support::{Postgres, Session},
+    support::{Postgres, Session, postgres::command, session::ISOLATION_LEVELS},
 };
 
 /// Two fences may be one in the column's collation.
@@ -354,4 +354,74 @@ async fn logical_replication_of_rows_is_refused() {
     })
     .await;
     assert_eq!(table.session.run("select from t").await, Ok(0));
+}
+
+/// The usual way to another type. The triggers' condition stays with the old column.
+#[tokio::test]
+async fn column_that_has_taken_the_name_of_the_fence_column_lets_no_row_in() {
+    for isolation in ISOLATION_LEVELS {
+        let mut table = with(
+            "create table t (fence varchar(50), next text); select fencegate.protect('t', fence_column => 'fence')",
+        )
+        .await;
+        let token = table.session.take("h").await.expose();
+        let mut writer = table.backend.session().await;
+        writer.begin(isolation).await;
+        writer
+            .must(&format!("select fencegate.enter('h', '{token}')"))
+            .await;
+        let swap = "alter table t rename fence to old; alter table t rename next to fence";
+        table.session.must(swap).await;
+        let written = writer.run("insert into t (fence) values ('h'), ('g')").await;
+        assert_eq!(written, Err("ZF003".into()), "{isolation}");
+
+        let problem = table
+            .session
+            .text("select problem from fencegate.broken_protections()")
+            .await;
+        assert!(problem.contains("renamed"), "{problem}");
+        table
+            .session
+            .must("select fencegate.protect('t', fence_column => 'fence')")
+            .await;
+        table.needs_f("insert into t (fence) values ('f')").await;
+        assert_eq!(
+            table.session.run("select fencegate.broken_protections()").await,
+            Ok(0)
+        );
+    }
+}
+
+#[tokio::test]
+async fn transaction_that_is_older_than_the_protection_has_to_be_repeated() {
+    let mut table = with("create table t (fence text)").await;
+    let mut writer = table.backend.session().await;
+    writer
+        .must("begin isolation level repeatable read; select 1")
+        .await;
+    table
+        .session
+        .must("select fencegate.protect('t', fence_column => 'fence')")
+        .await;
+    assert_eq!(
+        writer.run("insert into t values ('f')").await,
+        Err("40001".into())
+    );
+}
+
+#[tokio::test]
+async fn protect_names_a_foreign_partition() {
+    let table = with(
+        "create extension postgres_fdw; create server far foreign data wrapper postgres_fdw;
+         create table t (id int) partition by list (id); create foreign table shard partition of t default server far",
+    )
+    .await;
+    let protect = [
+        "-Xc",
+        "select fencegate.protect('t', fence => 'f')",
+        &table.backend.url,
+    ];
+    let output = command("psql").args(protect).output().unwrap();
+    let warning = String::from_utf8(output.stderr).unwrap();
+    assert!(warning.contains("public.shard is a foreign table"), "{warning}");
 }

@@ -1,6 +1,6 @@
 //! The schema: by `migrate` and by psql alone, from nothing and from an older version.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use fencegate::internal::database::{
     schema::{REVISION, SCRIPT, migrate},
@@ -9,7 +9,9 @@ use fencegate::internal::database::{
 use sqlx::PgPool;
 
 use crate::support::{
-    Postgres, Session, folder,
+    Backend, Postgres, Session,
+    eventually::CONDITION_TIMEOUT,
+    folder,
     postgres::{command, run},
 };
 
@@ -92,11 +94,38 @@ async fn migrations_at_once_and_on_a_live_database_succeed() {
     session.begin("read committed").await;
     session.enter("f", &token).await.unwrap();
     session.must("insert into t values (1)").await;
-    tokio::time::timeout(crate::support::eventually::CONDITION_TIMEOUT, migrate(&pool))
+    tokio::time::timeout(CONDITION_TIMEOUT, migrate(&pool))
         .await
         .unwrap()
         .unwrap();
     session.must("insert into t values (1); commit").await;
+}
+
+#[tokio::test]
+async fn script_with_nothing_to_do_takes_no_lock_that_another_transaction_waits_for() {
+    let server = Postgres::start().await;
+    let mut session = Session::open(&server.url()).await;
+    session.must(SCRIPT).await;
+    session
+        .must("create table t (n int); select fencegate.protect('t', fence => 'f')")
+        .await;
+    session.must("begin").await;
+    session.must(SCRIPT).await;
+    let strong_locks = "select string_agg(relation::regclass || ' ' || mode, ', ') from pg_locks
+                         where pid = pg_backend_pid() and mode !~ '^(AccessShare|Row)'";
+    assert_eq!(session.value(strong_locks).await, None);
+}
+
+#[tokio::test]
+async fn renewal_does_not_wait_for_a_view() {
+    let backend = Backend::postgres().await;
+    let lease = backend.locks.acquire("f", Duration::from_secs(60)).await.unwrap();
+    let mut upgrade = backend.session().await;
+    upgrade
+        .must("begin; alter view fencegate.fences reset (check_option)")
+        .await;
+    let renewed = tokio::time::timeout(CONDITION_TIMEOUT, lease.renew()).await;
+    assert!(matches!(renewed, Ok(Ok(_))), "{renewed:?}");
 }
 
 #[tokio::test]

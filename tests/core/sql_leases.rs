@@ -1,5 +1,6 @@
 //! Leases from SQL: acquire, renew, release, force_release, take and wait.
 
+mod aging;
 mod history;
 mod outside_leases;
 mod plans;

@@ -1,6 +1,15 @@
 //! Random numbers that a seed repeats (SplitMix64).
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
+
+/// Returns the seed in `FENCEGATE_SEED`, or as many seeds as the other variable says, or `count` of them.
+pub fn seeds(variable: &str, count: u64) -> Range<u64> {
+    let number_in = |variable| std::env::var(variable).ok().map(|number| number.parse().unwrap());
+    match number_in("FENCEGATE_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number_in(variable).unwrap_or(count),
+    }
+}
 
 #[derive(Debug, Clone)]
 pub struct Random(u64);
@@ -38,6 +47,10 @@ impl Random {
     /// Returns true with this probability.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.next() % 100 < percent
+    }
+
+    pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
+        &choices[self.below(choices.len())]
     }
 
     pub fn millis(&mut self, min: u64, max: u64) -> Duration {

@@ -53,6 +53,13 @@ impl Session {
         }
     }
 
+    /// The same for a query that may fail. The error is its SQLSTATE.
+    pub async fn try_value(&mut self, sql: &str) -> Result<Option<String>, String> {
+        let row = self.connection.fetch_one(sqlx::raw_sql(AssertSqlSafe(sql))).await;
+        row.map(|row| row.try_get_unchecked(0).unwrap())
+            .map_err(|error| sqlstate(&error))
+    }
+
     /// Returns the only value of a query as a text, which is not null.
     pub async fn text(&mut self, sql: &str) -> String {
         self.value(sql).await.unwrap_or_else(|| panic!("null: {sql}"))

@@ -11,10 +11,17 @@ defects! {
     "enter trusts an old snapshot" admits: "not like 'read %'" => "= 'none'",
         "handover::enter_after_a_handover_is_refused_whatever_the_snapshot"
         fails "repeatable read left: Ok(true)";
-    "handover takes no row lock" replace_token:
-        "where t.name = seen.name for update;" => "where t.name = seen.name;",
-        "handover::enter_after_a_handover_is_refused_whatever_the_snapshot"
-        fails "repeatable read left: Ok(true)";
+    "old snapshot locks no row" admits: "\"POSIX\" for key share" => "\"POSIX\"",
+        "generated_orders::no_write_commits_under_a_replaced_token_and_no_holder_is_hindered"
+        fails "a write under a replaced token";
+    "hand-over changes no key" admits:
+        "create or replace" => "drop index fencegate.current_token_holder; create or replace",
+        "generated_orders::no_write_commits_under_a_replaced_token_and_no_holder_is_hindered"
+        fails "a write under a replaced token";
+    "stale token keeps the row locked" require_recent_snapshot:
+        "raise exception using errcode = 'ZF001';" => "",
+        "generated_orders::no_write_commits_under_a_replaced_token_and_no_holder_is_hindered"
+        fails "the next holder was blocked";
     "handover waits for no writer" replace_token: "if seen.holder is not null and" => "if false and",
         "handover::old_holder_commits_before_the_handover_or_never"
         fails "a commit after the handover left: Ok(1)";
@@ -53,23 +60,18 @@ defects! {
         "when pg_try_advisory_xact_lock(fencegate.token_lock(t.holder)) then t.holder" => "else t.holder",
         "lease_batches::fence_with_a_writer_is_left_alone_and_others_are_taken"
         fails "left: \"{1,2}\" right: \"{2}\"";
-    "batch takes no row lock" replace_tokens: "for update of t skip locked" => "",
-        "lease_batches::enter_after_a_batch_is_refused_whatever_the_snapshot"
-        fails "repeatable read left: Ok(true)";
     "fast release waits for no writer" release_idle:
         "pg_try_advisory_xact_lock(fencegate.token_lock(hash))" => "true",
         "handover::fast_paths::writer_commits_before_the_release_or_never"
         fails "a commit after the release left: Ok(1)";
-    "fast release takes no row lock" release_idle: "for update;" => ";",
-        "handover::fast_paths::old_snapshot_notices_an_acquisition_and_a_release"
-        fails "after the release left: Ok(true)";
-    "fast acquisition takes a weak row lock" acquire_free: "for update skip" => "for no key update skip",
+    "holder with an old snapshot is refused" admits:
+        "perform fencegate.require_recent_snapshot(fence);" => "null;",
         "handover::fast_paths::old_snapshot_notices_an_acquisition_and_a_release"
         fails "after the acquisition left: Err(\"ZF001\")";
     "fast acquisition at any isolation level" acquire_free: ", fencegate.prepare_handover()" => "",
         "sql_leases::fence_changes_hands_at_read_committed_only"
         fails "acquire('released') at repeatable read left: Ok(1)";
-    "fast release at any isolation level" release_idle: ", fencegate.prepare_handover()" => "",
+    "fast release at any isolation level" release_idle: "fencegate.prepare_handover()" => "null",
         "sql_leases::fence_changes_hands_at_read_committed_only" fails "release('f' .. left: Ok(1)";
     "uncommitted renewals have no time limit" renew_many: "fencegate.limit_idle_time('3s'), " => "",
         "lease_batches::renewals::client_that_does_not_commit_its_renewals_is_disconnected"
@@ -80,7 +82,7 @@ defects! {
 
     // Only the current token writes.
     "any token enters" admits:
-        "t.name = fence collate \"C\" and t.holder = hash and" => "t.name = fence collate \"C\" and",
+        "t.holder = hash and t.name = fence collate \"POSIX\" and" => "t.name = fence collate \"C\" and",
         "enter::only_the_current_token_enters" fails "left: Ok(true) right: Err(\"ZF001\")";
     "enter accepts null as a token" is_token:
         "left(token, 19) collate \"C\" <= '9223372036854775807'), false)" => "true), true)",
@@ -124,7 +126,7 @@ defects! {
         "sql_leases::repeated_request_returns_the_same_token" fails "text(&request) .. left: \"2-";
     "secret does not depend on the server run" make_token: " || convert_to(server_run, 'UTF8')" => "",
         "lock_to_token::lock_has_the_owner_that_follows_from_the_token" fails "locks.renew .. LeaseLost";
-    "fast acquisition takes no row lock" acquire_free: "for update skip locked" => "",
+    "fast acquisition takes a held fence" acquire_free: "(t.holder, t.once)" => "(t.once)",
         "handover::fast_paths::released_fence_goes_to_one_of_two_clients"
         fails "both clients have the fence left: Some(";
     "fast acquisition compares no number" acquire_free: "and (over is null or t.number = over)" => "",
@@ -162,14 +164,14 @@ defects! {
     "lost answer costs the run" is_reserved: "and fencegate.is_granted_to(seen, nonce) is not true" => "",
         "leases::repeated_request_passes_its_own_reservation" fails "Held .. a reservation";
     "batch takes a reserved fence" replace_tokens:
-        "and (t.granted_at + t.once > clock_timestamp()) is not true" => "",
+        "and (fencegate.reserved_until(t) > clock_timestamp()) is not true" => "",
         "lease_batches::fence_that_was_released_in_a_batch_stays_reserved"
         fails "left: \"{1,2}\" right: \"{2}\"";
     "reserved fence is deleted" delete_idle_fences:
-        "and (t.granted_at + t.once > clock_timestamp()) is not true" => "",
+        "and (fencegate.reserved_until(t) > clock_timestamp()) is not true" => "",
         "sql_leases::reserved_fence_is_not_acquired_before_its_time_is_over"
         fails "delete_idle_fences .. left: \"1\"";
-    "fast acquisition takes a reserved fence" acquire_free: "and t.once is null" => "",
+    "fast acquisition takes a reserved fence" acquire_free: "(t.holder, t.once)" => "(t.holder)",
         "waiters::several_fences_are_reserved_together" fails "f is not reserved left: Some(";
 
     // All or nothing.
@@ -230,6 +232,9 @@ defects! {
         fails "a free slot stays unused left: None";
     "last waiter is woken" wake_next: "order by w.since," => "order by w.since desc,",
         "waiters::notifications::every_release_wakes_the_first_waiter_only" fails "left: [2] right: [3]";
+    "releases notify side by side" wake_next:
+        "and pg_try_advisory_xact_lock(hashtextextended('fencegate.wake_next', 7411))" => "",
+        "waiters::notifications::releases_with_waiters_wait_for_a_standby_side_by_side" fails "did not hold";
     "queue reads former waiters" waiters_ahead: " set enable_bitmapscan = off" => "",
         "sql_leases::plans::queue_does_not_read_former_waiters_again" fails "former waiters were read";
     "cached plan reads all fences" acquire_free: " set enable_seqscan = off" => "",

@@ -25,7 +25,7 @@ async fn writer_commits_before_the_release_or_never() {
 async fn old_snapshot_notices_an_acquisition_and_a_release() {
     let (backend, mut holder) = backend().await;
     let mut old = backend.session().await;
-    holder.must(ACQUIRE_AND_RELEASE).await;
+    // At first the snapshot is older than the fence itself.
     for isolation in &ISOLATION_LEVELS[1..] {
         old.begin(isolation).await;
         old.must("select from entry").await;

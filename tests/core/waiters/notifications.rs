@@ -4,7 +4,10 @@ use sha2::{Digest, Sha256};
 use sqlx::postgres::PgListener;
 
 use super::{KEEP_PLACES, ask, nonce, release, slots};
-use crate::support::{Backend, Session};
+use crate::{
+    durability::require_standby,
+    support::{Backend, Postgres, Session},
+};
 
 async fn listen(backend: &Backend) -> PgListener {
     let mut listener = PgListener::connect(&backend.url).await.unwrap();
@@ -77,6 +80,68 @@ async fn two_free_slots_wake_two_waiters() {
     assert_eq!(woken(&mut listener, &mut session).await, [3, 3]);
     slots::ask(&mut session, 2, 3).await.unwrap();
     assert_eq!(woken(&mut listener, &mut session).await, [4]);
+}
+
+/// Acquires a fence, and lets a client wait for it.
+async fn contested(session: &mut Session, fence: &str) -> String {
+    let token = session.acquire(fence).await.expose();
+    assert_eq!(ask(session, fence, 1, true).await, None);
+    session.must(KEEP_PLACES).await;
+    token
+}
+
+#[tokio::test]
+async fn releases_with_waiters_wait_for_a_standby_side_by_side() {
+    let backend = Backend::postgres().await;
+    let mut admin = backend.session().await;
+    let mut holders = Vec::new();
+    for fence in ["a", "b", "c"] {
+        let token = contested(&mut admin, fence).await;
+        holders.push((fence, token));
+    }
+    require_standby(&mut admin, &backend.url).await;
+    for (fence, token) in holders {
+        let mut session = backend.session().await;
+        tokio::spawn(async move {
+            session
+                .run(&format!("select fencegate.release('{fence}', '{token}')"))
+                .await
+        });
+    }
+    admin
+        .until("select count(*) = 3 from pg_stat_activity where wait_event = 'SyncRep'")
+        .await;
+}
+
+#[tokio::test]
+async fn release_succeeds_while_the_queue_of_notifications_is_full() {
+    let mut server = Postgres::start().await;
+    let version = Session::open(&server.url())
+        .await
+        .text("show server_version_num")
+        .await;
+    // Before PostgreSQL 17 the queue has 8 GB, so there it only says that it is full.
+    let fill = if version.as_str() >= "170000" {
+        server.set("max_notify_queue_pages", 64);
+        server.restart().await;
+        "do $$ begin for n in 1..1000 loop perform pg_notify('c', repeat('x', 500)); commit; end loop;
+         end $$"
+    } else {
+        "alter function pg_notification_queue_usage rename to true_queue_usage;
+         create function pg_catalog.pg_notification_queue_usage() returns float8 return 1"
+    };
+    let backend = Backend::on(server).await;
+    let (mut session, mut stuck) = (backend.session().await, backend.session().await);
+    let mut listener = listen(&backend).await;
+    stuck.must("listen c").await;
+    stuck.must("begin").await;
+    let _ = session.run(fill).await;
+    session.until("select pg_notification_queue_usage() > 0.9").await;
+    let token = contested(&mut session, "f").await;
+    release(&mut session, "f", &token).await;
+    stuck.must("commit").await;
+    stuck.must("select 1").await;
+    assert_eq!(woken(&mut listener, &mut session).await, [0; 0]);
 }
 
 #[tokio::test]
