@@ -19,7 +19,9 @@ const CALLS: &str = "
             from unnest(p.proargtypes::oid[],
                         array(select a.name from unnest(p.proargnames, p.proargmodes) with ordinality a (name, mode, place)
                                where coalesce(a.mode, 'i') in ('i', 'b') order by a.place)) with ordinality i (type, name, place)) input
-     where p.pronamespace = 'fencegate'::regnamespace and p.prorettype not in ('trigger'::regtype, 'event_trigger'::regtype)";
+     where p.pronamespace = 'fencegate'::regnamespace and p.prorettype not in ('trigger'::regtype, 'event_trigger'::regtype)
+       -- sqlx cannot describe the columns of this catalog.
+       and p.prorettype <> 'pg_trigger'::regtype";
 
 /// Returns the columns of the result, or the error.
 async fn columns(session: &mut Session, call: &str) -> Result<Vec<String>, String> {

@@ -17,6 +17,7 @@
 mod command_lines;
 mod functions;
 mod openapi;
+mod steady_load;
 mod stored_data;
 mod upgrades;
 
@@ -30,7 +31,8 @@ struct Baseline(&'static str);
 
 const FIRST: Baseline = Baseline("20261224");
 const SECOND: Baseline = Baseline("20261225");
-const BASELINES: [Baseline; 2] = [FIRST, SECOND];
+const THIRD: Baseline = Baseline("20261226");
+const BASELINES: [Baseline; 3] = [FIRST, SECOND, THIRD];
 
 impl Baseline {
     fn path(self, file: &str) -> PathBuf {

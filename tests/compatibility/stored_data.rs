@@ -1,6 +1,6 @@
 //! Data that a release stored is opened, and its protections hold.
 
-use super::{BASELINES, Baseline, FIRST, SECOND};
+use super::{BASELINES, Baseline, FIRST, SECOND, THIRD};
 use crate::{
     support::{Postgres, Session},
     terminal::{Terminal, json},
@@ -44,6 +44,7 @@ fn sqlite_file_is_opened() {
     for (baseline, versions) in [
         (FIRST, [1798092502770830, 1798092502777513]),
         (SECOND, [1798163671982439, 1798163671995523]),
+        (THIRD, [1798262124255094, 1798262124303790]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -69,6 +70,23 @@ async fn first_postgres_database_is_opened() {
 #[tokio::test]
 async fn second_postgres_database_is_opened() {
     check_database(SECOND, "nightly", 1, [1798163670980010, 1798163671009050]).await;
+}
+
+#[tokio::test]
+async fn third_postgres_database_is_opened() {
+    check_database(THIRD, "nightly", 1, [1798262109042631, 1798262109337732]).await;
+}
+
+#[tokio::test]
+async fn history_stays_and_goes_on() {
+    let (_server, mut session, terminal) = migrate(THIRD).await;
+    terminal.run("fencegate run failed-job -- true");
+    let jobs = "select string_agg(concat_ws(' ', fence, outcome, exit_code), ', ' order by ended_at)
+                  from fencegate.history where exit_code is not null";
+    assert_eq!(
+        session.text(jobs).await,
+        "good-job released 0, failed-job failed 3, export.slot-1 released 0, failed-job released 0"
+    );
 }
 
 async fn check_database(baseline: Baseline, other_fence: &str, rejection_count: usize, versions: [u64; 2]) {
@@ -110,6 +128,7 @@ async fn check_database(baseline: Baseline, other_fence: &str, rejection_count: 
 async fn protections_hold_after_the_upgrade() {
     check_protections(FIRST, "worker-1").await;
     check_protections(SECOND, "job:1").await;
+    check_protections(THIRD, "job:1").await;
 }
 
 async fn check_protections(baseline: Baseline, job_fence: &str) {
@@ -125,7 +144,7 @@ async fn check_protections(baseline: Baseline, job_fence: &str) {
         // The first release's table leaves inserts free.
         (
             "insert into job values (3, 'worker-1', false)",
-            (baseline == SECOND).then_some("ZF003"),
+            (baseline != FIRST).then_some("ZF003"),
         ),
         ("insert into reported values (2)", None),
     ] {

@@ -2,7 +2,7 @@
 
 use fencegate::internal::database::schema::SCRIPT;
 
-use super::{BASELINES, SECOND};
+use super::{BASELINES, SECOND, THIRD};
 use crate::{
     support::{Postgres, Session, postgres},
     terminal::Terminal,
@@ -36,8 +36,9 @@ async fn script_makes_the_same_schema_from_every_release_as_from_nothing() {
         // An upgrade keeps these for calls that are under way, and for the user's views.
         let drop_renamed = "select 'drop function ' || string_agg(oid::regprocedure::text, ', ') from pg_proc
                              where pronamespace = 'fencegate'::regnamespace and proname like '%\\_v1'";
-        let drop_renamed = session.text(drop_renamed).await;
-        session.must(&drop_renamed).await;
+        if let Some(drop_renamed) = session.value(drop_renamed).await {
+            session.must(&drop_renamed).await;
+        }
         let (upgraded, installed) = (definitions(&server.url()), definitions(&fresh));
         let difference = upgraded
             .lines()
@@ -77,6 +78,33 @@ async fn protections_keep_their_arguments() {
         .must("select set_config('fencegate.token', fencegate.take('f'), false)")
         .await;
     session.must("delete from archive where id = 1").await;
+}
+
+#[tokio::test]
+async fn detached_partition_with_partitions_gets_its_trigger_for_rows_that_move() {
+    let (server, mut session) = THIRD.restore().await;
+    session
+        .must(
+            "create table live (id int, fence text) partition by list (id);
+             create table gone partition of live default partition by list (fence);
+             create table gone_f partition of gone for values in ('f'); create table gone_g partition of gone default;
+             insert into live values (1, 'f');
+             select fencegate.protect('live', fence_column => 'fence', operations => 'update, delete');
+             alter table live detach partition gone",
+        )
+        .await;
+    terminal_for(&server).run("fencegate migrate");
+    assert_eq!(session.run("select fencegate.broken_protections()").await, Ok(0));
+    session
+        .must("select set_config('fencegate.token', fencegate.take('f'), false)")
+        .await;
+    assert_eq!(
+        session.run("update gone set fence = 'g'").await,
+        Err("ZF001".into())
+    );
+    session
+        .must("update gone set id = 2; insert into gone values (3, 'g')")
+        .await;
 }
 
 #[tokio::test]

@@ -1,0 +1,90 @@
+//! An upgrade succeeds while jobs write without a pause, and none of their calls fails.
+
+use std::cell::Cell;
+
+use fencegate::internal::database::schema::{SCRIPT, migrate};
+use futures::future::join_all;
+
+use super::{BASELINES, FIRST, THIRD};
+use crate::support::Session;
+
+/// Writes in transactions of one second, one after the other, and renews in between.
+async fn hold(url: &str, job: usize, is_done: &Cell<bool>) {
+    let (mut session, fence) = (Session::open(url).await, format!("job-{job}"));
+    let token = session.acquire(&fence).await;
+    session.must(&format!("select pg_sleep({job} / 3.0)")).await;
+    while !is_done.get() {
+        session.must("begin").await;
+        assert_eq!(session.enter(&fence, &token).await, Ok(true));
+        session
+            .must(&format!(
+                "insert into work values ('{fence}'); select pg_sleep(1); commit"
+            ))
+            .await;
+        assert_eq!(session.call("renew", &fence, &token).await, Ok(true));
+    }
+}
+
+async fn cycle(url: &str, is_done: &Cell<bool>) {
+    let mut session = Session::open(url).await;
+    while !is_done.get() {
+        let token = session.acquire("brief").await;
+        assert_eq!(session.call("release", "brief", &token).await, Ok(true));
+    }
+}
+
+/// Makes a call again and again, as waiters and dashboards do.
+async fn repeat(url: &str, call: &str, is_done: &Cell<bool>) {
+    let mut session = Session::open(url).await;
+    while !is_done.get() {
+        session.must(call).await;
+        session.must("select pg_sleep(0.01)").await;
+    }
+}
+
+#[tokio::test]
+async fn upgrade_from_every_release_succeeds_beside_overlapping_transactions() {
+    for baseline in BASELINES {
+        let (server, mut session) = baseline.restore().await;
+        session
+            .must("create table work (fence text); select fencegate.protect('work', fence_column => 'fence')")
+            .await;
+        let (url, is_done) = (server.url(), Cell::new(false));
+        let mut calls = vec!["select count(*) from fencegate.fences where held"];
+        if baseline != FIRST {
+            calls.push("select fencegate.acquire_many('{billing}')");
+        }
+        session.acquire("billing").await;
+        let upgrade = async {
+            session.until("select count(distinct fence) = 3 from work").await;
+            let migrated = migrate(&sqlx::PgPool::connect(&url).await.unwrap()).await;
+            is_done.set(true);
+            migrated
+        };
+        let (migrated, ..) = tokio::join!(
+            upgrade,
+            cycle(&url, &is_done),
+            join_all((0..3).map(|job| hold(&url, job, &is_done))),
+            join_all(calls.iter().map(|call| repeat(&url, call, &is_done))),
+        );
+        assert!(migrated.is_ok(), "{baseline:?}: {migrated:?}");
+        let broken = session.run("select fencegate.broken_protections()").await;
+        assert_eq!(broken, Ok(0), "{baseline:?}");
+    }
+}
+
+#[tokio::test]
+async fn upgrade_that_gives_up_names_the_session_of_a_long_transaction() {
+    let (server, mut session) = THIRD.restore().await;
+    let mut report = Session::open(&server.url()).await;
+    report.must("begin; table fencegate.fences").await;
+    let impatient = SCRIPT.replace(
+        "clock_timestamp() + interval '1 min'",
+        "clock_timestamp() + interval '1 s'",
+    );
+    let error = sqlx::raw_sql(sqlx::AssertSqlSafe(impatient))
+        .execute(&mut session.connection)
+        .await;
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains(&format!("session {}", report.pid)), "{error}");
+}
