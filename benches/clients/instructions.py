@@ -1,4 +1,4 @@
-"""Instructions that Postgres executes for a lease. callgrind counts them, so load does not change them."""
+"""Instructions that Postgres executes for a lease or a write. callgrind counts them, whatever the load."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from servers import Servers, as_user, program
 # Postgres plans a prepared statement anew for its first five executions.
 WARM_UPS, REPETITIONS = 10, 20
 PROMPT = b"backend> "
+BULK_ROWS = 2000
 
 
 class CountedServer:
@@ -53,9 +54,11 @@ class CountedServer:
         return round(int(total) // REPETITIONS, -3)
 
 
-def rows(servers: Servers) -> Iterator[str]:
-    """Stops the Postgres of these servers, and uses its data."""
-    server = CountedServer(servers)
+def row(subject: str, peer: str, own: int, other: int) -> str:
+    return f"| {subject} | {peer} | **{other / own:.2f} x** | {own:,} | {other:,} |"
+
+
+def leases(server: CountedServer) -> Iterator[str]:
     server.run(f"prepare plain_acquire(text, int) as {PLAIN_ACQUIRE}")
     server.run(f"prepare plain_release(text, int) as {PLAIN_RELEASE}")
     server.run("prepare acquire(text) as select fencegate.acquire($1, '30 s')")
@@ -83,5 +86,34 @@ def rows(servers: Servers) -> Iterator[str]:
         ("`acquire` and `release`, prepared", lease, plain_lease),
         ("`acquire_many`, not prepared", acquire_many, plain_acquire),
     ]:
-        own, other = server.count(work), server.count(peer)
-        yield f"| {subject} | a plain table of leases | **{other / own:.2f} x** | {own:,} | {other:,} |"
+        yield row(subject, "a plain table of leases", server.count(work), server.count(peer))
+
+
+def updates(server: CountedServer, table: str, protection: str = "") -> tuple[int, int]:
+    """Instructions of an update of one row, and of all rows, in a new table."""
+    server.run(f"create table {table} (id int primary key, owner text, n int) with (fillfactor = 40)")
+    server.run(f"insert into {table} select id, 'writer', 0 from generate_series(0, {BULK_ROWS - 1}) id")
+    if protection:
+        server.run(f"select fencegate.protect('{table}', {protection})")
+    server.run(f"prepare {table}_one(int) as update {table} set n = n + 1 where id = $1")
+    server.run(f"prepare {table}_all as update {table} set n = n + 1")
+    one = server.count(lambda number: server.run(f"execute {table}_one({number})"))
+    return one, server.count(lambda _: server.run(f"execute {table}_all"))
+
+
+def protected_tables(server: CountedServer) -> Iterator[str]:
+    server.run("select set_config('fencegate.token', fencegate.take('writer'), false)")
+    # A session creates each of these settings once, during its first hundred statements.
+    server.run("select set_config('fencegate.rows_' || n, '', false) from generate_series(0, 63) n")
+    plain = updates(server, "unprotected")
+    for argument, value in ("fence", "writer"), ("fence_column", "owner"):
+        protected = updates(server, argument, f"{argument} => '{value}'")
+        for size, own, other in zip(["one row", f"{BULK_ROWS:,} rows"], protected, plain, strict=True):
+            yield row(f"update of {size}, protected by `{argument}`", "a plain table", own, other)
+
+
+def rows(servers: Servers) -> Iterator[str]:
+    """Stops the Postgres of these servers, and uses its data."""
+    server = CountedServer(servers)
+    yield from leases(server)
+    yield from protected_tables(server)

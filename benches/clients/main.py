@@ -15,6 +15,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[1:1] = [str(ROOT / "clients"), str(ROOT / "clients/python")]
 
+import aging  # noqa: E402
 import instructions  # noqa: E402
 import psycopg  # noqa: E402
 import round_trips  # noqa: E402
@@ -75,6 +76,16 @@ def limits(url: str) -> Iterator[str]:
     return (f"| {subject} | {measure(url)} |" for subject, measure in rows.items() if ROWS in subject)
 
 
+def old_databases() -> Iterator[str]:
+    for subject, measure in [
+        (f"a lease during an old snapshot, before and after {aging.CYCLES:,} others", aging.old_snapshot),
+        (f"the held fences among {aging.FENCES:,} old reservations", aging.old_reservations),
+    ]:
+        if ROWS in subject:
+            with Servers() as servers:
+                yield f"| {subject} | {measure(start_postgres(servers, connections=100)['DATABASE_URL'])} |"
+
+
 def print_table(columns: list[str], rows: Iterator[str]) -> None:
     for number, row in enumerate(rows):
         if number == 0:
@@ -110,6 +121,7 @@ def main() -> None:
         columns = ["instructions in the server", "compared with", "speed", "fencegate", "the other"]
         if ROWS in columns[0]:
             print_table(columns, instructions.rows(servers))
+    print_table(["", "median time"], old_databases())
 
 
 if __name__ == "__main__":
