@@ -120,6 +120,20 @@ def keeps_prepared_statements(connection):
     return connection.execute("execute own")
 
 
+def fails_when_it_is_prepared(connection):
+    """That is at the sixth execution."""
+    for _ in range(5):
+        connection.execute("select name from item")
+    connection.commit()
+    with psycopg.connect(URL, autocommit=True) as admin:
+        admin.execute("alter table item rename name to title")
+        with contextlib.suppress(psycopg.errors.UndefinedColumn):
+            connection.execute("select name from item")
+        connection.rollback()
+        admin.execute("alter table item rename title to name")
+    return connection.execute("select name from item")
+
+
 def times_out(connection):
     connection.execute("set statement_timeout = '1s'")
     return connection.execute("select pg_sleep(60)")
@@ -131,6 +145,7 @@ PSYCOPG = {
     "failed preparation": lambda c: [
         outcome(lambda: c.execute("select missing", prepare=True)) for _ in "ab"
     ],
+    "failed automatic preparation": fails_when_it_is_prepared,
     "binary": lambda c: c.execute("select * from item", binary=True),
     "rows as dicts": lambda c: c.cursor(row_factory=psycopg.rows.dict_row).execute("select * from item"),
     "client cursor": lambda c: psycopg.ClientCursor(c).execute("insert into item values (%s)", [5]),

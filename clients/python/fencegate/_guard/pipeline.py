@@ -20,9 +20,6 @@ _ENTER = f"""
     select pg_backend_pid(), set_config('{MARK}', 'on', true), bool_and(fencegate.enter(fence, token))
       from unnest(cast(%s as text[]), cast(%s as text[])) held(fence, token)"""
 
-# Older versions remember a preparation that has failed in a pipeline, until the next rollback.
-_FORGETS_FAILED_PREPARATIONS = tuple(map(int, psycopg.__version__.split(".")[:2])) >= (3, 3)
-
 
 class Pipeline:
     """The round trip of one statement, on a connection that blocks or on an async one."""
@@ -74,8 +71,9 @@ class Pipeline:
         elif self._is_refused():
             await self._call(connection.rollback)
         elif connection.autocommit and status in (TransactionStatus.INTRANS, TransactionStatus.INERROR):
-            # A commit also ends an aborted transaction. After a rollback, psycopg sends `deallocate all`.
-            is_commit = status == TransactionStatus.INTRANS or _FORGETS_FAILED_PREPARATIONS
+            # Some versions of psycopg remember a preparation that has failed in a pipeline, until a rollback
+            # drops all prepared statements. A constraint fails later than that, so a commit can end it.
+            is_commit = status == TransactionStatus.INTRANS or isinstance(self._error, psycopg.IntegrityError)
             try:
                 await self._call(connection.commit if is_commit else connection.rollback)
             finally:
