@@ -8,9 +8,11 @@ import java.util.stream.Stream;
  *
  * @param acquired those of the thread's own blocks. Each guards the thread until it is closed
  * @param inherited those that {@link Lease#wrap} has passed on. They guard the task to its end
+ * @param isUnguarded whether the thread is exempt from the lease of a leader for all threads
  */
-record Context(List<Lease> acquired, List<Lease> inherited) {
-  static final Context EMPTY = new Context(List.of(), List.of());
+record Context(List<Lease> acquired, List<Lease> inherited, boolean isUnguarded) {
+  static final Context EMPTY = new Context(List.of(), List.of(), false);
+  static final Context UNGUARDED = new Context(List.of(), List.of(), true);
 
   private static final ThreadLocal<Context> CURRENT = ThreadLocal.withInitial(() -> EMPTY);
 
@@ -20,7 +22,7 @@ record Context(List<Lease> acquired, List<Lease> inherited) {
     for (Lease lease : context.acquired) {
       if (!lease.guardsItsThread()) {
         List<Lease> open = context.acquired.stream().filter(Lease::guardsItsThread).toList();
-        CURRENT.set(new Context(open, context.inherited));
+        CURRENT.set(new Context(open, context.inherited, context.isUnguarded));
         return CURRENT.get();
       }
     }
@@ -36,10 +38,12 @@ record Context(List<Lease> acquired, List<Lease> inherited) {
 
   /** The grants that guard this thread in the service's database. */
   static List<Grant> grants(LeaseService service) {
-    List<Lease> leases = current().leases();
-    return leases.isEmpty()
+    Context context = current();
+    List<Lease> own = context.leases();
+    List<Lease> leaders = context.isUnguarded ? List.of() : service.leaders().leasesOfAllThreads();
+    return own.isEmpty() && leaders.isEmpty()
         ? List.of()
-        : leases.stream()
+        : Stream.concat(own.stream(), leaders.stream())
             .flatMap(lease -> lease.grants().stream())
             .filter(grant -> grant.service == service)
             .toList();
@@ -57,12 +61,12 @@ record Context(List<Lease> acquired, List<Lease> inherited) {
   }
 
   Context withAcquired(Lease lease) {
-    return new Context(append(acquired, lease), inherited);
+    return new Context(append(acquired, lease), inherited, isUnguarded);
   }
 
   /** Returns the context of a task that runs under this lease and those of this context. */
   Context passOn(Lease lease) {
-    return new Context(List.of(), append(leases(), lease));
+    return new Context(List.of(), append(leases(), lease), isUnguarded);
   }
 
   private static List<Lease> append(List<Lease> leases, Lease last) {

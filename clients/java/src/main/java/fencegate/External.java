@@ -41,7 +41,7 @@ final class External {
               caller.interrupt();
               return null;
             });
-    Context before = Context.replace(Context.EMPTY);
+    Context before = Context.replace(Context.UNGUARDED);
     try {
       return request.call();
     } catch (Exception e) {

@@ -121,7 +121,17 @@ public final class Fencegate implements AutoCloseable {
   /** Like {@link #lead(String, Job)}. */
   public <E extends Exception> void lead(String name, LockOptions options, Job<E> job)
       throws E, InterruptedException {
-    Jobs.lead(service, () -> lock(name, options), job);
+    Jobs.Campaign campaign =
+        () -> {
+          Lease lease = lock(name, options.forOneThread());
+          service.leaders().beginTerm(lease, options.guardsAllThreads());
+          return lease;
+        };
+    try {
+      Jobs.lead(service, campaign, job);
+    } finally {
+      service.leaders().resign();
+    }
   }
 
   /**
@@ -161,7 +171,7 @@ public final class Fencegate implements AutoCloseable {
 
   /** Runs the work without the thread's leases. A transaction that has one keeps it. */
   public static <T> T unguarded(Supplier<T> work) {
-    Context before = Context.replace(Context.EMPTY);
+    Context before = Context.replace(Context.UNGUARDED);
     try {
       return work.get();
     } finally {

@@ -10,6 +10,7 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.BooleanSupplier;
 
 /**
  * The ownership of one fence, from the token's grant to its release. A {@link Lease} is a block of
@@ -210,33 +211,34 @@ final class Grant {
 
   /** With {@code mayBeOpen}, the release leaves it to Postgres to find the transaction's end. */
   void removeTransaction(Object transaction, boolean mayBeOpen) {
-    lock.lock();
     try {
-      Thread thread = transactions.remove(transaction);
-      if (thread != null) {
-        unseenWriter = mayBeOpen ? thread : unseenWriter;
-        releaseIfUnused(false);
-      }
+      releaseAfter(
+          () -> {
+            Thread thread = transactions.remove(transaction);
+            if (thread != null && mayBeOpen) {
+              unseenWriter = thread;
+            }
+            return thread != null;
+          },
+          false);
     } catch (FencegateException e) {
       Errors.warnOfFailedRelease(token, e);
-    } finally {
-      lock.unlock();
     }
   }
 
   /** Whether its block has ended, and a transaction of this thread keeps it. */
   boolean isKeptByThisThread() {
     Thread thread = Thread.currentThread();
-    return state.get() == State.HELD
-        && !isInBlock
-        && (unseenWriter == thread || transactions.containsValue(thread));
+    return !isInBlock && (unseenWriter == thread || transactions.containsValue(thread));
   }
 
   /** Begins another block, if this thread's transaction keeps the grant. */
   boolean resume() {
     lock.lock();
     try {
-      if (!isKeptByThisThread() || kind != Kind.OUTER && !renew()) {
+      // Only under the lock: the state changes for a moment during a release that Postgres refuses.
+      boolean isKept = state.get() == State.HELD && isKeptByThisThread();
+      if (!isKept || kind != Kind.OUTER && !renew()) {
         return false;
       }
       leases++;
@@ -261,37 +263,41 @@ final class Grant {
    *     again
    */
   void endLease(boolean isOutage) {
-    lock.lock();
-    try {
-      if (--leases == 0) {
-        // Also if a transaction is open: one that the program has forgotten must not keep the lock.
-        service.stopRenewing(this);
-        releaseIfUnused(isOutage);
-      }
-    } finally {
-      lock.unlock();
-    }
+    releaseAfter(
+        () -> {
+          if (--leases == 0) {
+            // Also if a transaction is open: a forgotten one must not keep the lock.
+            service.stopRenewing(this);
+          }
+          return true;
+        },
+        isOutage);
   }
 
   private boolean isInUse() {
     return leases > 0 || !transactions.isEmpty();
   }
 
-  private void releaseIfUnused(boolean isOutage) {
-    if (isInUse()) {
-      return;
-    }
+  /** If the action has removed the last user, releases the fence, and then the external locks. */
+  private void releaseAfter(BooleanSupplier removeUser, boolean isOutage) {
+    List<OutsideLock> held = List.of();
+    lock.lock();
     try {
-      if (isOutage || !sendRelease(unseenWriter == null)) {
-        service.releaseLater(this);
+      if (removeUser.getAsBoolean() && !isInUse()) {
+        held = List.copyOf(outsideLocks);
+        outsideLocks.clear();
+        if (isOutage || !sendRelease(unseenWriter == null)) {
+          service.releaseLater(this);
+        }
       }
     } catch (NoAnswerException e) {
       service.releaseLater(this);
       throw e;
     } finally {
-      List<OutsideLock> held = List.copyOf(outsideLocks);
-      outsideLocks.clear();
-      held.forEach(outsideLock -> External.release(outsideLock, release == Release.REPLACED));
+      boolean isReplaced = release == Release.REPLACED;
+      // An external lock may need a pooled connection, whose borrowers wait for this lock.
+      lock.unlock();
+      held.forEach(outsideLock -> External.release(outsideLock, isReplaced));
     }
   }
 

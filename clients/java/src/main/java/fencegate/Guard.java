@@ -120,6 +120,9 @@ final class Guard {
     user = Thread.currentThread();
     isBetweenTransactions = false;
     if (!isActive()) {
+      if (!hasLease()) {
+        service.leaders().noteStatementWithoutLease();
+      }
       return call.run();
     }
     join(Context.grants(service));

@@ -170,14 +170,22 @@ final class JdbcProxy implements InvocationHandler {
   private Object execute(Object argument, Call<Object> call) throws SQLException {
     String sql = argument instanceof String given ? given : text;
     List<String> texts = sql == null ? StatementText.UNKNOWN : List.of(sql);
-    if (!(target instanceof Statement statement && guard.isActive() && guard.isAutocommit())) {
+    if (!(target instanceof Statement statement
+        && guard.isActive()
+        && guard.isAutocommit()
+        && statement.getFetchSize() > 0)) {
       return guard.execute(texts, Mode.REPEATABLE, call);
     }
     // The guard's commit would close a cursor. In autocommit, the driver uses none either.
     int fetchSize = statement.getFetchSize();
     statement.setFetchSize(0);
     try {
-      return guard.execute(texts, Mode.REPEATABLE, call);
+      Object result = guard.execute(texts, Mode.REPEATABLE, call);
+      ResultSet rows = statement.getResultSet();
+      if (rows != null) {
+        rows.setFetchSize(fetchSize);
+      }
+      return result;
     } finally {
       if (!statement.isClosed()) {
         statement.setFetchSize(fetchSize);

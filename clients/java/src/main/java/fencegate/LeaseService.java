@@ -18,6 +18,8 @@ interface LeaseService {
     IN_USE
   }
 
+  Leaders leaders();
+
   void startRenewing(Grant grant);
 
   void stopRenewing(Grant grant);

@@ -13,7 +13,7 @@ public final class LockOptions {
   private static final Duration MAX_TTL = Duration.ofDays(1);
   private static final int MAX_LIMIT = 1000;
   private static final LockOptions DEFAULTS =
-      new LockOptions(Duration.ofSeconds(30), FOREVER, FOREVER, null, 0);
+      new LockOptions(Duration.ofSeconds(30), FOREVER, FOREVER, null, 0, false);
 
   private final Duration ttl;
   private final Duration wait;
@@ -23,12 +23,21 @@ public final class LockOptions {
   /** Zero for a lock without slots. */
   private final int limit;
 
-  private LockOptions(Duration ttl, Duration wait, Duration maxHold, String label, int limit) {
+  private final boolean guardsAllThreads;
+
+  private LockOptions(
+      Duration ttl,
+      Duration wait,
+      Duration maxHold,
+      String label,
+      int limit,
+      boolean guardsAllThreads) {
     this.ttl = ttl;
     this.wait = wait;
     this.maxHold = maxHold;
     this.label = label;
     this.limit = limit;
+    this.guardsAllThreads = guardsAllThreads;
   }
 
   /** One holder, a ttl of 30 seconds, and no limit on waiting or holding. */
@@ -41,34 +50,53 @@ public final class LockOptions {
     require(
         ttl.compareTo(MIN_TTL) >= 0 && ttl.compareTo(MAX_TTL) <= 0,
         "ttl is from 100 ms to one day, not " + ttl);
-    return new LockOptions(ttl, wait, maxHold, label, limit);
+    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads);
   }
 
   /** For how long the caller waits for the lock. With zero it asks once. */
   public LockOptions withWait(Duration wait) {
     require(!wait.isNegative(), "wait is zero or more, not " + wait);
-    return new LockOptions(ttl, wait, maxHold, label, limit);
+    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads);
   }
 
   /** After this time the lease is not renewed any more, so a job that hangs frees the lock. */
   public LockOptions withMaxHold(Duration maxHold) {
     require(maxHold.compareTo(Duration.ZERO) > 0, "maxHold is more than zero, not " + maxHold);
-    return new LockOptions(ttl, wait, maxHold, label, limit);
+    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads);
   }
 
   /** What other clients see of the holder. The default names program, host and process. */
   public LockOptions withLabel(String label) {
-    return new LockOptions(ttl, wait, maxHold, Objects.requireNonNull(label, "label"), limit);
+    return new LockOptions(
+        ttl, wait, maxHold, Objects.requireNonNull(label, "label"), limit, guardsAllThreads);
   }
 
   /** Lets this many clients hold the lock. Each gets a slot, which is a fence of its own. */
   public LockOptions withLimit(int limit) {
     require(limit >= 1 && limit <= MAX_LIMIT, "limit is from 1 to " + MAX_LIMIT + ", not " + limit);
-    return new LockOptions(ttl, wait, maxHold, label, limit);
+    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads);
+  }
+
+  /**
+   * Has the lease of {@code lead} guard all threads of the process, such as those of a scheduler
+   * that the leader starts. After a loss, their statements are refused until the process leads
+   * again.
+   */
+  public LockOptions withAllThreads() {
+    return new LockOptions(ttl, wait, maxHold, label, limit, true);
+  }
+
+  LockOptions forOneThread() {
+    return new LockOptions(ttl, wait, maxHold, label, limit, false);
+  }
+
+  boolean guardsAllThreads() {
+    return guardsAllThreads;
   }
 
   /** The period of {@code once} may be null. */
   Acquisition.Terms terms(Duration once) {
+    require(!guardsAllThreads, "withAllThreads is for lead: pass other leases on with lease.wrap");
     return new Acquisition.Terms(
         ttl, wait, maxHold, label == null ? DefaultLabel.TEXT : label, limit, once);
   }

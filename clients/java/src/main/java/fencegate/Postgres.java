@@ -31,6 +31,7 @@ final class Postgres implements LeaseService {
   private final Renewer renewer;
   private final Releaser releaser = new Releaser();
   private final Refusals refusals;
+  private final Leaders leaders = new Leaders();
 
   /** The newest grant of each fence, until its release has got a response. */
   private final Map<String, Grant> held = new ConcurrentHashMap<>();
@@ -99,6 +100,11 @@ final class Postgres implements LeaseService {
                 .formatted(lease.name()));
       }
     }
+  }
+
+  @Override
+  public Leaders leaders() {
+    return leaders;
   }
 
   @Override

@@ -1,5 +1,6 @@
 package fencegate;
 
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 
@@ -16,7 +17,11 @@ import java.util.List;
 import java.util.Objects;
 import java.util.UUID;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.FutureTask;
+import java.util.logging.Level;
+import java.util.logging.Logger;
+import org.junit.jupiter.api.function.Executable;
 
 /** The servers that tools/test-java has started, and what an operator does with them. */
 public final class Fixtures {
@@ -124,6 +129,20 @@ public final class Fixtures {
     var task = new FutureTask<>(work);
     Threads.start("test", task);
     return task;
+  }
+
+  /** Returns the warnings that the client logs during the work. */
+  public static List<String> warningsOf(Executable work) {
+    var warnings = new CopyOnWriteArrayList<String>();
+    Logger log = Logger.getLogger("fencegate");
+    log.setLevel(Level.WARNING);
+    log.setFilter(record -> !warnings.add(record.getMessage()));
+    try {
+      assertDoesNotThrow(work);
+    } finally {
+      log.setFilter(null);
+    }
+    return warnings;
   }
 
   /** Returns the loss that has caused the error, or null. */

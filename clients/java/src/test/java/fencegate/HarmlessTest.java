@@ -78,7 +78,7 @@ class HarmlessTest {
         c -> {
           Statement query = c.createStatement();
           query.setFetchSize(1000);
-          return List.of(results(query, MANY), query.getFetchSize());
+          return List.of(results(query, MANY), query.executeQuery("select 1").getFetchSize());
         });
     PROGRAMS.put(
         "generated keys",

@@ -8,7 +8,10 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.IntConsumer;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -121,5 +124,70 @@ class JobsTest {
                     execute(unguarded, "select pg_terminate_backend(pg_backend_pid())");
                   }
                 }));
+  }
+
+  @Test
+  void leaderGuardsAllThreadsAlsoBetweenItsTerms() throws Exception {
+    String table = invoices();
+    var jdbc = new JdbcTemplate(source);
+    IntConsumer pay = id -> jdbc.update("update " + table + " set paid = true where id = ?", id);
+    var terms = new Semaphore(0);
+    var ends = new Semaphore(0);
+    var leader =
+        inThread(
+            () -> {
+              LOCKS.lead(
+                  fence,
+                  LockOptions.defaults().withAllThreads(),
+                  lease -> {
+                    terms.release();
+                    try {
+                      Thread.sleep(Long.MAX_VALUE);
+                    } finally {
+                      ends.release();
+                    }
+                  });
+              return null;
+            });
+    try {
+      terms.acquire();
+      pay.accept(1);
+      Object rival = sql("select fencegate.take('%s')", fence);
+      assertThrows(LeaseLostException.class, () -> pay.accept(2));
+      ends.acquire();
+      assertThrows(LeaseLostException.class, () -> pay.accept(3));
+      Fencegate.unguarded(() -> pay.accept(4));
+      sql("select fencegate.release('%s', '%s')", fence, rival);
+      terms.acquire();
+      pay.accept(5);
+    } finally {
+      leader.cancel(true);
+      eventually(() -> Context.grants(LOCKS.service).isEmpty());
+    }
+    assertEquals(List.of(1, 4, 5), paid(table));
+    assertThrows(
+        IllegalArgumentException.class,
+        () -> LOCKS.lock(fence, LockOptions.defaults().withAllThreads()));
+  }
+
+  @Test
+  void leaderIsWarnedOfAThreadWithoutItsLease() {
+    try (var locks = new Fencegate(URL)) {
+      Runnable query = () -> new JdbcTemplate(locks.guard(pool)).execute("select 1");
+      for (int expected : List.of(0, 1)) {
+        Runnable task = expected == 0 ? () -> Fencegate.unguarded(query) : query;
+        List<String> warnings =
+            warningsOf(
+                () ->
+                    locks.lead(
+                        fence,
+                        lease -> {
+                          query.run();
+                          CompletableFuture.runAsync(task).thenRunAsync(task).get();
+                        }));
+        assertEquals(
+            expected, warnings.stream().filter(text -> text.contains("withAllThreads")).count());
+      }
+    }
   }
 }

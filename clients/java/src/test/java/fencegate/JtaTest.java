@@ -89,6 +89,12 @@ class JtaTest {
     connect(provider);
     manager.begin();
     for (int id : List.of(1, 2)) {
+      if (id == 2) {
+        // The background release waits for this transaction.
+        eventually(
+            () ->
+                sql("select 1 from pg_locks where locktype = 'advisory' and not granted") != null);
+      }
       try (var lease =
           LOCKS
               .tryLock(fence, LockOptions.defaults().withTtl(Duration.ofMinutes(10)))

@@ -13,6 +13,7 @@ import org.springframework.core.env.Environment;
 import org.springframework.jdbc.datasource.AbstractDataSource;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.SimpleDriverDataSource;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.util.ClassUtils;
 
 /**
@@ -63,7 +64,9 @@ final class DirectDataSource extends AbstractDataSource {
     String url = settings.getProperty("fencegate.datasource.url");
     var properties = new Properties();
     properties.putAll(DEFAULTS);
-    if (HAS_HIKARI && origin.isWrapperFor(HikariDataSource.class)) {
+    // A routing data source would unwrap to the pool of whichever thread connects.
+    boolean isRouting = origin instanceof AbstractRoutingDataSource;
+    if (HAS_HIKARI && !isRouting && origin.isWrapperFor(HikariDataSource.class)) {
       HikariDataSource hikari = origin.unwrap(HikariDataSource.class);
       if (url == null && hikari.getDataSource() != null) {
         return hikari.getDataSource();

@@ -1,9 +1,12 @@
 package fencegate.spring;
 
 import fencegate.Fencegate;
+import fencegate.Lease;
 import fencegate.shedlock.FencedLockProvider;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.atomic.AtomicBoolean;
 import javax.sql.DataSource;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
@@ -20,6 +23,8 @@ import org.springframework.boot.task.SimpleAsyncTaskExecutorCustomizer;
 import org.springframework.boot.task.ThreadPoolTaskExecutorCustomizer;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.core.Ordered;
+import org.springframework.core.annotation.Order;
 import org.springframework.core.env.Environment;
 import org.springframework.core.task.TaskDecorator;
 import org.springframework.core.task.support.CompositeTaskDecorator;
@@ -61,25 +66,53 @@ public final class FencegateAutoConfiguration {
     }
   }
 
-  /** A bean of the type TaskDecorator would make Boot 3 drop the application's own one. */
   @Configuration(proxyBeanMethods = false)
-  @ConditionalOnProperty("fencegate.async")
+  @ConditionalOnClass(name = "org.springframework.boot.task.ThreadPoolTaskExecutorCustomizer")
   static class Async {
     @Bean
-    ThreadPoolTaskExecutorCustomizer fencegateThreadPool(ObjectProvider<TaskDecorator> others) {
-      return executor -> executor.setTaskDecorator(withLeases(others));
+    @Order(Ordered.HIGHEST_PRECEDENCE)
+    ThreadPoolTaskExecutorCustomizer fencegateThreadPool(
+        ObjectProvider<TaskDecorator> others, Environment settings) {
+      return executor -> decorator(others, settings).ifPresent(executor::setTaskDecorator);
     }
 
     @Bean
+    @Order(Ordered.HIGHEST_PRECEDENCE)
     SimpleAsyncTaskExecutorCustomizer fencegateVirtualThreads(
-        ObjectProvider<TaskDecorator> others) {
-      return executor -> executor.setTaskDecorator(withLeases(others));
+        ObjectProvider<TaskDecorator> others, Environment settings) {
+      return executor -> decorator(others, settings).ifPresent(executor::setTaskDecorator);
     }
 
-    private static TaskDecorator withLeases(ObjectProvider<TaskDecorator> others) {
+    /** It is no bean, because Boot 3 drops all decorators if there are several. */
+    private static Optional<TaskDecorator> decorator(
+        ObjectProvider<TaskDecorator> others, Environment settings) {
       List<TaskDecorator> all = new ArrayList<>(others.orderedStream().toList());
-      all.add(new LeaseTaskDecorator());
-      return new CompositeTaskDecorator(all);
+      Boolean passesLeases = settings.getProperty("fencegate.async", Boolean.class);
+      if (Boolean.TRUE.equals(passesLeases)) {
+        all.add(new LeaseTaskDecorator());
+      } else if (passesLeases == null && all.size() <= 1) {
+        all.add(warningOnce());
+      } else {
+        return Optional.empty();
+      }
+      return Optional.of(new CompositeTaskDecorator(all));
+    }
+
+    private static TaskDecorator warningOnce() {
+      var hasWarned = new AtomicBoolean();
+      return task -> {
+        Optional<Lease> lease = Lease.current();
+        if (lease.isPresent() && !hasWarned.getAndSet(true)) {
+          System.getLogger("fencegate")
+              .log(
+                  System.Logger.Level.WARNING,
+                  "a task of the lock \""
+                      + lease.get().name()
+                      + "\" runs in another thread, and is not guarded: set fencegate.async to"
+                      + " true, or to false if that is intended");
+        }
+        return task;
+      };
     }
   }
 

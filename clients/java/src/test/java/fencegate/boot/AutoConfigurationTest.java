@@ -34,6 +34,7 @@ import org.springframework.context.annotation.Primary;
 import org.springframework.context.support.GenericApplicationContext;
 import org.springframework.core.task.TaskDecorator;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.lookup.IsolationLevelDataSourceRouter;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.scheduling.annotation.EnableAsync;
 
@@ -192,6 +193,29 @@ class AutoConfigurationTest {
     }
   }
 
+  static class Routing {
+    @Bean
+    DataSource routing() {
+      var source = new IsolationLevelDataSourceRouter();
+      source.setTargetDataSources(Map.of());
+      source.setDefaultTargetDataSource(pool(URL, 1));
+      return source;
+    }
+  }
+
+  @Test
+  void routingDataSourceNeedsTheUrl() throws Exception {
+    try (var application = application(Routing.class).run()) {
+      var error =
+          assertThrows(
+              RuntimeException.class, () -> application.getBean(Fencegate.class).lock(fence));
+      assertTrue(error.getMessage().contains("fencegate.datasource.url"), error.getMessage());
+    }
+    try (var application = application(Routing.class).run("--fencegate.datasource.url=" + URL)) {
+      assertGuards(application);
+    }
+  }
+
   static class OwnClient {
     @Bean
     Fencegate locks() {
@@ -223,7 +247,7 @@ class AutoConfigurationTest {
   @EnableSchedulerLock(defaultLockAtMostFor = "1m")
   @Import(Jobs.class)
   static class KeepAlive {
-    static final AtomicInteger DECORATED = new AtomicInteger();
+    final AtomicInteger decorated = new AtomicInteger();
 
     @Bean
     JdbcTemplateLockProvider table(DataSource source) {
@@ -239,7 +263,7 @@ class AutoConfigurationTest {
     @Bean
     TaskDecorator counting() {
       return task -> {
-        DECORATED.incrementAndGet();
+        decorated.incrementAndGet();
         return task;
       };
     }
@@ -255,7 +279,21 @@ class AutoConfigurationTest {
       assertEquals("Lease[" + fence + ".report 1]", lease.toString());
       assertFalse(isHeld(lease.name()));
       assertTrue(jobs.inAnotherThread(Lease::current).join().isEmpty());
-      assertEquals(2, KeepAlive.DECORATED.get());
+      assertEquals(2, application.getBean(KeepAlive.class).decorated.get());
+    }
+  }
+
+  @Test
+  void asyncWithoutThePropertyHasNoLeaseAndWarns() {
+    try (var application = application(KeepAlive.class).run()) {
+      Jobs jobs = application.getBean(Jobs.class);
+      List<String> warnings =
+          warningsOf(
+              () ->
+                  assertTrue(
+                      jobs.locked(() -> jobs.inAnotherThread(Lease::current).join()).isEmpty()));
+      assertTrue(warnings.toString().contains("fencegate.async"), warnings.toString());
+      assertEquals(1, application.getBean(KeepAlive.class).decorated.get());
     }
   }
 }
