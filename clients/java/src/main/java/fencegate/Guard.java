@@ -375,7 +375,7 @@ final class Guard {
     try {
       return call.run();
     } catch (SQLException e) {
-      if (grants.isEmpty() || !connection.isClosed()) {
+      if (refusal == null || !connection.isClosed()) {
         throw e;
       }
       return null;

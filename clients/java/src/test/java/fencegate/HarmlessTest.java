@@ -31,7 +31,10 @@ import org.postgresql.ds.PGSimpleDataSource;
 @SuppressWarnings("try") // A lease guards its block without being named in it.
 class HarmlessTest {
   private static final String TABLE =
-      "drop table if exists harmless; create table harmless (id int primary key, other int unique deferrable initially deferred); insert into harmless values (1), (2)";
+      """
+      drop table if exists harmless;
+      create table harmless (id int primary key, other int unique deferrable initially deferred);
+      insert into harmless values (1), (2)""";
   private static final String MANY = "select n from generate_series(1, 200000) n";
 
   private interface Program {
@@ -93,6 +96,21 @@ class HarmlessTest {
           Statement query = c.createStatement();
           query.setQueryTimeout(1);
           return results(query, "insert into harmless select 3 from pg_sleep(60)");
+        });
+    PROGRAMS.put(
+        "a rollback of a transaction whose session has ended",
+        c -> {
+          c.setAutoCommit(false);
+          execute(c, "delete from harmless");
+          sql(
+              "select pg_terminate_backend(%d, 60000)",
+              c.unwrap(PGConnection.class).getBackendPID());
+          try {
+            c.rollback();
+            return "rolled back";
+          } catch (SQLException e) {
+            return "failed";
+          }
         });
     PROGRAMS.put("a copy", c -> copy(c, "3\n4\n"));
     PROGRAMS.put("a copy that fails", c -> copy(c, "3\n1\n"));
@@ -163,7 +181,7 @@ class HarmlessTest {
     try (Connection connection = traced.getConnection()) {
       connection.setAutoCommit(autocommit);
       seen.add(outcome(program, connection));
-      seen.add(connection.getAutoCommit());
+      seen.add(outcome(Connection::getAutoCommit, connection));
       seen.add(
           outcome(
               c -> results(c.createStatement(), "insert into harmless values (0)"), connection));

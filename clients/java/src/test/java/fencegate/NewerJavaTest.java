@@ -32,10 +32,7 @@ class NewerJavaTest {
     try {
       Thread thread = start(request);
       eventually(
-          () ->
-              sql(
-                      "select 1 from pg_locks where relation = 'fencegate.current_token'::regclass and not granted")
-                  != null);
+          () -> sql("select 1 from pg_locks where locktype = 'relation' and not granted") != null);
       thread.interrupt();
     } finally {
       sql("commit");

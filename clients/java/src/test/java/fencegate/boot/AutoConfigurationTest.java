@@ -57,7 +57,9 @@ class AutoConfigurationTest {
   @BeforeAll
   static void createTable() throws Exception {
     sql(
-        "create table if not exists shedlock (name text primary key, lock_until timestamp, locked_at timestamp, locked_by text)");
+        """
+        create table if not exists shedlock (name text primary key, lock_until timestamp,
+                                             locked_at timestamp, locked_by text)""");
   }
 
   private static SpringApplicationBuilder application(Class<?>... parts) {
