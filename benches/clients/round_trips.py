@@ -32,6 +32,7 @@ COLUMNS = [
 # For each language, the command of its worker, from the root of the repository, and its drivers.
 WORKERS: dict[str, tuple[list[str], list[str]]] = {
     "Python": ([sys.executable, "benches/clients/round_trips_worker.py"], ["psycopg", "psycopg2", "asyncpg"]),
+    "Node.js": (["node", "benches/clients/round-trips.mjs"], ["pg"]),
     "Java": (["java", "@clients/java/target/round-trips"], ["pgjdbc"]),
 }
 ORDERS = ("statement", "transaction")
