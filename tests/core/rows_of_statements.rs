@@ -202,6 +202,23 @@ async fn detached_partition_stays_protected() {
     }
 }
 
+/// Inserts are free, so only a trigger of the table above them sees the row's new fence.
+#[tokio::test]
+async fn row_that_moves_within_a_detached_partition_needs_both_tokens() {
+    let mut table = with(
+        "create table live (id int, fence text) partition by list (id);
+         create table t partition of live default partition by list (fence);
+         create table t_f partition of t for values in ('f'); create table t_g partition of t default;
+         insert into t values (1, 'f');
+         select fencegate.protect('live', fence_column => 'fence', operations => 'update, delete');
+         alter table live detach partition t",
+    )
+    .await;
+    table.needs_f("update t set id = 2").await;
+    let moved = table.under_f("read committed", "update t set fence = 'g'").await;
+    assert_eq!(moved, Err("ZF001".into()));
+}
+
 /// Their rows are in no transition table.
 #[tokio::test]
 async fn foreign_partitions_are_protected() {

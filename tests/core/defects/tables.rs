@@ -23,8 +23,10 @@ defects! {
     "new column takes the place of the fence column" check_row: "watched <> '' or" => "",
         "rows_of_statements::column_that_has_taken_the_name_of_the_fence_column_lets_no_row_in"
         fails "left: Ok(0)";
-    "detached partition lets rows move" wanted_triggers: "'p' and fence is null" => "'p' and part.level = 0 and fence is null",
-        "generated_writes::changed_rows_needed_their_tokens_and_holders_are_never_refused" fails "it wrote rows of";
+    "detached partition lets rows move" wanted_triggers:
+        "'p' and fence is null" => "'p' and part.level = 0 and fence is null",
+        "rows_of_statements::row_that_moves_within_a_detached_partition_needs_both_tokens"
+        fails "moved .. left: Ok(())";
     "row can move to another fence" check_row: "if after <> before and" => "if false and",
         "protected_tables::column_names_the_fence_of_each_row" fails "where id = 2 left: Ok(())";
     "disabled trigger goes unnoticed" broken_protections: "and t.tgenabled <> 'A'" => "and false",
