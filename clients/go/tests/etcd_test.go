@@ -115,3 +115,17 @@ func TestLateTakeChangesNothing(t *testing.T) {
 	expect(t, f.locks.Take(t.Context(), f.name, confirm, f.write), fencegate.ErrLeaseLost)
 	equal(t, f.written(), 0)
 }
+
+// Its own lock service is often what a former holder cannot reach.
+func TestFormerHolderIsRefusedWithoutAConfirmation(t *testing.T) {
+	f, confirmations := parallel(t), 0
+	confirm := func(context.Context) (int64, error) {
+		confirmations++
+		return 0, nil
+	}
+	expect(t, f.locks.Take(t.Context(), f.name, confirm, func(ctx context.Context) error {
+		f.lose()
+		return f.write(ctx)
+	}), fencegate.ErrLeaseLost)
+	equal(t, confirmations, 1)
+}

@@ -241,3 +241,36 @@ func TestConnectorOfAPoolRunsItsHooksAndHidesTheToken(t *testing.T) {
 		return nil
 	}), nil)
 }
+
+func TestErrorOfPqDoesNotQuoteTheToken(t *testing.T) {
+	f := parallel(t)
+	f.newDatabase() // It has no schema fencegate.
+	f.db = sql.OpenDB(f.locks.Guard(pqConnector(strings.Replace(directURL, "/postgres?", "/"+f.name+"?", 1))))
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		failure := pq.As(f.write(ctx))
+		equal(t, failure.SQLState(), "3F000")
+		token := fmt.Sprintf("%x", fencegate.FromContext(ctx).Token())
+		equal(t, strings.Contains(failure.ErrorWithDetail(), token), false)
+		return nil
+	}), nil)
+}
+
+func TestTakeoverWhileAResultIsStreamedCommitsNothing(t *testing.T) {
+	f := parallel(t)
+	pool, text := guardedPool(t, f), f.sql(queries["large"])
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		sqlRows := must(f.db.QueryContext(ctx, text))
+		pgxRows := must(pool.Query(ctx, text, pgx.QueryExecModeExec))
+		// A server that is blocked in sending may take longer to end than one call waits.
+		eventually(t, "the takeover", func() bool {
+			return only(admin.Exec("select fencegate.force_release($1)", f.name)) == nil
+		})
+		for sqlRows.Next() {
+		}
+		for pgxRows.Next() {
+		}
+		equal(t, sqlRows.Err() != nil && pgxRows.Err() != nil, true)
+		return nil
+	}, fencegate.TTL(10*conditionTimeout)), fencegate.ErrLeaseLost)
+	equal(t, f.written(), 0)
+}

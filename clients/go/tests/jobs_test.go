@@ -76,7 +76,7 @@ func TestLeaderComesBackAfterAnOutageInWhichItsReleaseFailed(t *testing.T) {
 	n, runs := &network{}, 0
 	f := newFixture(t, n.pgx(directURL))
 	f.locks.Logger = slog.New(slog.NewTextHandler(onWrite(func(line string) {
-		if strings.Contains(line, "campaigning") && runs == 1 && n.isDown {
+		if strings.Contains(line, "campaigning") && runs == 1 {
 			n.setDown(false)
 		}
 	}), nil))

@@ -164,10 +164,30 @@ func (j judge) runTexts(exec execFunc, transact func(context.Context, func(execF
 	}
 }
 
+// hidingConnector hides the driver's type, as the wrapper of a tracer does.
+type hidingConnector struct{ driver.Connector }
+
+func (c hidingConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	type standard interface {
+		driver.Conn
+		driver.ConnBeginTx
+		driver.ConnPrepareContext
+		driver.ExecerContext
+		driver.QueryerContext
+		driver.SessionResetter
+	}
+	conn, err := c.Connector.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return struct{ standard }{conn.(standard)}, nil
+}
+
 func TestWaysToWriteWithDatabaseSQL(t *testing.T) {
 	for name, connector := range map[string]driver.Connector{
 		"pgx":           pgxConnector(directURL),
 		"pgx,PgBouncer": pgxConnector(poolerURL + "&default_query_exec_mode=exec"),
+		"pgx,wrapped":   hidingConnector{pgxConnector(directURL)},
 		"pq":            pqConnector(directURL),
 		"pq,PgBouncer":  pqConnector(poolerURL + "&binary_parameters=yes"),
 	} {
