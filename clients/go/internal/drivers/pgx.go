@@ -14,6 +14,8 @@ import (
 type Pgx struct {
 	conn reflect.Value
 	pgConn
+	// The method StartPipeline of pgConn.
+	start reflect.Value
 }
 
 // pgConn is a *pgconn.PgConn.
@@ -53,11 +55,11 @@ func AsPgx(value any) *Pgx {
 	if !ok {
 		return nil
 	}
-	start, ok := reflect.TypeOf(low).MethodByName("StartPipeline")
-	if !ok || !start.Type.Out(0).Implements(reflect.TypeFor[pipeline]()) {
+	start := reflect.ValueOf(low).MethodByName("StartPipeline")
+	if !start.IsValid() || !start.Type().Out(0).Implements(reflect.TypeFor[pipeline]()) {
 		return nil
 	}
-	return &Pgx{conn, low}
+	return &Pgx{conn, low, start}
 }
 
 // get returns the result of a method without parameters, or nil if it is no such method.
@@ -91,7 +93,7 @@ func (c *Pgx) BeginAndQuery(ctx context.Context, sql string, args ...string) ([]
 }
 
 func (c *Pgx) startPipeline(ctx context.Context) pipeline {
-	return call(reflect.ValueOf(c.pgConn).MethodByName("StartPipeline"), ctx)[0].Interface().(pipeline)
+	return call(c.start, ctx)[0].Interface().(pipeline)
 }
 
 // finish adds the last query to a pipeline, sends it, and returns the last row.

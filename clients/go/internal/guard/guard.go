@@ -295,8 +295,9 @@ type queryFunc func(ctx context.Context, sql string, args ...string) ([]string, 
 // admit enters the fences, and returns the id of the server process. It begins with `try_enter`, because a
 // refusal would abort the transaction. After a restart of Postgres, a renewal is the remedy.
 func (g *Guard) admit(ctx context.Context, leases []*lease.Lease, query queryFunc) (pid string, _ error) {
-	tryEnter, args := Tokens(leases).Call("try_enter")
-	row, err := query(ctx, "select ("+tryEnter+"), pg_backend_pid()::text", args...)
+	tokens := Tokens(leases)
+	sql := "select " + tokens.Expression("try_enter") + ", pg_backend_pid()::text"
+	row, err := query(ctx, sql, tokens.Lists()...)
 	if err != nil {
 		return "", err
 	} else if row[0] == "true" {

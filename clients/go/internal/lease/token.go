@@ -97,5 +97,14 @@ func (t Tokens) Query(condition string) (sql string, args []string) {
 
 // Call is [Tokens.Query] for a function of the schema fencegate that takes a fence and its token.
 func (t Tokens) Call(function string) (sql string, args []string) {
-	return t.Query("fencegate." + function + "(fence, token)")
+	return "select " + t.Expression(function), t.Lists()
+}
+
+// Expression is the column of [Tokens.Call]. For one token it has no subquery, which is slow to plan.
+func (t Tokens) Expression(function string) string {
+	if len(t) == 1 {
+		return "(fencegate." + function + "($1::text, $2::text))::text"
+	}
+	sql, _ := t.Query("fencegate." + function + "(fence, token)")
+	return "(" + sql + ")"
 }
