@@ -19,8 +19,9 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 )
 
+// None is null: pgx tries its types in a random order to scan a null into a destination that does not fit.
 var values = []string{
-	"array[1, 2]", "array['a', null]", "'{}'::text[]", "null::int[]", "int4range(1, 5)", `'{"a": 1}'::jsonb`,
+	"array[1, 2]", "array['a', null]", "'{}'::text[]", "int4range(1, 5)", `'{"a": 1}'::jsonb`,
 	"'[1]'::json", "'127.0.0.1'::inet", "7", "1.5::numeric", "''", "'\\x00ff'::bytea", "true",
 	"'2020-01-02'::timestamp", "'{0/1}'::pg_lsn[]",
 }
@@ -72,7 +73,12 @@ func TestScansAreThoseOfPgx(t *testing.T) {
 				}
 			}
 		}
-		return guarded.QueryRowContext(ctx, "select array[1, 2]").Scan(new([]int64))
+		full, null := []int64{}, []int64{7}
+		err := guarded.QueryRowContext(ctx, "select array[1, 2], null::int[]").Scan(&full, &null)
+		if len(full) != 2 || null != nil {
+			t.Errorf("got %v and %v", full, null)
+		}
+		return err
 	})
 	if err != nil {
 		t.Fatal(err)
