@@ -34,6 +34,7 @@ WORKERS: dict[str, tuple[list[str], list[str]]] = {
     "Python": ([sys.executable, "benches/clients/round_trips_worker.py"], ["psycopg", "psycopg2", "asyncpg"]),
     "Node.js": (["node", "benches/clients/round-trips.mjs"], ["pg"]),
     "Java": (["java", "@clients/java/target/round-trips"], ["pgjdbc"]),
+    "Go": (["go", "-C", "clients/go/tests", "run", "./roundtrips"], ["pgx", "database/sql", "lib/pq"]),
 }
 ORDERS = ("statement", "transaction")
 # Drivers prepare a statement after its first executions.
