@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 16;
+    revision constant int := 17;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -538,6 +538,11 @@ create statistics fencegate.current_token_reserved
 drop index fencegate.current_token_in_use;
 analyze fencegate.current_token;
 $file$)
+,(20261228000100, 'store inserted keys',
+  'd3398053f61772a41e336bb9d1a5326cc2459ea4ee289b18348d07a3e164888ce4da4b8542e5a9db0cd94019a17fb187', $file$
+-- For each write of a request, the key of the row that it inserted, as in a path. Null for other writes.
+alter table fencegate.idempotency_key add column inserted_keys text[];
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -551,7 +556,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 16$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 17$$;
 
 
 -- sql/leases/lease_end.sql

@@ -13,7 +13,7 @@ use crate::{
     error::LockHolder,
     fence::{Fence, Holding, rejections::StoredRejection},
     lock::LockStatus,
-    store::{RecordInfo, Version},
+    store::{Operation, RecordInfo, Version, WriteResult},
 };
 
 /// A fence in a list.
@@ -126,6 +126,52 @@ pub struct WrittenRecord {
     pub version: Version,
 }
 
+/// A row that was written.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+pub struct WrittenRow {
+    pub fence: String,
+    pub table: String,
+    /// Its primary key, as in a path.
+    pub key: String,
+    #[cfg_attr(feature = "gateway", schema(value_type = String))]
+    pub version: Version,
+}
+
+/// What an operation does to a row.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum RowOperationKind {
+    #[default]
+    Put,
+    Patch,
+    Delete,
+    #[serde(alias = "post")]
+    Insert,
+}
+
+/// An operation of a transaction on a row.
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = RowOperation))]
+#[serde(deny_unknown_fields)]
+pub struct RowOperationRequest {
+    #[serde(default)]
+    pub op: RowOperationKind,
+    pub fence: String,
+    pub table: String,
+    /// The value of the primary key, or a list of the values of a composite one. An insert has none.
+    #[cfg_attr(feature = "gateway", schema(value_type = Option<serde_json::Value>))]
+    pub key: Option<Box<RawValue>>,
+    /// The columns. A delete has none.
+    #[cfg_attr(feature = "gateway", schema(value_type = Option<Object>))]
+    pub value: Option<Box<RawValue>>,
+    /// A version, or `*`.
+    pub if_match: Option<String>,
+    /// `*`.
+    pub if_none_match: Option<String>,
+}
+
 /// What an operation does.
 #[derive(Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema))]
@@ -197,12 +243,15 @@ pub struct TransactionResult {
 pub struct OperationResult {
     /// Its fence.
     pub fence: String,
-    /// Its record.
+    /// The table, if it wrote a row.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table: Option<String>,
+    /// The key of its record, or that of its row as in a path.
     pub key: String,
-    /// The record's version afterwards; null after a delete.
+    /// The version afterwards; null after a delete.
     #[cfg_attr(feature = "gateway", schema(value_type = Option<String>))]
     pub version: Option<Version>,
-    /// Whether there was a record before.
+    /// Whether there was a record or row before.
     pub existed: bool,
 }
 
@@ -369,6 +418,22 @@ impl From<Holding> for HistoryEntry {
             exit_code: holding.exit_code,
             job: holding.is_job,
             taken_over_at: holding.taken_over_at.and_then(rfc3339),
+        }
+    }
+}
+
+impl From<&(Operation, WriteResult)> for OperationResult {
+    fn from((operation, written): &(Operation, WriteResult)) -> Self {
+        let (table, key) = match operation {
+            Operation::Record(record) => (None, record.key.to_string()),
+            Operation::Row(row) => (Some(row.table.name.clone()), row.written_key(written)),
+        };
+        Self {
+            fence: operation.fence().to_string(),
+            table,
+            key,
+            version: written.version,
+            existed: written.existed,
         }
     }
 }

@@ -18,7 +18,7 @@
 //! The client repeats a request if the answer was lost, a proxy answered in place of the gateway, or the error is temporary, for up to
 //! [`ClientBuilder::retry_timeout`]. It repeats only requests that have the same effect once or twice:
 //!
-//! - reads: records, fences, history, rejections, checks;
+//! - reads: records, rows, fences, history, rejections, checks;
 //! - acquisitions, which have a nonce, so that a repeated one returns the lease that was granted;
 //! - renewals and releases, which name a token;
 //! - writes with an idempotency key.
@@ -46,16 +46,18 @@ mod records;
 pub mod redirect;
 mod rejections;
 mod request;
+mod rows;
 mod transaction;
 
 pub use crate::http_api::{
     DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HistoryEntry, HolderInfo,
     OperationResult, ProblemDetails, RecordEntry, RejectionInfo,
 };
-pub use crate::store::{Condition, Record, Value, Version};
+pub use crate::store::{Condition, Record, RowKey, Value, Version};
 pub use builder::ClientBuilder;
 pub use error::ClientError;
 pub use request::WriteOptions;
+pub use rows::{Row, TableClient};
 pub use transaction::TransactionRequest;
 
 use std::time::Duration;

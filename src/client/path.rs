@@ -32,6 +32,14 @@ pub fn records(name: &FenceName) -> String {
     format!("{}/records", fence(name))
 }
 
+pub fn table(name: &FenceName, table: &str) -> String {
+    format!(
+        "{}/tables/{}",
+        fence(name),
+        utf8_percent_encode(table, ENCODED_IN_SEGMENTS)
+    )
+}
+
 pub fn record(name: &FenceName, key: &RecordKey) -> String {
     format!(
         "{}/{}",

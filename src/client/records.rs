@@ -54,12 +54,9 @@ impl Client {
             Err(error) if error.is_problem("record-not-found") => return Ok(None),
             answer => answer?,
         };
-        let version = answer.header(header::ETAG)?.trim_matches('"').parse();
         let updated_at = OffsetDateTime::parse(answer.header(header::LAST_MODIFIED)?, &Rfc2822);
         Ok(Some(Record {
-            version: Version(
-                version.map_err(|_| ClientError::Unexpected("its ETag is not a version".into()))?,
-            ),
+            version: answer.entity_tag()?,
             updated_at: updated_at
                 .map_err(|error| ClientError::Unexpected(format!("Last-Modified: {error}")))?,
             value: Value {
@@ -151,7 +148,7 @@ impl Client {
         .map(drop)
     }
 
-    async fn write(
+    pub(super) async fn write(
         &self,
         request: RequestBuilder,
         token: &Token,
@@ -171,5 +168,15 @@ impl Client {
 impl Answer {
     fn version(&self) -> Result<Version, ClientError> {
         Ok(self.json::<WrittenRecord>()?.version)
+    }
+
+    /// Returns the version in the header `ETag`, which a compressing proxy may have made weak.
+    pub(super) fn entity_tag(&self) -> Result<Version, ClientError> {
+        let tag = self
+            .header(header::ETAG)?
+            .trim_start_matches("W/")
+            .trim_matches('"');
+        let unexpected = |_| ClientError::Unexpected("its ETag is not a version".into());
+        tag.parse().map(Version).map_err(unexpected)
     }
 }

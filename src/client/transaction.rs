@@ -5,12 +5,13 @@ use std::{collections::BTreeMap, fmt};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use reqwest::Method;
 use serde::Serialize;
+use serde_json::value::to_raw_value;
 
 use super::{Client, ClientError, OperationResult};
 use crate::{
-    http_api::{OperationKind, OperationRequest, TransactionResult},
+    http_api::{OperationKind, OperationRequest, RowOperationKind, RowOperationRequest, TransactionResult},
     name::{FenceName, RecordKey},
-    store::{Condition, Value},
+    store::{Condition, RowKey, Value},
     token::Token,
 };
 
@@ -32,7 +33,14 @@ use crate::{
 #[derive(Clone, Default, Serialize)]
 pub struct TransactionRequest {
     tokens: BTreeMap<String, String>,
-    operations: Vec<OperationRequest>,
+    operations: Vec<RequestedOperation>,
+}
+
+#[derive(Clone, Serialize)]
+#[serde(untagged)]
+enum RequestedOperation {
+    Record(OperationRequest),
+    Row(RowOperationRequest),
 }
 
 /// Hides tokens and values.
@@ -69,6 +77,64 @@ impl TransactionRequest {
         self.operation(OperationKind::Delete, fence, key, None, condition)
     }
 
+    /// Adds the insertion of a row. [`OperationResult::key`] parses as its [`RowKey`].
+    pub fn insert_row(self, fence: &FenceName, table: &str, columns: &serde_json::Value) -> Self {
+        self.row_operation(
+            RowOperationKind::Insert,
+            (fence, table),
+            None,
+            Some(columns),
+            Condition::Always,
+        )
+    }
+
+    /// Adds the insertion or replacement of a row.
+    pub fn put_row(
+        self,
+        fence: &FenceName,
+        table: &str,
+        key: &RowKey,
+        columns: &serde_json::Value,
+        condition: Condition,
+    ) -> Self {
+        self.row_operation(
+            RowOperationKind::Put,
+            (fence, table),
+            Some(key),
+            Some(columns),
+            condition,
+        )
+    }
+
+    /// Adds the update of some columns of a row.
+    pub fn patch_row(
+        self,
+        fence: &FenceName,
+        table: &str,
+        key: &RowKey,
+        columns: &serde_json::Value,
+        condition: Condition,
+    ) -> Self {
+        self.row_operation(
+            RowOperationKind::Patch,
+            (fence, table),
+            Some(key),
+            Some(columns),
+            condition,
+        )
+    }
+
+    /// Adds the deletion of a row.
+    pub fn delete_row(self, fence: &FenceName, table: &str, key: &RowKey, condition: Condition) -> Self {
+        self.row_operation(
+            RowOperationKind::Delete,
+            (fence, table),
+            Some(key),
+            None,
+            condition,
+        )
+    }
+
     fn operation(
         mut self,
         op: OperationKind,
@@ -77,13 +143,8 @@ impl TransactionRequest {
         value: Option<Value>,
         condition: Condition,
     ) -> Self {
-        let (if_match, if_none_match) = match condition {
-            Condition::Always => (None, None),
-            Condition::Absent => (None, Some("*".to_owned())),
-            Condition::Present => (Some("*".to_owned()), None),
-            Condition::Version(version) => (Some(version.to_string()), None),
-        };
-        self.operations.push(OperationRequest {
+        let (if_match, if_none_match) = condition_fields(condition);
+        self.operations.push(RequestedOperation::Record(OperationRequest {
             op,
             fence: Some(fence.to_string()),
             key: key.to_string(),
@@ -92,8 +153,39 @@ impl TransactionRequest {
             content_type: value.map(|value| value.content_type),
             if_match,
             if_none_match,
-        });
+        }));
         self
+    }
+
+    fn row_operation(
+        mut self,
+        op: RowOperationKind,
+        (fence, table): (&FenceName, &str),
+        key: Option<&RowKey>,
+        columns: Option<&serde_json::Value>,
+        condition: Condition,
+    ) -> Self {
+        let (if_match, if_none_match) = condition_fields(condition);
+        self.operations.push(RequestedOperation::Row(RowOperationRequest {
+            op,
+            fence: fence.to_string(),
+            table: table.to_owned(),
+            key: key.map(|key| to_raw_value(key.values()).expect("strings are JSON")),
+            value: columns.map(|columns| to_raw_value(columns).expect("a JSON value is JSON")),
+            if_match,
+            if_none_match,
+        }));
+        self
+    }
+}
+
+/// Returns `if_match` and `if_none_match`.
+fn condition_fields(condition: Condition) -> (Option<String>, Option<String>) {
+    match condition {
+        Condition::Always => (None, None),
+        Condition::Absent => (None, Some("*".to_owned())),
+        Condition::Present => (Some("*".to_owned()), None),
+        Condition::Version(version) => (Some(version.to_string()), None),
     }
 }
 

@@ -1,8 +1,9 @@
 //! Settings of the gateway, with their defaults.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{GatewayUrl, ServeError, auth::Authentication, tls::Tls};
+use crate::store::Table;
 
 const SECOND: Duration = Duration::from_secs(1);
 const KIB: usize = 1024;
@@ -56,8 +57,10 @@ settings! {
     open_metrics: bool = false;
     /// Allows force releases without authentication. With authentication they need the right `admin`.
     allow_force_release: bool = false;
+    /// The tables whose rows are served.
+    tables: Vec<Arc<Table>> = Vec::new();
 
-    /// Maximum length of a record's value, in bytes.
+    /// Maximum length of a record's value or of a row, in bytes.
     max_value: usize = MIB;
     /// Maximum length of a transaction's body, in bytes.
     max_transaction: usize = 4 * MIB;

@@ -18,9 +18,11 @@ use super::{
 };
 use crate::{
     error::{Error, Refusal, RefusalReason},
-    http_api::OperationResult,
     name::FenceName,
-    store::{Change, Condition, IdempotencyKey, Operation, StoreError, Transaction, TransactionOutcome},
+    store::{
+        Change, Condition, IdempotencyKey, Operation, RowChange, StoreError, Transaction, TransactionOutcome,
+        WriteResult,
+    },
     token::{Token, TokenDigest},
 };
 
@@ -29,7 +31,7 @@ pub(super) struct WriteRequest {
     pub(super) client: Principal,
     pub(super) tokens: BTreeMap<FenceName, FencingToken>,
     pub(super) operations: Vec<Operation>,
-    /// Whether the operations are those of a transaction, not the write of a single record.
+    /// Whether the operations are those of a transaction, not a single write.
     pub(super) is_transaction: bool,
     /// If there are several, one of them has to hold for the only operation.
     pub(super) conditions: Vec<Condition>,
@@ -39,11 +41,11 @@ pub(super) struct WriteRequest {
 }
 
 impl WriteRequest {
-    /// A write of a single record.
+    /// A write of a single record or row.
     pub(super) fn single(client: Principal, token: FencingToken, operation: Operation) -> Self {
         Self {
             client,
-            tokens: [(operation.fence.clone(), token)].into(),
+            tokens: [(operation.fence().clone(), token)].into(),
             operations: vec![operation],
             is_transaction: false,
             conditions: Vec::new(),
@@ -52,15 +54,26 @@ impl WriteRequest {
         }
     }
 
-    /// Returns the kind and the path in metrics and in stored idempotency keys.
-    fn kind_and_path(&self) -> (&'static str, Vec<&str>) {
+    /// Returns the kind in metrics and in stored idempotency keys.
+    fn kind(&self) -> &'static str {
         match &self.operations[..] {
-            [
-                Operation {
-                    fence, key, change, ..
-                },
-            ] if !self.is_transaction => (change_name(change), vec!["records", fence.as_str(), key.as_str()]),
-            _ => ("transaction", vec!["transactions"]),
+            [operation] if !self.is_transaction => change_name(operation),
+            _ => "transaction",
+        }
+    }
+
+    /// Returns the path in stored idempotency keys.
+    fn path(&self) -> Vec<&str> {
+        match &self.operations[..] {
+            [Operation::Record(record)] if !self.is_transaction => {
+                vec!["records", record.fence.as_str(), record.key.as_str()]
+            }
+            [Operation::Row(row)] if !self.is_transaction => {
+                let key = row.change.key().into_iter().flat_map(|key| key.values());
+                let table = ["tables", row.fence.as_str(), &row.table.name];
+                table.into_iter().chain(key.map(String::as_str)).collect()
+            }
+            _ => vec!["transactions"],
         }
     }
 }
@@ -68,7 +81,7 @@ impl WriteRequest {
 /// The answer to a write.
 pub(super) struct WriteOutcome {
     /// One for each operation.
-    pub(super) results: Vec<OperationResult>,
+    pub(super) results: Vec<(Operation, WriteResult)>,
     is_replayed: bool,
 }
 
@@ -120,19 +133,25 @@ impl Gateway {
     /// Executes writes. They may or may not happen if this future is dropped.
     pub(super) async fn write_now(&self, request: WriteRequest) -> Result<WriteOutcome, ApiError> {
         let (client, conditions) = (&request.client, &request.conditions);
-        let (kind, path) = request.kind_and_path();
+        let kind = request.kind();
         let keep = self.config.idempotency_keep;
         let key = request.idempotency_key.as_deref();
-        let key = key.map(|key| IdempotencyKey::new(client.name(), kind, &path, key, keep));
+        let key = key.map(|key| IdempotencyKey::new(client.name(), kind, &request.path(), key, keep));
         let _memory = request.body;
         let mut transaction = Transaction {
-            tokens: BTreeMap::new(),
             operations: request.operations,
+            ..Transaction::default()
         };
+        let has_rows = transaction.row_operations().next().is_some();
         let mut exchange_error = None;
         for (fence, token) in &request.tokens {
             let digest = match (self.exchange_token(client, fence, token).await, token) {
-                (Ok(token), _) => token.digest(),
+                (Ok(token), _) => {
+                    if has_rows {
+                        transaction.whole_tokens.insert(fence.clone(), token.clone());
+                    }
+                    token.digest()
+                }
                 // The answer to an earlier request with the same key is returned for any token, so the
                 // database has to be asked. No token has this hash.
                 (Err(error), FencingToken::External(number)) if key.is_some() => {
@@ -166,15 +185,8 @@ impl Gateway {
             }
             (Err(error), _) => return Err(error.into()),
         };
-        let results = transaction.operations.iter().zip(outcome.written);
-        let results = results.map(|(operation, written)| OperationResult {
-            fence: operation.fence.to_string(),
-            key: operation.key.to_string(),
-            version: written.version,
-            existed: written.existed,
-        });
         Ok(WriteOutcome {
-            results: results.collect(),
+            results: transaction.operations.into_iter().zip(outcome.written).collect(),
             is_replayed: outcome.is_replayed,
         })
     }
@@ -189,14 +201,14 @@ impl Gateway {
         let mut conditions = conditions.iter();
         loop {
             if let (Some(condition), [operation]) = (conditions.next(), &mut transaction.operations[..]) {
-                operation.condition = *condition;
+                operation.set_condition(*condition);
             }
             let result = self.store.transact(transaction, key).await;
             let has_other_condition = match &result {
-                Err(StoreError::Operation { error, .. }) => matches!(**error, StoreError::Condition { .. }),
                 // The condition is a part of the request to which the key belongs.
                 Err(StoreError::KeyReused) => true,
-                _ => false,
+                Err(error) => error.is_unmet_condition(),
+                Ok(_) => false,
             };
             if !has_other_condition || conditions.len() == 0 {
                 return result;
@@ -295,10 +307,18 @@ impl Gateway {
 }
 
 /// Returns the name of a change in metrics and events.
-pub(super) fn change_name(change: &Change) -> &'static str {
-    match change {
-        Change::Put(_) => "put",
-        Change::Merge(_) => "patch",
-        Change::Delete => "delete",
+pub(super) fn change_name(operation: &Operation) -> &'static str {
+    match operation {
+        Operation::Record(record) => match record.change {
+            Change::Put(_) => "put",
+            Change::Merge(_) => "patch",
+            Change::Delete => "delete",
+        },
+        Operation::Row(row) => match row.change {
+            RowChange::Insert(_) => "insert",
+            RowChange::Put(..) => "put",
+            RowChange::Patch(..) => "patch",
+            RowChange::Delete(_) => "delete",
+        },
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     lease::{LeaseGrant, Locks},
     lock::Term,
     name::FenceName,
-    store::{BatchObserver, Store, StoreError, Transaction, TransactionOutcome},
+    store::{BatchObserver, Operation, Store, StoreError, Transaction, TransactionOutcome, WriteResult},
     token::Token,
 };
 
@@ -134,32 +134,56 @@ impl Telemetry {
             Ok(_) => "written",
             Err(StoreError::Refused(_)) => "refused",
             Err(StoreError::Database(DatabaseError::OutcomeUnknown(_))) => "unknown",
-            Err(StoreError::Operation { error, .. }) if matches!(**error, StoreError::Condition { .. }) => {
-                "condition"
-            }
+            Err(error) if error.is_unmet_condition() => "condition",
             Err(_) => "failed",
         };
         self.metrics.writes.increment(&[kind, outcome]);
         match result {
             Ok(outcome) if !outcome.is_replayed => {
                 for (operation, written) in transaction.operations.iter().zip(&outcome.written) {
-                    let token = transaction.tokens.get(&operation.fence).map(|token| token.number);
-                    let change = change_name(&operation.change);
-                    let (client, key, version) = (client.clone(), operation.key.clone(), written.version);
-                    self.events
-                        .publish(EventKind::Written, &operation.fence, move || {
-                            json!({
-                                "token": token.map(|number| number.to_string()),
-                                "client": client.name(),
-                                "key": key.as_str(),
-                                "change": change,
-                                "version": version,
-                            })
-                        });
+                    let token = transaction
+                        .tokens
+                        .get(operation.fence())
+                        .map(|token| token.number);
+                    self.publish_write(client, token, operation, written);
                 }
             }
             Err(StoreError::Refused(refusal)) => self.token_refused(client, refusal),
             _ => {}
+        }
+    }
+
+    fn publish_write(
+        &self,
+        client: &Principal,
+        token: Option<i64>,
+        operation: &Operation,
+        written: &WriteResult,
+    ) {
+        let (client, change, version) = (client.clone(), change_name(operation), written.version);
+        let data = move |key: &str| {
+            json!({
+                "token": token.map(|number| number.to_string()),
+                "client": client.name(),
+                "key": key,
+                "change": change,
+                "version": version,
+            })
+        };
+        match operation {
+            Operation::Record(record) => {
+                let key = record.key.clone();
+                self.events
+                    .publish(EventKind::Written, &record.fence, move || data(key.as_str()));
+            }
+            Operation::Row(row) => {
+                let (table, key) = (row.table.clone(), row.written_key(written));
+                self.events.publish(EventKind::Written, &row.fence, move || {
+                    let mut data = data(&key);
+                    data["table"] = json!(table.name);
+                    data
+                });
+            }
         }
     }
 }

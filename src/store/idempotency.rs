@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use super::{Change, Condition, Operation, StoreError, Transaction, Version, WriteResult};
+use super::{
+    Change, Condition, Operation, RecordOperation, RowChange, RowOperation, StoreError, Transaction, Version,
+    WriteResult,
+};
 use crate::database::DatabaseError;
 
 /// The idempotency key of a request.
@@ -54,13 +57,16 @@ impl Transaction {
     pub fn fingerprint(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
         for operation in &self.operations {
-            operation.add_to(&mut hash);
+            match operation {
+                Operation::Record(operation) => operation.add_to(&mut hash),
+                Operation::Row(operation) => operation.add_to(&mut hash),
+            }
         }
         hash.finalize().into()
     }
 }
 
-impl Operation {
+impl RecordOperation {
     fn add_to(&self, hash: &mut Sha256) {
         add_part(hash, self.fence.as_str().as_bytes());
         add_part(hash, self.key.as_str().as_bytes());
@@ -76,7 +82,35 @@ impl Operation {
             }
             Change::Delete => add_part(hash, b"delete"),
         }
-        match self.condition {
+        self.condition.add_to(hash);
+    }
+}
+
+impl RowOperation {
+    fn add_to(&self, hash: &mut Sha256) {
+        add_part(hash, self.fence.as_str().as_bytes());
+        // No record has an empty key.
+        add_part(hash, b"");
+        add_part(hash, self.table.name.as_bytes());
+        let change = match &self.change {
+            RowChange::Insert(_) => "insert".into(),
+            RowChange::Put(key, _) => format!("put {key}"),
+            RowChange::Patch(key, _) => format!("patch {key}"),
+            RowChange::Delete(key) => format!("delete {key}"),
+        };
+        add_part(hash, change.as_bytes());
+        add_part(hash, &(self.change.columns().count() as u64).to_be_bytes());
+        for (name, value) in self.change.columns() {
+            add_part(hash, name.as_bytes());
+            add_part(hash, value.get().as_bytes());
+        }
+        self.condition.add_to(hash);
+    }
+}
+
+impl Condition {
+    fn add_to(self, hash: &mut Sha256) {
+        match self {
             Condition::Always => add_part(hash, b"always"),
             Condition::Absent => add_part(hash, b"absent"),
             Condition::Present => add_part(hash, b"present"),

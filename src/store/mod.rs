@@ -1,4 +1,4 @@
-//! Records: values that the gateway stores under a fence.
+//! Records, which are values that the gateway stores under a fence, and [`rows`] of the user's own tables.
 //!
 //! Each write checks the current token in its own transaction. See [`crate::fence`].
 
@@ -6,6 +6,7 @@ pub mod idempotency;
 pub mod merge_patch;
 #[cfg(feature = "postgres-base")]
 pub mod postgres;
+pub mod rows;
 #[cfg(feature = "sqlite-base")]
 pub mod sqlite;
 pub mod stats;
@@ -15,8 +16,9 @@ use std::fmt;
 
 pub use idempotency::{IdempotencyKey, TransactionOutcome};
 pub use merge_patch::{MergeError, MergePatch};
+pub use rows::{Columns, JsonRow, RowChange, RowError, RowKey, RowOperation, Table, TableFence};
 pub use stats::{BatchObserver, BatchStats, StoreLoad};
-pub use transaction::{Operation, Transaction};
+pub use transaction::{Operation, RecordOperation, Transaction};
 
 use async_trait::async_trait;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
@@ -30,6 +32,8 @@ use crate::{
 };
 
 /// Version of a record. It rises with every write, and no two states of a record ever have the same one.
+///
+/// The version of a row is a hash of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub i64);
 
@@ -147,12 +151,25 @@ pub struct Write {
 }
 
 /// A write that was committed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteResult {
     /// The record's version afterwards; `None` after a delete.
     pub version: Option<Version>,
     /// Whether there was a record before.
     pub existed: bool,
+    /// The key of the row of a [`RowChange::Insert`].
+    pub inserted_key: Option<RowKey>,
+}
+
+impl WriteResult {
+    /// Returns the result of a write whose caller knows the key.
+    pub fn new(version: Option<Version>, existed: bool) -> Self {
+        Self {
+            version,
+            existed,
+            inserted_key: None,
+        }
+    }
 }
 
 /// Why a record could not be written or read.
@@ -183,15 +200,16 @@ pub enum StoreError {
     /// The record cannot be patched. Nothing was changed.
     #[error(transparent)]
     Merge(#[from] MergeError),
+    /// A row cannot be written or read. Nothing was changed.
+    #[error(transparent)]
+    Row(#[from] RowError),
     /// One operation of a transaction failed, so nothing was changed.
-    #[error("operation {index}, on record {key} of {fence}: {error}")]
+    #[error("operation {index}, under {fence}: {error}")]
     Operation {
         /// Its index, from 0.
         index: usize,
         /// Its fence.
         fence: FenceName,
-        /// Its record.
-        key: RecordKey,
         /// The error.
         error: Box<StoreError>,
     },
@@ -201,9 +219,25 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Returns the error of the failed operation, or else this one.
+    pub fn cause(&self) -> &Self {
+        match self {
+            Self::Operation { error, .. } => error,
+            error => error,
+        }
+    }
+
+    /// Returns whether a record or a row did not meet its condition.
+    pub fn is_unmet_condition(&self) -> bool {
+        matches!(
+            self.cause(),
+            Self::Condition { .. } | Self::Row(RowError::Condition { .. })
+        )
+    }
+
     /// Returns `true` if nothing was changed and the same call may succeed later.
     pub fn is_retryable(&self) -> bool {
-        match self {
+        match self.cause() {
             Self::Database(error) => error.is_retryable(),
             Self::KeyInFlight => true,
             _ => false,
@@ -252,11 +286,30 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Returns a record.
     async fn read(&self, fence: &FenceName, key: &RecordKey) -> Result<Option<Record>, StoreError>;
 
+    /// Checks that the rows of a table can be served.
+    ///
+    /// # Errors
+    /// [`RowError::Unusable`] if not.
+    async fn check_table(&self, table: &Table) -> Result<(), StoreError> {
+        Err(table.needs_postgres().into())
+    }
+
+    /// Returns a row of the fence, whose JSON may have `max_length` bytes.
+    async fn read_row(
+        &self,
+        table: &Table,
+        _fence: &FenceName,
+        _key: &RowKey,
+        _max_length: usize,
+    ) -> Result<Option<JsonRow>, StoreError> {
+        Err(table.needs_postgres().into())
+    }
+
     /// Writes a record, if the token is the current one and the condition is met: a transaction of one operation.
     async fn write(&self, write: Write) -> Result<WriteResult, StoreError> {
         match self.transact(&write.into(), None).await {
-            Ok(outcome) => match outcome.written[..] {
-                [written] => Ok(written),
+            Ok(outcome) => match <[_; 1]>::try_from(outcome.written) {
+                Ok([written]) => Ok(written),
                 _ => Err(DatabaseError::Corrupt("several answers to one write".into()).into()),
             },
             Err(StoreError::Operation { error, .. }) => Err(*error),
@@ -264,8 +317,8 @@ pub trait Store: fmt::Debug + Send + Sync {
         }
     }
 
-    /// Writes several records of several fences: all of them, or none. A request that is repeated with the same key returns the first answer,
-    /// even if its tokens are stale by now.
+    /// Writes records and rows of several fences: all of them, or none. A request that is repeated with the
+    /// same key returns the first answer, even if its tokens are stale by now.
     ///
     /// # Errors
     /// [`DatabaseError::OutcomeUnknown`] if the answer to the commit was lost.

@@ -1,14 +1,14 @@
 //! Transactions: several operations under several tokens, all or none.
 //!
-//! The effect of the operations is computed here, for all stores, from the records that a store has read
-//! under lock. The store then writes the final state of each record.
+//! The effect on records is computed here, for all stores, from the records that a store has read under
+//! lock. The store then writes the final state of each record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Change, Condition, MergeError, StoreError, Value, Version, Write, WriteResult};
+use super::{Change, Condition, MergeError, RowOperation, StoreError, Value, Version, Write, WriteResult};
 use crate::{
     name::{FenceName, RecordKey},
-    token::TokenDigest,
+    token::{Token, TokenDigest},
 };
 
 /// Several writes, each under the token of its fence: all of them, or none.
@@ -16,13 +16,42 @@ use crate::{
 pub struct Transaction {
     /// The writer's token for each fence. All are checked, also those without an operation.
     pub tokens: BTreeMap<FenceName, TokenDigest>,
-    /// The operations, in order. Several may change the same record.
+    /// The tokens themselves, if rows are written: triggers of protected tables ask for them.
+    pub whole_tokens: BTreeMap<FenceName, Token>,
+    /// The operations, in order. Several may change the same record or row.
     pub operations: Vec<Operation>,
 }
 
 /// One write of a transaction.
 #[derive(Debug, Clone)]
-pub struct Operation {
+pub enum Operation {
+    /// The write of a record.
+    Record(RecordOperation),
+    /// The write of a row.
+    Row(RowOperation),
+}
+
+impl Operation {
+    /// The fence whose token it needs.
+    pub fn fence(&self) -> &FenceName {
+        match self {
+            Self::Record(operation) => &operation.fence,
+            Self::Row(operation) => &operation.fence,
+        }
+    }
+
+    /// Replaces its condition.
+    pub fn set_condition(&mut self, condition: Condition) {
+        match self {
+            Self::Record(operation) => operation.condition = condition,
+            Self::Row(operation) => operation.condition = condition,
+        }
+    }
+}
+
+/// One write of a record.
+#[derive(Debug, Clone)]
+pub struct RecordOperation {
     /// The fence of the record.
     pub fence: FenceName,
     /// The record.
@@ -37,12 +66,13 @@ impl From<Write> for Transaction {
     fn from(write: Write) -> Self {
         Self {
             tokens: [(write.fence.clone(), write.token)].into(),
-            operations: vec![Operation {
+            whole_tokens: BTreeMap::new(),
+            operations: vec![Operation::Record(RecordOperation {
                 fence: write.fence,
                 key: write.key,
                 change: write.change,
                 condition: write.condition,
-            }],
+            })],
         }
     }
 }
@@ -60,18 +90,45 @@ pub struct RecordState {
 }
 
 impl Transaction {
+    /// The writes of records, each with its index among all operations.
+    pub(crate) fn record_operations(&self) -> impl Iterator<Item = (usize, &RecordOperation)> {
+        let operations = self.operations.iter().enumerate();
+        operations.filter_map(|(index, operation)| match operation {
+            Operation::Record(operation) => Some((index, operation)),
+            Operation::Row(_) => None,
+        })
+    }
+
+    /// The writes of rows, each with its index among all operations.
+    pub(crate) fn row_operations(&self) -> impl Iterator<Item = (usize, &RowOperation)> {
+        let operations = self.operations.iter().enumerate();
+        operations.filter_map(|(index, operation)| match operation {
+            Operation::Record(_) => None,
+            Operation::Row(operation) => Some((index, operation)),
+        })
+    }
+
+    /// Returns the error for a failed operation.
+    pub(crate) fn failed(&self, index: usize, error: StoreError) -> StoreError {
+        StoreError::Operation {
+            index,
+            fence: self.operations[index].fence().clone(),
+            error: Box::new(error),
+        }
+    }
+
     /// The records in byte order of fence and key, each with whether its present value is needed.
     pub fn records(&self) -> BTreeMap<RecordId, bool> {
         let mut records = BTreeMap::new();
-        for operation in &self.operations {
+        for (_, operation) in self.record_operations() {
             let is_read = records.entry(operation.record_id()).or_insert(false);
             *is_read |= matches!(operation.change, Change::Merge(_));
         }
         records
     }
 
-    /// Applies all operations to `records`, which are those of [`Transaction::records`], and returns the
-    /// answer for each.
+    /// Applies the writes of records to `records`, which are those of [`Transaction::records`], and returns
+    /// the answer for each.
     ///
     /// `now` is the database's time in microseconds since 1970. Versions begin there, or one above the
     /// record's last version.
@@ -84,32 +141,26 @@ impl Transaction {
         now: i64,
     ) -> Result<Vec<WriteResult>, StoreError> {
         let mut next_version = now;
-        let operations = self.operations.iter().enumerate();
-        operations
+        self.record_operations()
             .map(|(index, operation)| {
                 let state = records.entry(operation.record_id()).or_default();
                 operation
                     .apply(state, &mut next_version)
-                    .map_err(|error| StoreError::Operation {
-                        index,
-                        fence: operation.fence.clone(),
-                        key: operation.key.clone(),
-                        error: Box::new(error),
-                    })
+                    .map_err(|error| self.failed(index, error))
             })
             .collect()
     }
 
     /// Returns the only operation, if nothing else is to be checked, and its effect does not depend on the stored value.
     pub(crate) fn single_write(&self) -> Option<Write> {
-        let [operation] = &self.operations[..] else {
+        let [Operation::Record(operation)] = &self.operations[..] else {
             return None;
         };
         if self.tokens.len() > 1 || matches!(operation.change, Change::Merge(_)) {
             return None;
         }
         let token = *self.tokens.get(&operation.fence)?;
-        let Operation {
+        let RecordOperation {
             fence,
             key,
             change,
@@ -124,14 +175,24 @@ impl Transaction {
         })
     }
 
+    /// Returns the only operation and its token, if it writes a row and nothing else is to be checked.
+    pub(crate) fn single_row_write(&self) -> Option<(&RowOperation, &Token)> {
+        match &self.operations[..] {
+            [Operation::Row(operation)] if self.tokens.len() == 1 => {
+                Some((operation, self.whole_tokens.get(&operation.fence)?))
+            }
+            _ => None,
+        }
+    }
+
     /// The fences of operations without a token.
     pub fn fences_without_token(&self) -> BTreeSet<&FenceName> {
-        let fences = self.operations.iter().map(|operation| &operation.fence);
+        let fences = self.operations.iter().map(Operation::fence);
         fences.filter(|fence| !self.tokens.contains_key(*fence)).collect()
     }
 }
 
-impl Operation {
+impl RecordOperation {
     fn record_id(&self) -> RecordId {
         (self.fence.clone(), self.key.clone())
     }
@@ -159,10 +220,7 @@ impl Operation {
         let version = value.is_some().then_some(Version(*next_version));
         *next_version = next_version.saturating_add(1);
         *state = RecordState { version, value };
-        Ok(WriteResult {
-            version,
-            existed: current.is_some(),
-        })
+        Ok(WriteResult::new(version, current.is_some()))
     }
 }
 

@@ -1,19 +1,17 @@
 //! The effect of a transaction on its records: versions, and conditions between operations.
 
-use std::collections::BTreeMap;
-
 use fencegate::internal::store::{
-    Change, Condition, Operation, StoreError, Transaction, Value, Version, WriteResult,
+    Change, Condition, Operation, RecordOperation, StoreError, Transaction, Value, Version, WriteResult,
     transaction::RecordState,
 };
 
 fn operation(change: Change, condition: Condition) -> Operation {
-    Operation {
+    Operation::Record(RecordOperation {
         fence: "f".parse().unwrap(),
         key: "k".parse().unwrap(),
         change,
         condition,
-    }
+    })
 }
 
 fn put() -> Change {
@@ -25,8 +23,8 @@ fn put() -> Change {
 
 fn apply(operations: Vec<Operation>, version: Option<i64>, now: i64) -> Result<Vec<WriteResult>, StoreError> {
     let transaction = Transaction {
-        tokens: BTreeMap::new(),
         operations,
+        ..Transaction::default()
     };
     let state = RecordState {
         version: version.map(Version),

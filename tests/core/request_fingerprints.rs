@@ -2,7 +2,7 @@
 
 use fencegate::{
     Token,
-    internal::store::{Change, Condition, Operation, Transaction, Value, Version},
+    internal::store::{Change, Condition, Operation, RecordOperation, Transaction, Value, Version},
 };
 
 fn put(key: &str, text: &str, condition: Condition) -> Transaction {
@@ -11,13 +11,13 @@ fn put(key: &str, text: &str, condition: Condition) -> Transaction {
         content_type: "text/plain".into(),
     };
     Transaction {
-        tokens: Default::default(),
-        operations: vec![Operation {
+        operations: vec![Operation::Record(RecordOperation {
             fence: "f".parse().unwrap(),
             key: key.parse().unwrap(),
             change: Change::Put(value),
             condition,
-        }],
+        })],
+        ..Transaction::default()
     }
 }
 

@@ -145,3 +145,16 @@ async fn interrupted_request_accounts_for_the_lines_after_the_error() {
     assert_json(&problem, &json!({"written": stored, "last_line": 1001 + stored}));
     assert_eq!(problem["failed"].as_array().unwrap().len(), 1001);
 }
+
+#[tokio::test]
+async fn json_array_is_told_about_json_lines() {
+    let client = sqlite_client().await;
+    let token = client.acquire("a").await;
+    let line = r#"{"key":"k","value":1}"#;
+    let long = format!("[{}]", vec![line; 1000].join(","));
+    for array in [format!("[{line}]"), format!("[\n{line},\n{line}\n]\n"), long] {
+        let problem = write(&client, &token, array).await.problem(400, "body-malformed");
+        assert_json(&problem, &json!({"detail": "*JSON Lines*", "written": 0}));
+    }
+    client.read("a", "k").await.expect(404);
+}

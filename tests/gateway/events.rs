@@ -8,6 +8,7 @@ use tokio::{
 
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_client, sqlite_gateway},
+    rows::ServedTables,
     support::{
         eventually,
         eventually::CONDITION_TIMEOUT,
@@ -299,4 +300,21 @@ async fn malformed_requests_for_events_are_refused() {
         GET /v1/events?fence=a%2Fb                                   -> 400 name-malformed
     ";
     sqlite_client().await.exchange([], table).await;
+}
+
+#[tokio::test]
+async fn written_row_is_published_with_its_table_and_key() {
+    let served = ServedTables::invoices("").await;
+    let token = served.client.acquire("billing").await;
+    let mut listener = Listener::new(&served.client, "").await;
+    let insert = served.client.request("POST", "/v1/fences/billing/tables/invoice");
+    let written = insert.token(&token).body("{}").await.expect(201).json();
+    let data = listener
+        .next()
+        .await
+        .unwrap()
+        .assert("written", "billing", &token);
+    let expected =
+        json!({"table": "invoice", "key": "100", "change": "insert", "version": written["version"]});
+    assert_json(&data, &expected);
 }

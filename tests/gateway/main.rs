@@ -43,6 +43,7 @@ mod records;
 mod redirects;
 mod rejections;
 mod rights;
+mod rows;
 mod secrets;
 mod serve;
 mod shutdown;

@@ -36,6 +36,29 @@ async fn everything_is_in_one_file_without_settings() {
 }
 
 #[tokio::test]
+async fn default_store_is_a_warning_that_mentions_an_unread_env_file() {
+    let program = Program::new();
+    let log = async |flags: &[&str]| {
+        let command = program.command(&[&SERVE_ARGUMENTS, flags].concat());
+        program.serve(command).await.0.log()
+    };
+    let without_file = log(&[]).await;
+    assert!(
+        without_file.contains("uses SQLite") && !without_file.contains(".env"),
+        "{without_file}"
+    );
+    std::fs::write(
+        program.folder.path().join(".env"),
+        "DATABASE_URL=postgres://localhost/app",
+    )
+    .unwrap();
+    let with_file = log(&[]).await;
+    assert!(with_file.contains("does not read the file .env"), "{with_file}");
+    let with_store = log(&["--store=sqlite:chosen.db"]).await;
+    assert!(!with_store.contains("uses SQLite"), "{with_store}");
+}
+
+#[tokio::test]
 async fn settings_come_from_flags_then_the_environment_then_the_file() {
     let authority = Authority::new();
     let (program, _clients) = prepare(&authority);

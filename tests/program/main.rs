@@ -3,6 +3,7 @@
 
 mod clock_jumps;
 mod completions_and_pipes;
+mod curl_example;
 mod demo;
 mod doctor;
 mod documentation;

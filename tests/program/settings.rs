@@ -141,6 +141,7 @@ fn every_field_of_the_configuration_has_a_flag() {
     for field in fields {
         let key = match field {
             "authentication" => "clients",
+            "tables" => "table",
             "tls" => "tls_certificate",
             field => field,
         };

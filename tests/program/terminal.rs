@@ -27,8 +27,13 @@ impl Terminal {
 
     /// Starts a gateway with these flags, and names it in the environment.
     pub async fn with_gateway(flags: &[&str]) -> Self {
+        Self::with_gateway_on("sqlite:gateway.db", flags).await
+    }
+
+    /// Does the same with another store than an SQLite file.
+    pub async fn with_gateway_on(store: &str, flags: &[&str]) -> Self {
         let mut terminal = Self::new();
-        let serve = ["serve", "--listen=127.0.0.1:0", "--store=sqlite:gateway.db"];
+        let serve = ["serve", "--listen=127.0.0.1:0", "--store", store];
         let command = terminal.program.command(&[&serve, flags].concat());
         let (gateway, url) = terminal.program.serve_at(command).await;
         terminal.set("FENCEGATE_GATEWAY", &url);

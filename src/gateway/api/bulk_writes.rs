@@ -32,7 +32,7 @@ use crate::{
     },
     http_api::{FailedLine, OperationRequest},
     name::FenceName,
-    store::Operation,
+    store::{Operation, RecordOperation},
 };
 
 /// Writes of one request that are under way at the same time, each to another record. Group commit collects them.
@@ -121,7 +121,8 @@ async fn write_lines(
             };
             let writes = lines.drain(..count).map(async |(number, operation)| {
                 let write = async {
-                    let request = WriteRequest::single(client.clone(), token.clone(), operation?);
+                    let request =
+                        WriteRequest::single(client.clone(), token.clone(), Operation::Record(operation?));
                     gateway.write_now(request).await.map(drop)
                 };
                 (number, write.await)
@@ -136,7 +137,7 @@ async fn write_lines(
 }
 
 /// Returns how many of the first lines can be written at the same time, because no two have the same record.
-fn count_distinct_records(lines: &VecDeque<(usize, Result<Operation, ApiError>)>) -> usize {
+fn count_distinct_records(lines: &VecDeque<(usize, Result<RecordOperation, ApiError>)>) -> usize {
     let mut keys = HashSet::new();
     let distinct = lines.iter().take_while(|(_, operation)| match operation {
         Ok(operation) => keys.insert(&operation.key),
@@ -181,6 +182,13 @@ fn lines(gateway: &Gateway, body: Body) -> impl Stream<Item = Result<(usize, Byt
     let lines = futures::stream::try_unfold(start, move |(mut lines, number)| async move {
         let error = match tokio::time::timeout(timeout, lines.next()).await {
             Ok(None) => return Ok(None),
+            // Of an array that spans lines, the last element alone would be written.
+            Ok(Some(line)) if number == 1 && is_array(line.as_deref().unwrap_or(lines.read_buffer())) => {
+                malformed_body(
+                    "the body is a JSON array: send JSON Lines, one object on each line without commas. \
+                     `jq -c '.[]'` converts it",
+                )
+            }
             Ok(Some(Ok(line))) => return Ok(Some(((number, line), (lines, number + 1)))),
             Ok(Some(Err(AnyDelimiterCodecError::MaxChunkLengthExceeded))) => ApiError::new(
                 BODY_TOO_LARGE,
@@ -197,4 +205,8 @@ fn lines(gateway: &Gateway, body: Body) -> impl Stream<Item = Result<(usize, Byt
         Err(error.line(number))
     });
     lines.try_filter(|(_, line)| future::ready(!without_surroundings(line).is_empty()))
+}
+
+fn is_array(start: &[u8]) -> bool {
+    without_surroundings(start).starts_with(b"[")
 }

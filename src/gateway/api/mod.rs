@@ -9,6 +9,7 @@ mod history;
 mod leases;
 mod records;
 mod rejections;
+mod rows;
 mod transactions;
 
 use std::sync::{Arc, LazyLock};
@@ -48,6 +49,8 @@ fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
             records::delete
         ))
         .routes(routes!(records::list, bulk_writes::write))
+        .routes(routes!(rows::read, rows::put, rows::patch, rows::delete))
+        .routes(routes!(rows::insert))
         .routes(routes!(transactions::transact))
         .routes(routes!(rejections::list))
         .routes(routes!(events::listen))

@@ -23,7 +23,7 @@ use crate::{
     },
     http_api::{RecordEntry, WrittenRecord},
     name::{FenceName, RecordKey},
-    store::{Change, Condition, MergePatch, Operation, Record, Value},
+    store::{Change, Condition, MergePatch, Operation, Record, RecordOperation, Value},
 };
 
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -72,9 +72,9 @@ impl RecordWrite {
         change: Change,
         body: BodyPermit,
     ) -> Result<Response, ApiError> {
-        let operation = Operation {
-            fence: self.fence,
-            key: self.key,
+        let operation = RecordOperation {
+            fence: self.fence.clone(),
+            key: self.key.clone(),
             change,
             condition: self.conditions[0],
         };
@@ -82,11 +82,11 @@ impl RecordWrite {
             conditions: self.conditions,
             idempotency_key: self.idempotency_key,
             body,
-            ..WriteRequest::single(self.client, self.token, operation)
+            ..WriteRequest::single(self.client, self.token, Operation::Record(operation))
         };
         let mut outcome = gateway.write(request).await?;
         let replayed = outcome.replayed_header();
-        let Some(written) = outcome.results.pop() else {
+        let Some((_, written)) = outcome.results.pop() else {
             return Err(ApiError::internal("the write has no result"));
         };
         let Some(version) = written.version else {
@@ -97,8 +97,8 @@ impl RecordWrite {
             false => StatusCode::CREATED,
         };
         let body = Json(WrittenRecord {
-            fence: written.fence,
-            key: written.key,
+            fence: self.fence.as_str().into(),
+            key: self.key.as_str().into(),
             version,
         });
         Ok((status, replayed, [(header::ETAG, entity_tag(version))], body).into_response())

@@ -1,6 +1,6 @@
 //! Transactions: several writes under several fences, all or none.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     extract::State,
@@ -8,26 +8,23 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use serde::{
-    Deserialize, Deserializer,
-    de::{Error, MapAccess, Visitor},
-};
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use super::fences::uncached;
+use super::{fences::uncached, rows::parse_row_operation};
 use crate::{
     gateway::{
-        Gateway,
+        Config, Gateway,
         auth::*,
         extract::*,
         fenced_requests::WriteRequest,
         openapi::*,
         problem::{ApiError, types::*},
     },
-    http_api::{OperationKind, OperationRequest, TransactionResult},
+    http_api::{OperationKind, OperationRequest, OperationResult, RowOperationRequest, TransactionResult},
     name::FenceName,
-    store::{Change, Operation, Value},
+    store::{Change, Operation, RecordOperation, Value},
 };
 
 /// The most operations, and the most tokens, of a transaction.
@@ -38,38 +35,28 @@ const MAX_OPERATIONS: usize = 128;
 #[schema(as = TransactionRequest)]
 struct TransactionBody {
     /// Tokens, by fence. All are checked, also those without an operation.
-    #[serde(deserialize_with = "unique_keys")]
-    tokens: BTreeMap<String, String>,
+    #[schema(value_type = BTreeMap<String, String>)]
+    tokens: UniqueKeys<String>,
     /// Executed in this order.
-    #[schema(value_type = Vec<OperationRequest>, min_items = 1, max_items = 128)]
+    #[schema(value_type = Vec<AnyOperation>, min_items = 1, max_items = 128)]
     operations: Vec<Box<RawValue>>,
 }
 
-/// Refuses an object with a key twice: one of two tokens would be ignored.
-fn unique_keys<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
-    struct UniqueKeysVisitor;
-
-    impl<'de> Visitor<'de> for UniqueKeysVisitor {
-        type Value = BTreeMap<String, String>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a JSON object of fences and their tokens")
-        }
-
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            let mut values = BTreeMap::new();
-            while let Some((key, value)) = map.next_entry()? {
-                if values.insert(key, value).is_some() {
-                    return Err(A::Error::custom("tokens has a fence twice"));
-                }
-            }
-            Ok(values)
-        }
-    }
-    deserializer.deserialize_map(UniqueKeysVisitor)
+/// The operations in the description of the API. A `table` tells them apart.
+#[derive(ToSchema)]
+#[serde(untagged)]
+#[allow(dead_code, reason = "only its schema is used")]
+enum AnyOperation {
+    Record(OperationRequest),
+    Row(RowOperationRequest),
 }
 
-/// Write several records under several fences: all or none
+#[derive(Deserialize)]
+struct OperationTarget {
+    table: Option<IgnoredAny>,
+}
+
+/// Write several records and rows under several fences: all or none
 #[utoipa::path(
     post, path = "/v1/transactions", operation_id = "transact", tag = "records",
     params(parameters::IdempotencyKey),
@@ -92,7 +79,7 @@ pub(super) async fn transact(
     let config = &gateway.config;
     let idempotency_key = idempotency_key(&headers)?;
     let (bytes, body) = read_body(&gateway, body, config.max_transaction).await?;
-    let (tokens, operations) = parse(&bytes, config.max_value, &client)?;
+    let (tokens, operations) = parse(&bytes, config, &client)?;
     let request = WriteRequest {
         client,
         tokens,
@@ -104,23 +91,23 @@ pub(super) async fn transact(
     };
     let outcome = gateway.write(request).await?;
     let replayed = outcome.replayed_header();
-    let results = outcome.results;
+    let results = outcome.results.iter().map(OperationResult::from).collect();
     Ok((replayed, uncached(TransactionResult { results })).into_response())
 }
 
 fn parse(
     bytes: &[u8],
-    max_value: usize,
+    config: &Config,
     client: &Principal,
 ) -> Result<(BTreeMap<FenceName, FencingToken>, Vec<Operation>), ApiError> {
     let request: TransactionBody = parse_json(bytes)?;
-    if !(1..=MAX_OPERATIONS).contains(&request.operations.len()) || request.tokens.len() > MAX_OPERATIONS {
+    if !(1..=MAX_OPERATIONS).contains(&request.operations.len()) || request.tokens.0.len() > MAX_OPERATIONS {
         return Err(malformed_body(format!(
             "a transaction has 1 to {MAX_OPERATIONS} operations, and at most {MAX_OPERATIONS} tokens"
         )));
     }
     let mut tokens = BTreeMap::new();
-    for (fence, token) in &request.tokens {
+    for (fence, token) in &request.tokens.0 {
         let fence: FenceName = fence.parse()?;
         client.require(&[Right::Write], &fence)?;
         let token = FencingToken::parse(token).map_err(|error| ApiError::from(error).fence(&fence))?;
@@ -128,14 +115,12 @@ fn parse(
     }
     let mut operations = Vec::with_capacity(request.operations.len());
     for (index, operation) in request.operations.iter().enumerate() {
-        let operation: OperationRequest =
-            parse_json(operation.get().as_bytes()).map_err(|error| error.operation(index))?;
-        let operation =
-            parse_operation(operation, None, max_value).map_err(|error| error.operation(index))?;
-        client.require(&[Right::Write], &operation.fence)?;
+        let operation = parse_any_operation(operation.get().as_bytes(), config, client);
+        let operation = operation.map_err(|error| error.operation(index))?;
+        client.require(&[Right::Write], operation.fence())?;
         operations.push(operation);
     }
-    let fences = operations.iter().map(|operation| &operation.fence);
+    let fences = operations.iter().map(Operation::fence);
     if let Some(fence) = fences.filter(|fence| !tokens.contains_key(fence)).min() {
         let detail = format!("an operation writes under fence {fence}: add the token of its lease to tokens");
         return Err(ApiError::new(TOKEN_REQUIRED, detail).fence(fence));
@@ -143,12 +128,19 @@ fn parse(
     Ok((tokens, operations))
 }
 
+fn parse_any_operation(json: &[u8], config: &Config, client: &Principal) -> Result<Operation, ApiError> {
+    match parse_json::<OperationTarget>(json)?.table {
+        Some(_) => parse_row_operation(parse_json(json)?, config, client).map(Operation::Row),
+        None => parse_operation(parse_json(json)?, None, config.max_value).map(Operation::Record),
+    }
+}
+
 /// `path_fence` is the fence in the path of the request, if there is one.
 pub(super) fn parse_operation(
     request: OperationRequest,
     path_fence: Option<&FenceName>,
     max_value: usize,
-) -> Result<Operation, ApiError> {
+) -> Result<RecordOperation, ApiError> {
     let fence = match (path_fence, request.fence) {
         (None, Some(fence)) => fence.parse()?,
         (Some(fence), None) => fence.clone(),
@@ -159,7 +151,7 @@ pub(super) fn parse_operation(
     let condition = conditions::of_operation(request.if_match.as_deref(), request.if_none_match.as_deref())?;
     let (bytes, default_type) = match (request.op, request.value, request.value_base64) {
         (OperationKind::Delete, None, None) if request.content_type.is_none() => {
-            return Ok(Operation {
+            return Ok(RecordOperation {
                 fence,
                 key,
                 change: Change::Delete,
@@ -192,7 +184,7 @@ pub(super) fn parse_operation(
     if !is_media_type(&content_type) {
         return Err(malformed_body(format!("content_type {MEDIA_TYPE_RULE}")));
     }
-    Ok(Operation {
+    Ok(RecordOperation {
         fence,
         key,
         change: Change::Put(Value { bytes, content_type }),

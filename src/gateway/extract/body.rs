@@ -1,7 +1,7 @@
 //! Bodies of requests and responses. Together they use a limited amount of memory, and a request body that ends
 //! early is never taken for a complete one.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use axum::{
     body::{self, Body, BodyDataStream, Bytes, HttpBody},
@@ -12,7 +12,7 @@ use axum::{
 use futures::StreamExt;
 use serde::{
     Deserialize, Deserializer,
-    de::{DeserializeOwned, Error},
+    de::{DeserializeOwned, Error, MapAccess, Visitor},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::{
@@ -239,6 +239,35 @@ pub fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
 /// Returns JSON without white space around it, and without the byte order mark of files that Windows programs write.
 pub fn without_surroundings(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes).trim_ascii()
+}
+
+/// A JSON object without a key twice: one of two tokens or values would be ignored.
+pub struct UniqueKeys<T>(pub BTreeMap<String, T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for UniqueKeys<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct UniqueKeysVisitor<T>(PhantomData<T>);
+
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for UniqueKeysVisitor<T> {
+            type Value = UniqueKeys<T>;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a JSON object")
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+                let mut values = BTreeMap::new();
+                while let Some((key, value)) = map.next_entry::<String, T>()? {
+                    if values.contains_key(&key) {
+                        return Err(A::Error::custom(format!("the object has {key:.200?} twice")));
+                    }
+                    values.insert(key, value);
+                }
+                Ok(UniqueKeys(values))
+            }
+        }
+        deserializer.deserialize_map(UniqueKeysVisitor(PhantomData))
+    }
 }
 
 /// A duration in JSON: `"10s"`, `"1m 30s"`, `"500ms"`, or a number of seconds.

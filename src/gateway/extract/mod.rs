@@ -9,7 +9,7 @@ pub mod token;
 
 pub use self::{
     body::{
-        BodyMemory, BodyPermit, JsonDuration, OptionalJson, PlainBody, count_response, discard,
+        BodyMemory, BodyPermit, JsonDuration, OptionalJson, PlainBody, UniqueKeys, count_response, discard,
         malformed_body, parse_json, read_body, without_surroundings,
     },
     conditions::entity_tag,
@@ -17,7 +17,7 @@ pub use self::{
         DEFAULT_MEDIA_TYPE, IDEMPOTENCY_KEY, MEDIA_TYPE_RULE, content_type, idempotency_key, is_media_type,
         refuse,
     },
-    path::{PathFence, PathRecord, route_not_found},
+    path::{PathFence, PathRecord, PathRow, route_not_found},
     query::{
         ListQuery, NoQuery, StrictQuery, check_names, malformed_query, next_page, page_limit, page_number,
     },

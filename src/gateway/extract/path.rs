@@ -1,4 +1,4 @@
-//! The fence and the record in a path.
+//! The fence, and the record or row in a path.
 //!
 //! They are read from the path as it was sent. The router decodes leniently: it would take `%zz` for a name
 //! of three characters.
@@ -12,16 +12,24 @@ use super::query::NoQuery;
 use crate::{
     gateway::problem::{ApiError, types::*},
     name::{FenceName, RecordKey},
+    store::RowKey,
 };
 
 const FENCES_PREFIX: &str = "/v1/fences/";
 const RECORDS_PREFIX: &str = "records/";
+const TABLES_PREFIX: &str = "tables/";
 
 /// The fence in the path.
 pub struct PathFence(pub FenceName);
 
 /// The record in the path. Its slashes may be encoded or not. Requests for one record have no query.
 pub struct PathRecord(pub RecordKey);
+
+/// The table in the path, and the row if there is one. Requests for rows have no query.
+pub struct PathRow {
+    pub table: String,
+    pub key: Option<RowKey>,
+}
 
 impl<S: Sync> FromRequestParts<S> for PathFence {
     type Rejection = ApiError;
@@ -39,6 +47,21 @@ impl<S: Sync> FromRequestParts<S> for PathRecord {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         NoQuery::from_request_parts(parts, state).await?;
         record(parts.uri.path()).map(Self)
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for PathRow {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        NoQuery::from_request_parts(parts, state).await?;
+        let rest = split(parts.uri.path()).and_then(|(_, rest)| rest.strip_prefix(TABLES_PREFIX));
+        let segments = rest.ok_or_else(route_not_found)?.split('/');
+        let mut segments = segments.map(|segment| decode(segment).map(Cow::into_owned));
+        let table = segments.next().ok_or_else(route_not_found)??;
+        let values = segments.collect::<Result<Vec<_>, _>>()?;
+        let key = (!values.is_empty()).then_some(RowKey(values));
+        Ok(Self { table, key })
     }
 }
 

@@ -18,13 +18,14 @@ use crate::http_api::ProblemDetails;
 #[openapi(
     info(
         title = "fencegate",
-        description = "Leases with fencing tokens, and records that refuse stale writers. Errors are problems (RFC 9457) with a stable \
+        description = "Leases with fencing tokens, and records and rows that refuse stale writers. Errors are problems (RFC 9457) with a stable \
                        `type`. Later versions may add types, so treat an unknown one by its status.",
     ),
     tags(
         (name = "leases", description = "Acquire, renew and release leases"),
         (name = "fences", description = "Fences, their holders and their current tokens"),
         (name = "records", description = "Fenced writes, and reads"),
+        (name = "rows", description = "Fenced writes and reads of rows in the tables of `--table`"),
         (name = "monitoring", description = "Refused writes, events, health and metrics"),
     ),
     components(schemas(ProblemDetails)),
@@ -54,7 +55,9 @@ fn complete(api: &mut Value) {
     record["put"]["requestBody"]["content"]["application/octet-stream"]["schema"] =
         json!({"type": "string", "format": "binary"});
     record["get"]["responses"]["200"]["content"]["*/*"] = json!({});
-    add_head_request(record);
+    add_head_request(record, "headRecord", "Read the version and the type of a record");
+    let row = &mut api["paths"]["/v1/fences/{fence}/tables/{table}/{*key}"];
+    add_head_request(row, "headRow", "Read the version of a row");
     // The requests that use the token of a lease.
     let use_token = |operation| {
         let parameters =
@@ -69,6 +72,10 @@ fn complete(api: &mut Value) {
         "putRecord",
         "patchRecord",
         "deleteRecord",
+        "insertRow",
+        "putRow",
+        "patchRow",
+        "deleteRow",
     ];
     let links: Map<_, _> = operations
         .map(|operation| (operation.to_owned(), use_token(operation)))
@@ -103,10 +110,10 @@ fn complete(api: &mut Value) {
 }
 
 /// Describes HEAD, which axum answers as GET without the body.
-fn add_head_request(record: &mut Value) {
-    let mut head = record["get"].clone();
-    head["operationId"] = json!("headRecord");
-    head["summary"] = json!("Read the version and the type of a record");
+fn add_head_request(path: &mut Value, operation_id: &str, summary: &str) {
+    let mut head = path["get"].clone();
+    head["operationId"] = json!(operation_id);
+    head["summary"] = json!(summary);
     for response in head["responses"]
         .as_object_mut()
         .into_iter()
@@ -116,5 +123,5 @@ fn add_head_request(record: &mut Value) {
             response.remove("content");
         }
     }
-    record["head"] = head;
+    path["head"] = head;
 }

@@ -13,6 +13,7 @@ use crate::name::{FenceName, RecordKey};
 
 const LEASE_TOKEN: &str = "^[1-9][0-9]{0,18}-[0-9a-f]{32}$";
 const ANY_TOKEN: &str = "^[1-9][0-9]{0,18}(-[0-9a-f]{32})?$";
+const READ_VERSION: &str = r#"^(\*|(W/)?"[0-9]+")$"#;
 
 macro_rules! parameters {
     ($($name:ident: [$($parameter:expr),*];)*) => {$(
@@ -29,17 +30,24 @@ macro_rules! parameters {
 parameters! {
     Fence: [path("fence", FenceName::MAX_LENGTH, r"^[^/\x00-\x1f\x7f-\x9f]+$", "Name of the fence: at most 200 bytes of UTF-8, without slashes and control characters.")];
     Record: [path("key", RecordKey::MAX_LENGTH, r"^[^\x00-\x1f\x7f-\x9f]+$", "Key of the record: at most 1,024 bytes of UTF-8, without control characters. It may contain slashes.")];
+    Table: [any_path("table", "Name of the table, as in the gateway's `--table`, without quotes.")];
+    Row: [any_path("key", "Primary key of the row. Slashes separate the values of a composite key, \
+                           each of which is percent-encoded.")];
+    RowReadConditions: [
+        header("If-None-Match", false, READ_VERSION, "The response is 304 if the row still has this version."),
+        header("If-Match", false, READ_VERSION, "The response is 412 if the row has another version.")
+    ];
     Token: [header("Fencing-Token", true, ANY_TOKEN, "The token of the lease, or the number of an external lock. `X-Fencing-Token` is an alias.")];
     LeaseToken: [header("Fencing-Token", true, LEASE_TOKEN, "The token of the lease. `X-Fencing-Token` is an alias.")];
     TokenUnlessForced: [header("Fencing-Token", false, LEASE_TOKEN, "The token of the lease. Not needed with `force`.")];
     OptionalToken: [header("Fencing-Token", false, ANY_TOKEN, "With a token, the request is refused unless the token is the current one.")];
     Conditions: [
-        header("If-Match", false, r#"^(\*|"[0-9]+"(, *"[0-9]+"){0,15})$"#, "Write only if the record has one of these versions; with `*`, any version."),
-        header("If-None-Match", false, r"^\*$", "With `*`, write only if the record does not exist. Not together with `If-Match`.")
+        header("If-Match", false, r#"^(\*|"[0-9]+"(, *"[0-9]+"){0,15})$"#, "Write only if the record or row has one of these versions; with `*`, any version."),
+        header("If-None-Match", false, r"^\*$", "With `*`, write only if the record or row does not exist. Not together with `If-Match`.")
     ];
     ReadConditions: [
-        header("If-None-Match", false, r#"^(\*|(W/)?"[0-9]+")$"#, "The version that the client has. The answer is 304 if it is still the present one."),
-        header("If-Match", false, r#"^(\*|(W/)?"[0-9]+")$"#, "The version that the client wants. The answer is 412 if another one is the present one."),
+        header("If-None-Match", false, READ_VERSION, "The version that the client has. The answer is 304 if it is still the present one."),
+        header("If-Match", false, READ_VERSION, "The version that the client wants. The answer is 412 if another one is the present one."),
         header("If-Modified-Since", false, "^[A-Z][ -~]* GMT$", "The `Last-Modified` that the client has, if it has no version. It cannot tell two versions of one second apart."),
         header("If-Unmodified-Since", false, "^[A-Z][ -~]* GMT$", "The `Last-Modified` that the client wants. The answer is 412 if the record was changed since.")
     ];
@@ -58,6 +66,11 @@ fn path(name: &str, max_length: usize, pattern: &str, description: &str) -> Para
         schema.pattern(Some(pattern)),
         description,
     )
+}
+
+fn any_path(name: &str, description: &str) -> Parameter {
+    let schema = ObjectBuilder::new().min_length(Some(1));
+    parameter(name, ParameterIn::Path, true, schema, description)
 }
 
 fn header(name: &str, is_required: bool, pattern: &str, description: &str) -> Parameter {

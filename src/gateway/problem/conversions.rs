@@ -1,11 +1,12 @@
 //! Problems of the library's errors. Text of databases and lock services goes to the log, never to the client.
+//! Only what Postgres says about a client's own row goes to that client, and never to the log.
 
 use super::{ApiError, types::*};
 use crate::{
     database::DatabaseError,
     error::{Error, Refusal, RefusalReason},
     name::NameError,
-    store::{MergeError, StoreError},
+    store::{MergeError, RowError, StoreError},
     token::TokenError,
 };
 
@@ -83,11 +84,37 @@ impl From<StoreError> for ApiError {
             StoreError::KeyReused => Self::new(KEY_REUSED, detail),
             StoreError::KeyInFlight => Self::new(KEY_IN_FLIGHT, detail),
             StoreError::Merge(error) => error.into(),
-            StoreError::Operation {
-                index, fence, error, ..
-            } => Self::from(*error).operation(index).fence(&fence),
+            StoreError::Row(error) => error.into(),
+            StoreError::Operation { index, fence, error } => {
+                Self::from(*error).operation(index).fence(&fence)
+            }
             StoreError::Database(error) => error.into(),
         }
+    }
+}
+
+impl From<RowError> for ApiError {
+    fn from(error: RowError) -> Self {
+        let problem = match error {
+            RowError::Unusable { .. } => {
+                let detail =
+                    "the table has changed so that it cannot be served: the gateway's log has the remedy";
+                return Self::new(NOT_READY, detail).cause(error);
+            }
+            RowError::TooLong(_) => {
+                return Self::new(
+                    NOT_ALLOWED,
+                    format!("{error}: start the gateway with a larger --max-value"),
+                );
+            }
+            RowError::Absent => ROW_NOT_FOUND,
+            RowError::Condition { .. } => VERSION_MISMATCH,
+            RowError::OtherFence(_) => FENCE_MISMATCH,
+            RowError::Invalid(_) => ROW_INVALID,
+            RowError::Constraint(_) | RowError::Duplicate(_) | RowError::Skipped => ROW_REFUSED,
+            RowError::Forbidden(_) => ROW_FORBIDDEN,
+        };
+        Self::new(problem, error.to_string())
     }
 }
 

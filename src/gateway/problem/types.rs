@@ -40,6 +40,10 @@ problem_types! {
     LOCK_SERVICE_UNAVAILABLE, SERVICE_UNAVAILABLE, true, "lock-service-unavailable", "The lock service is unavailable";
     VERSION_MISMATCH, PRECONDITION_FAILED, false, "version-mismatch", "The record has another version";
     RECORD_NOT_JSON, CONFLICT, false, "record-not-json", "The record is not JSON";
+    ROW_INVALID, UNPROCESSABLE_ENTITY, false, "row-invalid", "A column is unknown, or its value does not fit";
+    ROW_REFUSED, CONFLICT, false, "row-refused", "A constraint or a trigger refused the row";
+    ROW_FORBIDDEN, FORBIDDEN, false, "row-forbidden", "A grant or a policy of the table does not allow this";
+    FENCE_MISMATCH, FORBIDDEN, false, "fence-mismatch", "The row belongs to another fence";
     KEY_REUSED, UNPROCESSABLE_ENTITY, false, "idempotency-key-reused", "The idempotency key belongs to another request";
     KEY_IN_FLIGHT, CONFLICT, true, "idempotency-key-in-flight", "A request with this idempotency key is running";
     OUTCOME_UNKNOWN, SERVICE_UNAVAILABLE, false, "outcome-unknown", "The write may have happened or not";
@@ -59,6 +63,8 @@ problem_types! {
     ORIGIN_NOT_ALLOWED, FORBIDDEN, false, "origin-not-allowed", "The request comes from another web site";
     HOST_NOT_ALLOWED, FORBIDDEN, false, "host-not-allowed", "The host name is not this gateway's";
     RECORD_NOT_FOUND, NOT_FOUND, false, "record-not-found", "The record does not exist";
+    ROW_NOT_FOUND, NOT_FOUND, false, "row-not-found", "The row does not exist";
+    TABLE_NOT_FOUND, NOT_FOUND, false, "table-not-found", "The gateway does not serve this table";
     FENCE_NOT_FOUND, NOT_FOUND, false, "fence-not-found", "The fence does not exist";
     ROUTE_NOT_FOUND, NOT_FOUND, false, "route-not-found", "The path does not exist";
     METHOD_NOT_ALLOWED, METHOD_NOT_ALLOWED, false, "method-not-allowed", "The path does not support this method";

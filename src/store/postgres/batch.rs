@@ -265,10 +265,7 @@ impl<'a> BatchAnswer<'a> {
         for (i, queued) in record.writes.into_iter().enumerate() {
             replaced -= 1;
             let version = last_version.map(|Version(last)| Version(last - replaced));
-            queued.answer(Ok(WriteResult {
-                version,
-                existed: existed || i > 0,
-            }));
+            queued.answer(Ok(WriteResult::new(version, existed || i > 0)));
         }
     }
 }

@@ -53,7 +53,7 @@ const MAX_SLOW_BATCHES: usize = 6;
 
 /// A connection that was idle for longer is pinged before it is used: a write that is sent on a dead one has an
 /// unknown outcome.
-const MAX_IDLE_WITHOUT_PING: Duration = Duration::from_millis(10);
+pub(super) const MAX_IDLE_WITHOUT_PING: Duration = Duration::from_millis(10);
 
 /// A write that waits for its answer.
 pub(super) struct QueuedWrite {

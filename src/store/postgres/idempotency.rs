@@ -1,11 +1,11 @@
 //! Idempotency keys, in the transaction of their write.
 
-use sqlx::{PgConnection, Row};
+use sqlx::{PgConnection, Row, types::Json};
 
 use crate::{
     database::{DatabaseError, postgres as database},
     store::{
-        IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult,
+        IdempotencyKey, RowKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult,
         idempotency::replay,
     },
 };
@@ -48,21 +48,27 @@ pub(super) async fn insert_key(
         }
         Err(error) => return Err(error.into()),
     }
-    let row =
-        sqlx::query("select fingerprint, versions, existed from fencegate.idempotency_key where scope = $1")
-            .bind(key.scope())
-            .fetch_optional(connection)
-            .await?;
+    // Not by name: records need no column `inserted_keys`, which an older schema lacks.
+    let row = sqlx::query(
+        "select fingerprint, versions, existed, to_jsonb(k) -> 'inserted_keys' as inserted_keys
+           from fencegate.idempotency_key k where scope = $1",
+    )
+    .bind(key.scope())
+    .fetch_optional(connection)
+    .await?;
     // Another process may have deleted the expired key between the two statements: the next attempt inserts
     // it.
     let row =
         row.ok_or_else(|| DatabaseError::Conflict("the idempotency key has just been deleted".into()))?;
     let versions: Vec<Option<i64>> = row.try_get("versions")?;
     let existed: Vec<bool> = row.try_get("existed")?;
+    let keys: Option<Json<Option<Vec<Option<String>>>>> = row.try_get("inserted_keys")?;
+    let mut keys = keys.and_then(|Json(keys)| keys).into_iter().flatten();
     let written = versions.into_iter().zip(existed);
     let written = written.map(|(version, existed)| WriteResult {
         version: version.map(Version),
         existed,
+        inserted_key: keys.next().flatten().and_then(|key| key.parse().ok()),
     });
     replay(transaction, row.try_get("fingerprint")?, written.collect()).map(Some)
 }
@@ -79,8 +85,18 @@ pub(super) async fn store_answer(
             written.version.map(|version| version.0)
         }))
         .bind(database::column(written, |written| written.existed))
-        .execute(connection)
+        .execute(&mut *connection)
         .await?;
+    let inserted_keys = database::column(written, |written| {
+        written.inserted_key.as_ref().map(RowKey::to_string)
+    });
+    if inserted_keys.iter().any(Option::is_some) {
+        sqlx::query("update fencegate.idempotency_key set inserted_keys = $2 where scope = $1")
+            .bind(key.scope())
+            .bind(inserted_keys)
+            .execute(connection)
+            .await?;
+    }
     Ok(())
 }
 

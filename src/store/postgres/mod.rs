@@ -1,8 +1,10 @@
-//! Records in Postgres.
+//! Records and rows in Postgres.
 
 mod batch;
+mod connection_share;
 mod group_commit;
 mod idempotency;
+mod rows;
 mod transaction;
 
 use std::{
@@ -16,8 +18,8 @@ use sqlx::{Row, postgres::PgRow};
 
 use self::{group_commit::GroupCommit, transaction::TransactionRunner};
 use super::{
-    BatchObserver, IdempotencyKey, Record, RecordInfo, Store, StoreError, StoreLoad, Transaction,
-    TransactionOutcome, Value, Version, transaction::prefix_end,
+    BatchObserver, IdempotencyKey, JsonRow, Record, RecordInfo, RowKey, Store, StoreError, StoreLoad, Table,
+    Transaction, TransactionOutcome, Value, Version, transaction::prefix_end,
 };
 use crate::{
     database::{DatabaseError, postgres as database, schema, timestamp::Timestamp},
@@ -143,6 +145,20 @@ impl Store for PostgresStore {
         .transpose()
     }
 
+    async fn check_table(&self, table: &Table) -> Result<(), StoreError> {
+        self.transactions.check_table(table).await
+    }
+
+    async fn read_row(
+        &self,
+        table: &Table,
+        fence: &FenceName,
+        key: &RowKey,
+        max_length: usize,
+    ) -> Result<Option<JsonRow>, StoreError> {
+        self.transactions.read_row(table, fence, key, max_length).await
+    }
+
     async fn transact(
         &self,
         transaction: &Transaction,
@@ -162,12 +178,7 @@ impl Store for PostgresStore {
                 written: vec![written],
                 is_replayed: false,
             }),
-            Err(error @ StoreError::Condition { .. }) => Err(StoreError::Operation {
-                index: 0,
-                fence: transaction.operations[0].fence.clone(),
-                key: transaction.operations[0].key.clone(),
-                error: Box::new(error),
-            }),
+            Err(error @ StoreError::Condition { .. }) => Err(transaction.failed(0, error)),
             Err(error) => Err(error),
         }
     }

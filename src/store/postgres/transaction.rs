@@ -4,50 +4,61 @@
 //! the batches of group commit do. A batch with conditions leaves that order where another writer has just
 //! inserted a record. So a transaction waits for a lock for less time than Postgres takes to look for a
 //! deadlock, then rolls back and starts again: no batch is ever the victim of a deadlock.
+//!
+//! The rows of the user's tables are written after the records, in the order of their operations.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashSet},
+    time::Duration,
+};
 
+use parking_lot::Mutex;
 use sqlx::{PgConnection, Row};
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::time::Instant;
 
-use super::idempotency;
+use super::{
+    connection_share::{ConnectionPermit, ConnectionShare},
+    idempotency,
+    rows::{self, Catalog, DEFINITION_TTL, Definitions},
+};
 use crate::{
     database::{DatabaseError, postgres as database},
     fence::postgres::enter_by_digest,
+    name::FenceName,
     retry::random_part,
     store::{
-        IdempotencyKey, StoreError, Transaction, TransactionOutcome, Value, Version,
+        IdempotencyKey, JsonRow, RowError, RowKey, StoreError, Table, Transaction, TransactionOutcome, Value,
+        Version, WriteResult,
         transaction::{RecordId, RecordState},
     },
 };
 
 /// `lock_timeout` in milliseconds: below `deadlock_timeout`, which is a second.
-const LOCK_TIMEOUT_MS: &str = "300";
+pub(super) const LOCK_TIMEOUT_MS: &str = "300";
 
-/// How long a transaction waits for a connection, and how long it is repeated after conflicts.
+/// How long a transaction is repeated after conflicts.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest pause between two attempts.
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Transactions that wait for a connection, before more are refused.
-const MAX_QUEUED_TRANSACTIONS: usize = 1024;
-
-/// Runs transactions on half of a pool's connections. The other half stays free for reads and for leases,
-/// even if transactions wait for each other's records.
+/// Runs transactions, and everything that may wait for a lock on a user's table.
 pub(super) struct TransactionRunner {
     pool: database::PrimaryPool,
-    connections: Semaphore,
-    queue: Semaphore,
+    connections: ConnectionShare,
+    catalog: Catalog,
+    /// Tables on which a single statement got no answer. It waits for a lock on the table before it can set
+    /// `lock_timeout`, and keeps its session meanwhile. So no more are sent until a transaction succeeds.
+    stalled_tables: Mutex<HashSet<String>>,
 }
 
 impl TransactionRunner {
     pub(super) fn new(pool: database::PrimaryPool) -> Self {
-        let connections = (pool.options().get_max_connections() as usize / 2).max(1);
         Self {
+            connections: ConnectionShare::new(pool.clone()),
+            catalog: Catalog::new(pool.clone()),
+            stalled_tables: Mutex::default(),
             pool,
-            connections: Semaphore::new(connections),
-            queue: Semaphore::new(connections + MAX_QUEUED_TRANSACTIONS),
         }
     }
 
@@ -63,17 +74,94 @@ impl TransactionRunner {
         if let Some(fence) = transaction.fences_without_token().first() {
             return Err(StoreError::TokenMissing((*fence).clone()));
         }
-        let overloaded = || StoreError::from(DatabaseError::Overloaded);
-        let _queued = self.queue.try_acquire().map_err(|_| overloaded())?;
-        let connection = tokio::time::timeout(RETRY_TIMEOUT, self.connections.acquire()).await;
-        let _connection = connection.map_err(|_| overloaded())?;
+        let mut permit = self.connections.acquire().await?;
+        if key.is_none()
+            && let Some(written) = self.write_row_alone(&mut permit, transaction).await?
+        {
+            return Ok(TransactionOutcome {
+                written: vec![written],
+                is_replayed: false,
+            });
+        }
+        let tables: Vec<_> = transaction.row_operations().map(|(_, row)| &*row.table).collect();
+        let attempt = |definitions| attempt(&self.pool, transaction, key, definitions);
+        let outcome = self.repeat(permit, &tables, attempt).await?;
+        for table in tables {
+            self.stalled_tables.lock().remove(&table.name);
+        }
+        Ok(outcome)
+    }
+
+    pub(super) async fn check_table(&self, table: &Table) -> Result<(), StoreError> {
+        self.catalog.definition(table, Duration::ZERO).await.map(drop)
+    }
+
+    pub(super) async fn read_row(
+        &self,
+        table: &Table,
+        fence: &FenceName,
+        key: &RowKey,
+        max_length: usize,
+    ) -> Result<Option<JsonRow>, StoreError> {
+        let attempt = |definitions: Definitions| async move {
+            let mut connection = database::begin_to_read(&self.pool).await?;
+            let definition = &definitions[&table.name];
+            within_deadline(rows::read(&mut connection, definition, fence, key, max_length)).await
+        };
+        self.repeat(self.connections.acquire().await?, &[table], attempt)
+            .await
+    }
+
+    /// Tries to write the only row of a transaction in one statement. Returns `None` if nothing was changed.
+    async fn write_row_alone(
+        &self,
+        permit: &mut ConnectionPermit<'_>,
+        transaction: &Transaction,
+    ) -> Result<Option<WriteResult>, StoreError> {
+        let Some((operation, token)) = transaction.single_row_write() else {
+            return Ok(None);
+        };
+        let table = &operation.table;
+        if self.stalled_tables.lock().contains(&table.name) {
+            return Ok(None);
+        }
+        let definition = self.catalog.definition(table, DEFINITION_TTL).await?;
+        let written = rows::write_alone(permit.kept_connection(), &definition, operation, token).await;
+        if let Err(DatabaseError::OutcomeUnknown(_)) = written {
+            self.stalled_tables.lock().insert(table.name.clone());
+        }
+        Ok(written?)
+    }
+
+    /// Calls `attempt` with the definitions of these tables, and again after an error that may pass.
+    async fn repeat<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        mut permit: ConnectionPermit<'_>,
+        tables: &[&Table],
+        attempt: impl Fn(Definitions) -> F,
+    ) -> Result<T, StoreError> {
+        permit.release_kept_connection();
         let give_up = Instant::now() + RETRY_TIMEOUT;
+        let mut may_repeat_race = true;
         loop {
-            match attempt(&self.pool, transaction, key).await {
-                Err(StoreError::Database(DatabaseError::Conflict(_))) if Instant::now() < give_up => {
+            let definitions = self.catalog.definitions(tables, DEFINITION_TTL).await?;
+            let error = match attempt(definitions.clone()).await {
+                Err(error) if Instant::now() < give_up => error,
+                outcome => return outcome,
+            };
+            match error.cause() {
+                StoreError::Database(DatabaseError::Conflict(_)) => {
                     tokio::time::sleep(random_part(MAX_RETRY_PAUSE)).await;
                 }
-                outcome => return outcome,
+                // Another writer may have inserted the row between two statements.
+                StoreError::Row(RowError::Duplicate(_) | RowError::Skipped) if may_repeat_race => {
+                    may_repeat_race = false;
+                }
+                // A table may have been altered since its definition was read.
+                StoreError::Row(RowError::Invalid(_) | RowError::OtherFence(_))
+                | StoreError::Database(DatabaseError::Refused(_))
+                    if self.catalog.definitions(tables, Duration::ZERO).await? != definitions => {}
+                _ => return Err(error),
             }
         }
     }
@@ -83,18 +171,21 @@ async fn attempt(
     pool: &database::PrimaryPool,
     transaction: &Transaction,
     key: Option<&IdempotencyKey>,
+    definitions: Definitions,
 ) -> Result<TransactionOutcome, StoreError> {
     let mut connection = database::begin(pool).await?;
-    let executed = tokio::time::timeout(
-        database::STATEMENT_TIMEOUT,
-        execute(&mut connection, transaction, key),
-    )
-    .await;
-    let outcome = executed.map_err(|_| {
-        DatabaseError::Unavailable("the transaction took too long, and was rolled back".into())
-    })??;
+    let outcome = within_deadline(execute(&mut connection, transaction, key, &definitions)).await?;
     database::commit_within_deadline(connection).await?;
     Ok(outcome)
+}
+
+/// Runs the statements before a commit.
+async fn within_deadline<T>(
+    statements: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, StoreError> {
+    let executed = tokio::time::timeout(database::STATEMENT_TIMEOUT, statements).await;
+    let late = |_| DatabaseError::Unavailable("the transaction took too long, and was rolled back".into());
+    executed.map_err(late)?
 }
 
 /// Runs everything but the commit.
@@ -102,8 +193,9 @@ async fn execute(
     connection: &mut PgConnection,
     transaction: &Transaction,
     key: Option<&IdempotencyKey>,
+    definitions: &Definitions,
 ) -> Result<TransactionOutcome, StoreError> {
-    // Rows are found by their primary key, even if the statistics of a table that has just grown suggest
+    // Records are found by their primary key, even if the statistics of a table that has just grown suggest
     // otherwise.
     sqlx::query(
         "select set_config('lock_timeout', $1, true), set_config('search_path', 'pg_catalog, pg_temp', true),
@@ -125,9 +217,20 @@ async fn execute(
         return Ok(outcome);
     }
     enter_by_digest(connection, &transaction.tokens).await?;
-    let (mut records, now) = lock_records(connection, transaction).await?;
-    let written = transaction.apply(&mut records, now)?;
-    write_records(connection, transaction, &records).await?;
+    let mut written = Vec::new();
+    if transaction.record_operations().next().is_some() {
+        let (mut records, now) = lock_records(connection, transaction).await?;
+        written = transaction.apply(&mut records, now)?;
+        write_records(connection, transaction, &records).await?;
+    }
+    if !definitions.is_empty() {
+        rows::enter(connection, transaction).await?;
+        for (index, operation) in transaction.row_operations() {
+            let result = rows::write(connection, &definitions[&operation.table.name], operation).await;
+            written.insert(index, result.map_err(|error| transaction.failed(index, error))?);
+        }
+        rows::check_constraints(connection).await?;
+    }
     if let Some(key) = key {
         idempotency::store_answer(connection, key, &written).await?;
     }

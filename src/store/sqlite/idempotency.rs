@@ -42,10 +42,9 @@ pub(super) async fn insert_key(
         .await?;
     let written: Vec<(Option<i64>, bool)> =
         serde_json::from_str(row.try_get("written")?).map_err(unreadable)?;
-    let written = written.into_iter().map(|(version, existed)| WriteResult {
-        version: version.map(Version),
-        existed,
-    });
+    let written = written
+        .into_iter()
+        .map(|(version, existed)| WriteResult::new(version.map(Version), existed));
     replay(transaction, row.try_get("fingerprint")?, written.collect()).map(Some)
 }
 

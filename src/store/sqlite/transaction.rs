@@ -25,6 +25,9 @@ pub(super) async fn run(
     if let Some(fence) = transaction.fences_without_token().first() {
         return Err(StoreError::TokenMissing((*fence).clone()));
     }
+    if let Some((_, operation)) = transaction.row_operations().next() {
+        return Err(operation.table.needs_postgres().into());
+    }
     let mut connection = file.begin().await?;
     // Before the tokens are checked: a request that was committed gets its answer, even if its token is stale
     // by now.

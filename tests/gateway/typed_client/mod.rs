@@ -5,6 +5,7 @@ mod leases;
 mod lost_responses;
 mod redirect_targets;
 mod requests;
+mod rows;
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! docs/http.md: its requests have the responses on the page, and no route and no problem is missing there.
+//! docs/http.md and docs/rows.md: their requests have the responses on the page, and no route and no problem
+//! is missing there.
 
 use std::collections::BTreeSet;
 
@@ -6,9 +7,10 @@ use regex::Regex;
 use serde_json::Value;
 
 use super::run;
-use crate::terminal::Terminal;
+use crate::{support::Backend, terminal::Terminal};
 
 const HTTP_PAGE: &str = include_str!("../../../docs/http.md");
+const ROWS_PAGE: &str = include_str!("../../../docs/rows.md");
 
 /// Returns the operations in the description of the API: method, route, and operation.
 fn operations(description: &Value) -> impl Iterator<Item = (String, &String, &Value)> {
@@ -26,15 +28,41 @@ fn description() -> Value {
 #[tokio::test]
 async fn every_request_has_the_response_on_the_page() {
     let terminal = Terminal::with_gateway(&["--allow-force-release"]).await;
+    run_page(HTTP_PAGE, &terminal, |tag| tag != "rows");
+}
+
+#[tokio::test]
+async fn every_request_for_rows_has_the_response_on_the_page() {
+    let block = |start: &str| {
+        ROWS_PAGE
+            .split(start)
+            .nth(1)
+            .unwrap()
+            .split("```")
+            .next()
+            .unwrap()
+    };
+    let backend = Backend::postgres().await;
+    backend.session().await.must(block("```sql\n")).await;
+    let flags: Vec<_> = block("--store \"$DATABASE_URL\"").split_whitespace().collect();
+    let terminal = Terminal::with_gateway_on(&backend.url, &flags).await;
+    run_page(ROWS_PAGE, &terminal, |tag| tag == "rows");
+}
+
+/// Runs the commands of a page, and checks that they request all operations with the page's tags.
+fn run_page(page: &str, terminal: &Terminal, has_tag: impl Fn(&str) -> bool) {
     run(
-        HTTP_PAGE,
-        &terminal,
+        page,
+        terminal,
         "http://127.0.0.1:7411",
         terminal.variable("FENCEGATE_GATEWAY"),
     );
     let metrics = terminal.run("curl -s $FENCEGATE_GATEWAY/metrics | grep ^fencegate_http_requests_total");
     let metrics = metrics.replace("{*key}", "{key}");
-    for (method, route, _) in operations(&description()) {
+    for (method, route, operation) in operations(&description()) {
+        if !has_tag(operation["tags"][0].as_str().unwrap()) {
+            continue;
+        }
         let labels = [format!("route={route:?}"), format!("method={method:?}")];
         let is_requested = |line: &str| labels.iter().all(|label| line.contains(label));
         assert!(metrics.lines().any(is_requested), "{method} {route} is missing");

@@ -6,6 +6,7 @@ mod external_locks;
 mod http;
 mod links;
 mod readme;
+mod recipes;
 mod sql;
 mod tutorial;
 

@@ -1,6 +1,6 @@
 //! `fencegate serve`.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
@@ -9,7 +9,7 @@ use fencegate::{
     internal::{
         connect, gateway,
         gateway::Config,
-        store::{Store, StoreError},
+        store::{Store, StoreError, Table},
     },
 };
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use crate::cli::{
-    args::{AuthenticationArgs, LimitArgs, ServerArgs},
+    args::{AuthenticationArgs, LimitArgs, ServerArgs, unread_database_hint},
     output::write_stdout,
 };
 
@@ -41,6 +41,12 @@ pub struct ServeCommand {
     /// Create or update the database's tables and functions first
     #[arg(long, env)]
     migrate: bool,
+    /// Serve the rows of this table in Postgres; repeat it for more tables
+    ///
+    /// A protected table needs only its name. For another one, add the fence that guards it, or the column that
+    /// names the fence of each row: invoice:fence=billing, account:fence-column=ledger.
+    #[arg(long, value_name = "TABLE,...", env, value_delimiter = ',')]
+    table: Vec<Table>,
     #[command(flatten)]
     servers: ServerArgs,
     #[command(flatten)]
@@ -60,6 +66,7 @@ impl ServeCommand {
         let mut config = Config::default();
         self.authentication.apply(&mut config)?;
         self.limits.apply(&mut config);
+        config.tables = self.tables()?;
         // An empty variable counts as unset. Parsed here, since clap's error would show the value, which may
         // contain a password.
         let url = self.advertise.as_deref().filter(|url| !url.is_empty());
@@ -70,6 +77,19 @@ impl ServeCommand {
         config.may_advertise()?;
         config.may_listen(self.listen)?;
         Ok(config)
+    }
+
+    fn tables(&self) -> anyhow::Result<Vec<Arc<Table>>> {
+        for (index, table) in self.table.iter().enumerate() {
+            let is_repeated = self.table[..index].iter().any(|other| other.name == table.name);
+            anyhow::ensure!(!is_repeated, "--table names {} twice: name it once", table.name);
+        }
+        anyhow::ensure!(
+            self.table.is_empty() || connect::sqlite_file(&self.servers.urls()?.0).is_none(),
+            "--table needs Postgres, and the store is SQLite: give --store postgres://user@host/database{}",
+            unread_settings_hint()
+        );
+        Ok(self.table.iter().cloned().map(Arc::new).collect())
     }
 
     /// Checks the settings without connecting to servers.
@@ -87,11 +107,15 @@ impl ServeCommand {
         let shutdown = shutdown_signal()?;
         let (store, locks) = self.servers.created_urls()?;
         let (locks, store) = connect::open(&store, locks.as_deref()).await?;
+        if !self.servers.are_given() {
+            warn_of_default_store(&*store);
+        }
         if self.migrate {
             let migrated = store.migrate().await;
             migrated.with_context(|| format!("migrating {}", store.describe()))?;
         }
         check_store(&*store).await?;
+        check_tables(&*store, &config.tables).await?;
         let listener = listen(self.listen).with_context(|| {
             format!(
                 "cannot listen on {} (--listen chooses another address)",
@@ -109,6 +133,24 @@ impl ServeCommand {
         tracing::info!("stopped");
         Ok(())
     }
+}
+
+fn warn_of_default_store(store: &dyn Store) {
+    tracing::warn!(
+        store = store.describe(),
+        "no database is named, so the gateway uses SQLite, which other machines do not share: for Postgres, \
+         set DATABASE_URL or give --store{}",
+        unread_settings_hint()
+    );
+}
+
+/// Returns a hint at the places where the URL of a database may be, and fencegate does not look.
+fn unread_settings_hint() -> String {
+    let file = match Path::new(".env").is_file() {
+        true => ". fencegate does not read the file .env: export its variables first",
+        false => "",
+    };
+    format!("{}{file}", unread_database_hint())
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
@@ -147,6 +189,26 @@ async fn check_store(store: &dyn Store) -> anyhow::Result<()> {
             store = store.describe(),
             "the database does not answer yet: run `fencegate doctor` with the settings of this gateway"
         ),
+    }
+    Ok(())
+}
+
+/// Returns an error if a table cannot be served. While the database cannot tell, the gateway starts all the
+/// same, and checks each table with its first request.
+async fn check_tables(store: &dyn Store, tables: &[Arc<Table>]) -> anyhow::Result<()> {
+    for table in tables {
+        match store.check_table(table).await {
+            Ok(()) => {}
+            Err(StoreError::Database(
+                error @ (DatabaseError::Unavailable(_) | DatabaseError::NotMigrated(_)),
+            )) => {
+                tracing::warn!(%error, "the tables cannot be checked yet");
+                break;
+            }
+            Err(error) => {
+                return Err(anyhow::Error::from(error).context(format!("--table {}", table.sql_name)));
+            }
+        }
     }
     Ok(())
 }

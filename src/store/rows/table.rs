@@ -1,0 +1,105 @@
+//! Tables that the operator has named: `invoice`, `invoice:fence=billing`, `account:fence-column=ledger`.
+
+use std::str::FromStr;
+
+use super::RowError;
+use crate::{name::FenceName, text};
+
+/// A table whose rows the gateway serves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Table {
+    /// Its name in requests: the operator's, without quotes.
+    pub name: String,
+    /// Its name as the operator wrote it.
+    pub sql_name: String,
+    /// `None` if the table's protection says it.
+    pub fence: Option<TableFence>,
+}
+
+/// The fence that guards the rows of a table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TableFence {
+    /// One fence guards all rows.
+    Fixed(FenceName),
+    /// This column names the fence of each row.
+    Column(String),
+}
+
+impl Table {
+    /// The error of a store that has no tables of the user.
+    pub(crate) fn needs_postgres(&self) -> RowError {
+        RowError::Unusable {
+            table: self.name.clone(),
+            reason: "--table needs Postgres. Give --store postgres://user@host/database".into(),
+        }
+    }
+}
+
+impl FromStr for Table {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        const SYNTAX: &str = "write TABLE, TABLE:fence=FENCE or TABLE:fence-column=COLUMN";
+        let text = text::trim(text);
+        let mut is_quoted = false;
+        let option = text.match_indices(['"', ':', '=']).find(|(_, found)| {
+            is_quoted ^= *found == "\"";
+            !is_quoted && *found != "\""
+        });
+        let (sql_name, option) = text.split_at(option.map_or(text.len(), |(start, _)| start));
+        let fence = match option.split_once('=') {
+            None if option.is_empty() => None,
+            Some((":fence", fence)) => Some(TableFence::Fixed(
+                fence.parse::<FenceName>().map_err(|error| error.to_string())?,
+            )),
+            Some((":fence-column" | ":fence_column", column)) if !column.is_empty() => {
+                Some(TableFence::Column(column.trim_matches('"').to_owned()))
+            }
+            _ => return Err(SYNTAX.into()),
+        };
+        let name = sql_name.replace('"', "");
+        if name.is_empty() {
+            return Err(SYNTAX.into());
+        }
+        Ok(Self {
+            name,
+            sql_name: sql_name.to_owned(),
+            fence,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_has_a_name_and_perhaps_a_fence() {
+        let fixed = |fence: &str| Some(TableFence::Fixed(fence.parse().unwrap()));
+        let column = |column: &str| Some(TableFence::Column(column.into()));
+        for (text, name, fence) in [
+            (" invoice\n", "invoice", None),
+            (
+                "shop.invoice:fence=bills:2026=a",
+                "shop.invoice",
+                fixed("bills:2026=a"),
+            ),
+            (r#""a:b=c":fence-column="Ledger""#, "a:b=c", column("Ledger")),
+            ("account:fence_column=ledger", "account", column("ledger")),
+        ] {
+            let table: Table = text.parse().unwrap();
+            assert_eq!((table.name.as_str(), table.fence), (name, fence));
+        }
+        for text in [
+            "",
+            "a=billing",
+            "a:billing",
+            "a:fence=",
+            "a:fence=b/c",
+            "a:fence-column=",
+            ":fence=b",
+        ] {
+            assert!(text.parse::<Table>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! `serve --table`: which tables can be served, and tables that change meanwhile.
+
+use super::{INVOICES, ServedTables, on_both_paths};
+use crate::support::{Backend, eventually, eventually::CONDITION_TIMEOUT, gateway::Program};
+
+on_both_paths! {
+    altered_table_needs_no_restart
+}
+
+#[tokio::test]
+async fn table_that_cannot_be_served_stops_the_start() {
+    let backend = Backend::postgres().await;
+    let create = "create table log (line text); create view unpaid as select * from invoice;
+                  create table guarded (id int primary key); select fencegate.protect('guarded', fence => 'a')";
+    backend.session().await.must(&format!("{INVOICES}{create}")).await;
+    let program = Program::new();
+    for (tables, error) in [
+        (
+            "missing:fence=a",
+            "table missing cannot be served: it does not exist",
+        ),
+        ("no.where:fence=a", "it does not exist"),
+        ("log:fence=a", "it has no primary key"),
+        ("unpaid:fence=a", "it is not a table"),
+        ("fencegate.current_token:fence=a", "it belongs to fencegate"),
+        ("pg_authid:fence=a", "or to Postgres"),
+        ("guarded,invoice", "--table invoice:fence=FENCE"),
+        ("invoice:fence-column=ledger", "no column \"ledger\""),
+        ("invoice:fence-column=paid", "no column \"paid\" of type text"),
+        ("guarded:fence=b", "it is protected with another fence"),
+        ("guarded,guarded", "names guarded twice"),
+        ("invoice=billing", "TABLE:fence=FENCE"),
+    ] {
+        let run = program.run_line(&format!(
+            "serve --listen 127.0.0.1:0 --store {} --table {tables}",
+            backend.url
+        ));
+        assert!(
+            run.code != Some(0) && run.err.contains(error),
+            "{tables}: {}",
+            run.err
+        );
+    }
+    for command in ["serve", "serve --store sqlite:a.db", "config check"] {
+        let run = program.run_line(&format!("{command} --table invoice"));
+        assert!(
+            run.code != Some(0) && run.err.contains("--table needs Postgres"),
+            "{}",
+            run.err
+        );
+    }
+}
+
+#[tokio::test]
+async fn settings_file_names_tables_in_any_schema_and_spelling() {
+    let backend = Backend::postgres().await;
+    let create = r#"create schema shop; create table shop."Order" (id int primary key);
+                    create table "LineItem" (id int primary key, "Fence" text)"#;
+    backend.session().await.must(create).await;
+    let program = Program::new();
+    let settings = r#"table = ['shop."Order":fence=a', 'LineItem:fence-column=Fence']"#;
+    std::fs::write(program.folder.path().join("fencegate.toml"), settings).unwrap();
+    let command = program.command(&["serve", "--listen=127.0.0.1:0", "--store", &backend.url]);
+    let (process, client) = program.serve(command).await;
+    let requests = r#"
+        POST a/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
+        PUT a/tables/(shop.Order|LineItem)/1 | token: $t | {} -> 201
+        PUT a/tables/LineItem/secret | token: $t | {} -> 422 row-invalid | {"detail": "*secret*"}
+    "#;
+    client.exchange([], requests).await;
+    eventually(CONDITION_TIMEOUT, async || process.log().contains("row-invalid")).await;
+    assert!(!process.log().contains("secret"), "{}", process.log());
+}
+
+async fn altered_table_needs_no_restart(triggers: &str) {
+    let mut served = ServedTables::invoices(triggers).await;
+    let token = served.client.acquire("billing").await;
+    for (change, key, columns, row) in [
+        (
+            "add due date",
+            7_i64,
+            r#"{"due": "2026-11-30"}"#,
+            "(7,f,first,2026-11-30)",
+        ),
+        // The cached type would lose the time.
+        (
+            "alter due type timestamp",
+            7,
+            r#"{"due": "2026-11-30T12:00"}"#,
+            r#"(7,f,first,"2026-11-30 12:00:00")"#,
+        ),
+        ("drop due", 7, r#"{"paid": true}"#, "(7,t,first)"),
+        ("rename id to number", 7, r#"{"paid": false}"#, "(7,f,first)"),
+        ("alter note type int using 0", 7, r#"{"note": 1}"#, "(7,f,1)"),
+        (
+            "alter number type bigint using 3000000000",
+            3_000_000_000,
+            r#"{"note": 2}"#,
+            "(3000000000,f,2)",
+        ),
+    ] {
+        served.sql.must(&format!("alter table invoice {change}")).await;
+        let write = served
+            .client
+            .request("PATCH", &format!("/v1/fences/billing/tables/invoice/{key}"));
+        write.token(&token).body(columns).await.expect(200);
+        assert_eq!(served.rows("invoice").await, row);
+    }
+    served.sql.must("drop table invoice").await;
+    let requests = "(GET|DELETE) billing/tables/invoice/7 | token: $t -> 503 not-ready";
+    served.client.exchange([("t", &token)], requests).await;
+    served.sql.must(INVOICES).await;
+    served
+        .client
+        .exchange([], "GET billing/tables/invoice/7 -> 200")
+        .await;
+}
