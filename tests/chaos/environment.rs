@@ -12,6 +12,7 @@ use fencegate::Locks;
 use sqlx::{Executor, PgPool};
 
 use crate::{
+    client::ROWS_TABLE,
     defects::Defect,
     http_fault_proxy::HttpFaultProxy,
     support::{Etcd, EtcdCluster, Postgres, Process, Proxy, Redis, ZooKeeper, gateway::Program, ports::Port},
@@ -22,6 +23,7 @@ use crate::{
 const AUDIT_SCHEMA: &str = "
     create schema chaos;
     create table chaos.unfenced_record (fence text, key text, value bytea not null, primary key (fence, key));
+    create table chaos.fenced_row (fence text, key text, value bytea, token bigint, primary key (fence, key));
     create table chaos.record_write (
         sequence bigserial primary key, fence text, key text, operation text, based_on text, token bigint,
         xid text default pg_current_xact_id()::text
@@ -45,6 +47,9 @@ const AUDIT_SCHEMA: &str = "
     -- A row of version 0 reserves the place of a record that is about to be created.
     create trigger chaos after insert or update on fencegate.record
         for each row when (new.version <> 0) execute function chaos.log_record_write();
+    -- By this name the gateway takes it for one of fencegate's own, and still writes rows in one statement.
+    create trigger fencegate_chaos after insert or update on chaos.fenced_row
+        for each row execute function chaos.log_record_write();
     create trigger chaos after insert or update on fencegate.current_token
         for each row execute function chaos.log_token_change();
 ";
@@ -242,7 +247,8 @@ impl GatewayProcess {
     async fn start(store_url: &str, locks_url: &str) -> Self {
         let (program, port) = (Program::new(), Port::reserve());
         let arguments = format!(
-            "serve --listen 127.0.0.1:{} --store {store_url} --locks {locks_url}",
+            "serve --listen 127.0.0.1:{} --store {store_url} --locks {locks_url} \
+             --table {ROWS_TABLE}:fence-column=fence",
             port.number()
         );
         let (process, _) = program.serve_at(command(&program, &arguments)).await;

@@ -130,6 +130,7 @@ impl Run {
             is_fenced: self.defect.is_some() || number < WORKLOAD_COUNT / 2,
             has_single_client: number % 4 == 3 || self.defect == Some(Defect::ReleasedTokenStaysCurrent),
             has_two_services: self.service != LockService::Postgres && matches!(number % 5, 0 | 2),
+            has_rows: (number as u64).wrapping_add(self.seed).is_multiple_of(2),
             clients: Vec::new(),
         }
     }

@@ -5,8 +5,11 @@ use fencegate::{
     client::{Client as GatewayClient, ClientError, TransactionRequest, WriteOptions},
     internal::store::{Condition, Value},
 };
+use futures::FutureExt;
 
-use super::{Client, HeldLeases, HttpLease, LeaseAbandoned, REQUEST_TIMEOUT, TIMEOUT_ERROR, with_timeout};
+use super::{
+    Client, HeldLeases, HttpLease, LeaseAbandoned, REQUEST_TIMEOUT, TIMEOUT_ERROR, rows, with_timeout,
+};
 use crate::history::{Input, Output, RecordId, RecordValue, RecordWrite};
 
 impl Client {
@@ -70,10 +73,14 @@ impl Client {
         record: &RecordId,
     ) -> Result<Option<RecordValue>, String> {
         let gateway = self.random_gateway();
+        let token = self.random.percent(60).then(|| leases.token(&record.fence));
+        if self.workload.has_rows {
+            return with_timeout(rows::read(&gateway, token, record)).await;
+        }
         let (fence, key) = parse_record_id(record);
-        let read = match self.random.percent(60) {
-            true => with_timeout(gateway.read_with(&fence, &leases.token(&record.fence), &key)).await?,
-            false => with_timeout(gateway.read(&fence, &key)).await?,
+        let read = match token {
+            Some(token) => with_timeout(gateway.read_with(&fence, &token, &key)).await?,
+            None => with_timeout(gateway.read(&fence, &key)).await?,
         };
         Ok(read.map(|record| serde_json::from_slice(&record.value.bytes).unwrap()))
     }
@@ -85,7 +92,11 @@ impl Client {
         let attempts = if idempotency_key.is_some() { 3 } else { 1 };
         let mut unknown = None;
         for _ in 0..attempts {
-            let request = send_writes(self.random_gateway(), leases, writes, idempotency_key.clone());
+            let (gateway, key) = (self.random_gateway(), idempotency_key.clone());
+            let request = match self.workload.has_rows {
+                true => rows::send_writes(gateway, leases, writes, key).left_future(),
+                false => send_writes(gateway, leases, writes, key).right_future(),
+            };
             match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
                 Ok(Ok(())) => return Output::Done,
                 Ok(Err(error)) if error.is_outcome_unknown() => unknown = Some(error.to_string()),

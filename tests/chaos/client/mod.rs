@@ -2,6 +2,7 @@
 
 mod http;
 pub mod processes;
+mod rows;
 mod rust;
 mod sql;
 mod stalled_write;
@@ -23,6 +24,9 @@ use processes::ProcessConfig;
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 const TIMEOUT_ERROR: &str = "no response in time";
 
+/// The table of workloads with rows.
+pub const ROWS_TABLE: &str = "chaos.fenced_row";
+
 /// Two fences with their records, and the clients that compete for them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Workload {
@@ -34,22 +38,25 @@ pub struct Workload {
     pub has_single_client: bool,
     /// Clients in Rust have their leases from Postgres, and the others from the lock service of the run.
     pub has_two_services: bool,
+    /// With fencing, the records are rows of an ordinary table, which the gateways serve.
+    pub has_rows: bool,
     /// The clients of one process.
     pub clients: Vec<Interface>,
 }
 
 impl Workload {
     pub fn table(&self) -> &'static str {
-        match self.is_fenced {
-            true => "fencegate.record",
-            false => "chaos.unfenced_record",
+        match (self.is_fenced, self.has_rows) {
+            (true, false) => "fencegate.record",
+            (true, true) => ROWS_TABLE,
+            (false, _) => "chaos.unfenced_record",
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Interface {
-    /// Leases and records over HTTP.
+    /// Leases, and records or rows, over HTTP.
     Http,
     /// `fencegate::Lease` and its transactions.
     Rust,

@@ -77,7 +77,7 @@ impl Client {
 
     pub(super) async fn write_in_rust(&mut self, leases: &HeldLeases, writes: &[RecordWrite]) -> Output {
         match self.begin(leases).await {
-            Ok(transaction) => write_and_commit(transaction, leases, writes).await,
+            Ok(transaction) => write_and_commit(transaction, self.workload.table(), leases, writes).await,
             Err(error) => Output::Refused(error),
         }
     }
@@ -85,12 +85,13 @@ impl Client {
 
 pub(super) async fn write_and_commit(
     mut transaction: LeaseTransaction,
+    table: &str,
     leases: &HeldLeases,
     writes: &[RecordWrite],
 ) -> Output {
     for write in writes {
         let token = Some(leases.token(&write.record.fence).number());
-        if let Err(error) = with_timeout(write_record(&mut transaction, write, token)).await {
+        if let Err(error) = with_timeout(write_record(&mut transaction, table, write, token)).await {
             return Output::Refused(error);
         }
     }

@@ -3,7 +3,8 @@
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
 
 use super::{
-    Client, HeldLeases, Interface, LeaseAbandoned, REQUEST_TIMEOUT, TIMEOUT_ERROR, rust, with_timeout,
+    Client, HeldLeases, Interface, LeaseAbandoned, REQUEST_TIMEOUT, ROWS_TABLE, TIMEOUT_ERROR, rust,
+    with_timeout,
 };
 use crate::history::{Input, Output, RecordId, RecordValue, RecordWrite, TokenNumber};
 
@@ -61,7 +62,9 @@ impl Client {
         let writes = self.compute_writes(records, values, operation);
         self.log_write_call(leases, operation, &writes);
         let output = match transaction {
-            OpenTransaction::Rust(transaction) => rust::write_and_commit(transaction, leases, &writes).await,
+            OpenTransaction::Rust(transaction) => {
+                rust::write_and_commit(transaction, self.workload.table(), leases, &writes).await
+            }
             OpenTransaction::Sql(connection) => self.write_and_commit(connection, leases, &writes).await,
         };
         self.log_return(operation, output)
@@ -95,7 +98,9 @@ impl Client {
             let is_fenced = self.workload.is_fenced;
             let token = is_fenced.then(|| leases.token(&write.record.fence).number());
             // No COMMIT was sent, so closing the connection rolls back.
-            if let Err(error) = with_timeout(write_record(&mut connection, write, token)).await {
+            if let Err(error) =
+                with_timeout(write_record(&mut connection, self.workload.table(), write, token)).await
+            {
                 return Output::Refused(error);
             }
         }
@@ -124,13 +129,18 @@ pub(super) async fn read_record(
     Ok(value.map(|bytes| serde_json::from_slice(&bytes).unwrap()))
 }
 
-/// Writes to the gateway's table in the same way as the gateway, or without a token to the table without fencing.
+/// Writes in the same way as the gateway, or without a token to the table without fencing.
 pub(super) async fn write_record(
     connection: &mut PgConnection,
+    table: &str,
     write: &RecordWrite,
     token: Option<TokenNumber>,
 ) -> sqlx::Result<()> {
     let statement = match token {
+        Some(_) if table == ROWS_TABLE => {
+            "insert into chaos.fenced_row (fence, key, value, token) values ($1, $2, $3, $4)
+             on conflict (fence, key) do update set value = excluded.value, token = excluded.token"
+        }
         Some(_) => {
             "insert into fencegate.record as r (fence, key, value, content_type, version, token)
              values ($1, $2, $3, 'application/json', fencegate.new_version(), $4)
