@@ -2,7 +2,7 @@
 
 use std::{
     fmt::Write,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
 };
@@ -18,6 +18,14 @@ select 'http-' || n % 100, n, convert_to(repeat('x', 100), 'UTF8'), 'text/plain'
 
 const ACQUIRE_FENCES: &str = "select fencegate.acquire('http-' || n, '1 day') from generate_series(0, 99) n";
 
+const RECORD_VALUE: &str = concat!(
+    r#"{"invoice":17,"customer":"c-000017","amount":"123.45","#,
+    r#""currency":"EUR","state":"paid","by":"worker-7"}"#
+);
+
+/// The table that pgbench updates, under the first of the fences.
+const SERVED_TABLE: &str = "--table=pgbench_accounts:fence=http-0";
+
 /// Lines of a bulk write.
 const BULK_LINES: usize = 10_000;
 
@@ -26,6 +34,8 @@ pub struct GatewayWrites {
     url: String,
     /// A path and a token on each line.
     targets: PathBuf,
+    /// The same for rows.
+    row_targets: PathBuf,
     /// The body of a bulk write to the fence `http-0`, and its token.
     bulk_body: PathBuf,
     token: String,
@@ -56,15 +66,19 @@ impl GatewayWrites {
         let program = Program::new();
         let targets = program.folder.path().join("targets");
         std::fs::write(&targets, lines).unwrap();
+        let row_targets = program.folder.path().join("row-targets");
+        let line = |id| format!("/v1/fences/http-0/tables/pgbench_accounts/{id} {}\n", tokens[0]);
+        std::fs::write(&row_targets, (1..=100_000).map(line).collect::<String>()).unwrap();
         let bulk_body = program.folder.path().join("lines");
         let value = "x".repeat(100);
         let line = |n| format!("{{\"key\":\"{}\",\"value\":\"{value}\"}}\n", n % 1000 * 100);
         std::fs::write(&bulk_body, (0..BULK_LINES).map(line).collect::<String>()).unwrap();
-        let command = program.command(&["serve", "--listen", "127.0.0.1:0", "--store", store]);
+        let command = program.command(&["serve", "--listen", "127.0.0.1:0", "--store", store, SERVED_TABLE]);
         let (process, url) = program.serve_at(command).await;
         Self {
             url,
             targets,
+            row_targets,
             bulk_body,
             token: tokens[0].clone(),
             _process: process,
@@ -89,8 +103,22 @@ impl GatewayWrites {
         written as f64 / started.elapsed().as_secs_f64()
     }
 
-    /// Returns the writes a second.
+    /// Returns the writes of records a second.
     pub fn rate(&self, connections: usize, seconds: u64) -> f64 {
+        self.wrk(&self.targets, ["PUT", RECORD_VALUE], connections, seconds)
+    }
+
+    /// Returns the updates of rows a second.
+    pub fn row_rate(&self, connections: usize, seconds: u64) -> f64 {
+        self.wrk(
+            &self.row_targets,
+            ["PATCH", r#"{"abalance":17}"#],
+            connections,
+            seconds,
+        )
+    }
+
+    fn wrk(&self, targets: &Path, method_and_body: [&str; 2], connections: usize, seconds: u64) -> f64 {
         let mut command = Command::new(installed_programs::find("wrk", "wrk", &[]));
         command.args([
             format!("--threads={}", connections.min(2)),
@@ -100,7 +128,7 @@ impl GatewayWrites {
             format!("--script={}/benches/write.lua", env!("CARGO_MANIFEST_DIR")),
             self.url.clone(),
         ]);
-        let report = postgres::run(command.arg("--").arg(&self.targets));
+        let report = postgres::run(command.arg("--").arg(targets).args(method_and_body));
         let rate = report
             .lines()
             .find_map(|line| line.strip_prefix("writes a second: ")?.parse().ok());

@@ -27,6 +27,8 @@ enum Load {
     GoMutexes(usize, usize),
     /// Number of connections.
     HttpWrites(usize),
+    /// Number of connections.
+    HttpRows(usize),
     /// Many records in each request, on one connection.
     BulkWrites,
 }
@@ -175,6 +177,18 @@ const COMPARISONS: &[Comparison] = &[
         "`update` in Postgres, the better of 16 and 64 clients",
         BEST_UPDATES,
     ),
+    row(
+        "fenced `PATCH` of a row, 1 connection",
+        Load::HttpRows(1),
+        "`update` in Postgres, 1 client",
+        &[Load::Sql(pgbench::UPDATE_SCRIPT, 1)],
+    ),
+    row(
+        "fenced `PATCH` of a row, 64 connections",
+        Load::HttpRows(64),
+        "`update` in Postgres, the better of 16 and 64 clients",
+        BEST_UPDATES,
+    ),
 ];
 
 const BEST_UPDATES: &[Load] = &[
@@ -224,6 +238,7 @@ impl Bench {
             Load::EtcdLeases(workers, fences) => self.etcd_leases.rate(workers, fences, seconds).await,
             Load::GoMutexes(workers, locks) => self.go_mutexes.rate(workers, locks, seconds),
             Load::HttpWrites(connections) => self.gateway.rate(connections, seconds),
+            Load::HttpRows(connections) => self.gateway.row_rate(connections, seconds),
             Load::BulkWrites => self.gateway.bulk_rate(seconds),
         }
     }

@@ -1,8 +1,8 @@
--- Fenced writes of records, sent by wrk:
+-- Fenced writes of records or rows, sent by wrk:
 --
---   wrk --script write.lua URL -- TARGETS
+--   wrk --script write.lua URL -- TARGETS METHOD BODY
 --
--- TARGETS is a file with a path and a token on each line. Each of two threads writes to half of the records, in random order.
+-- TARGETS is a file with a path and a token on each line. Each of two threads writes to half of them, in random order.
 
 local threads = 0
 local requests = {}
@@ -14,14 +14,13 @@ function setup(thread)
 end
 
 function init(args)
-  local body = '{"invoice":17,"customer":"c-000017","amount":"123.45","currency":"EUR","state":"paid","by":"worker-7"}'
   local number = 0
   for line in io.lines(args[1]) do
     number = number + 1
     if number % 2 == id then
       local path, token = line:match("^(%S+) (%S+)$")
       local headers = { ["Fencing-Token"] = token, ["Content-Type"] = "application/json" }
-      requests[#requests + 1] = wrk.format("PUT", path, headers, body)
+      requests[#requests + 1] = wrk.format(args[2], path, headers, args[3])
     end
   end
   math.randomseed(4711 + id)
