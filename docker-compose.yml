@@ -1,12 +1,16 @@
 # fencegate with everything that it needs, to try it on one machine:
 #
-#     docker compose --profile etcd up --build --wait        # or: zookeeper, redis, postgres
+#     docker compose up --build --wait
 #     curl http://127.0.0.1:7411/readyz
+#     psql postgres://fencegate:for-development-only@127.0.0.1:7432/fencegate
 #
-# A profile picks the lock service. To change it, stop with `docker compose --profile '*' down`, and start the other one.
+# To serve a table that you have created: FENCEGATE_TABLE=invoice:fence=billing docker compose up --wait
+#
+# A profile picks the lock service, and the file .env makes etcd the default one. For zookeeper, redis or
+# postgres, stop with `docker compose --profile '*' down`, and start with `--profile zookeeper` before `up`.
 #
 # FOR DEVELOPMENT ONLY. The password is published below, nothing is encrypted, and every client may do everything. The
-# gateways are reachable on loopback only.
+# gateways and Postgres are reachable on loopback only.
 
 x-gateway: &gateway
   # No `image`: services that build the same tag at the same time fail. They share the cache of the build.
@@ -21,6 +25,7 @@ x-environment: &environment
   # A development password, not a secret.
   FENCEGATE_STORE: postgres://fencegate:for-development-only@postgres:5432/fencegate
   FENCEGATE_MIGRATE: "true"
+  FENCEGATE_TABLE: ${FENCEGATE_TABLE:-}
   FENCEGATE_DRAIN_NOTICE: 5s
   FENCEGATE_DRAIN_TIMEOUT: 25s
   FENCEGATE_ALLOW_PLAINTEXT: "true"
@@ -60,6 +65,8 @@ services:
       POSTGRES_DB: fencegate
       # A development password, not a secret.
       POSTGRES_PASSWORD: for-development-only
+    # Not 5432, which a Postgres on this machine may have.
+    ports: ["127.0.0.1:7432:5432"]
     volumes: ["postgres:/var/lib/postgresql/data"]
     networks: [fencegate]
     healthcheck:
