@@ -543,6 +543,11 @@ $file$)
 -- For each write of a request, the key of the row that it inserted, as in a path. Null for other writes.
 alter table fencegate.idempotency_key add column inserted_keys text[];
 $file$)
+,(20261228000101, 'drop record key check',
+  'e4aace1f69a8afa68f1235d193328ea9cd4e18c4b75598aae9fa23f03e17dd976d3c0a7f67ccccee3ad7628184329e9f', $file$
+-- The gateway has checked the length of each key, and Postgres prepares a constraint anew for every statement.
+alter table fencegate.record drop constraint if exists record_key_check;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
