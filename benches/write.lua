@@ -2,7 +2,8 @@
 --
 --   wrk --script write.lua URL -- TARGETS METHOD BODY
 --
--- TARGETS is a file with a path and a token on each line. Each of two threads writes to half of them, in random order.
+-- TARGETS is a file with a path and a token on each line. Each of two threads writes to half of them,
+-- in random order.
 
 local threads = 0
 local requests = {}

@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 17;
+    revision constant int := 18;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -544,8 +544,8 @@ $file$)
 alter table fencegate.idempotency_key add column inserted_keys text[];
 $file$)
 ,(20261228000101, 'drop record key check',
-  'e4aace1f69a8afa68f1235d193328ea9cd4e18c4b75598aae9fa23f03e17dd976d3c0a7f67ccccee3ad7628184329e9f', $file$
--- The gateway has checked the length of each key, and Postgres prepares a constraint anew for every statement.
+  '423bdb73cc326694c30295a70edd5f56de868de902a15c229f27e8d7f836a309615af2a11c3a6394ea7b35efea9cc589', $file$
+-- The gateway checks the length of each key, and Postgres prepares a constraint anew for every statement.
 alter table fencegate.record drop constraint if exists record_key_check;
 $file$)
         ) m (version, description, checksum, statements)
@@ -561,7 +561,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 17$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 18$$;
 
 
 -- sql/leases/lease_end.sql

@@ -1,2 +1,2 @@
--- The gateway has checked the length of each key, and Postgres prepares a constraint anew for every statement.
+-- The gateway checks the length of each key, and Postgres prepares a constraint anew for every statement.
 alter table fencegate.record drop constraint if exists record_key_check;

@@ -13,8 +13,8 @@ use crate::{
 
 /// The rows of one table under one fence.
 ///
-/// Columns are any type that serde turns into a JSON object: a struct, a map, or a [`serde_json::Value`]. That
-/// last one rounds numbers to 64 bits, so send a long `numeric` as a string, and read it as a
+/// Columns are any type that serde turns into a JSON object: a struct, a map, or a [`serde_json::Value`].
+/// That last one rounds numbers to 64 bits, so send a long `numeric` as a string, and read it as a
 /// [`RawValue`](serde_json::value::RawValue).
 ///
 /// ```no_run

@@ -34,7 +34,8 @@ parameters! {
     Row: [any_path("key", "Primary key of the row. Slashes separate the values of a composite key, \
                            each of which is percent-encoded.")];
     RowReadConditions: [
-        header("If-None-Match", false, READ_VERSION, "The response is 304 if the row still has this version."),
+        header("If-None-Match", false, READ_VERSION,
+               "The response is 304 if the row still has this version."),
         header("If-Match", false, READ_VERSION, "The response is 412 if the row has another version.")
     ];
     Token: [header("Fencing-Token", true, ANY_TOKEN, "The token of the lease, or the number of an external lock. `X-Fencing-Token` is an alias.")];

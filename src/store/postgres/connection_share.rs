@@ -19,7 +19,7 @@ pub(super) struct ConnectionShare {
     pool: PrimaryPool,
     connections: Semaphore,
     queue: Semaphore,
-    /// Connections of earlier single statements. Each new permit takes one, so they count as part of the share.
+    /// Connections of earlier single statements. Each new permit takes one, so they are part of the share.
     kept: Mutex<Vec<KeptConnection>>,
 }
 

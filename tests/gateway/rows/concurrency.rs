@@ -16,7 +16,8 @@ on_both_paths! {
 
 const INVOICE: &str = "/v1/fences/billing/tables/invoice/7";
 
-const GATEWAY_WAITS: &str = "select count(*) > 0 from pg_stat_activity where application_name = 'fencegate' and wait_event_type = 'Lock'";
+const GATEWAY_WAITS: &str = "select count(*) > 0 from pg_stat_activity
+                              where application_name = 'fencegate' and wait_event_type = 'Lock'";
 
 fn pay(served: &ServedTables, token: &str) -> HttpRequest {
     served

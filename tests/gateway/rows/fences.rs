@@ -107,7 +107,8 @@ async fn trigger_or_generated_column_moves_no_row_to_another_fence() {
         create function move() returns trigger language plpgsql as $$
             begin if new.balance < 0 then new.ledger := 'other'; end if; return new; end $$;
         create trigger move before insert or update on account for each row execute function move();
-        create table job (id int primary key, queue text, fence text generated always as (lower(queue)) stored);
+        create table job (id int primary key, queue text,
+                          fence text generated always as (lower(queue)) stored);
         insert into job values (1, 'Billing')";
     let tables = ["account:fence-column=ledger", "job:fence-column=fence"];
     let mut served = ServedTables::start(&[ACCOUNTS, create], &tables).await;

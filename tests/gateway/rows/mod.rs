@@ -16,8 +16,8 @@ use crate::{
     support::{Backend, Session, gateway::HttpClient},
 };
 
-/// Runs each test on plain tables, which are written in one statement, and on tables with a trigger, which are
-/// written in a transaction.
+/// Runs each test on plain tables, which are written in one statement, and on tables with a trigger, which
+/// are written in a transaction.
 macro_rules! on_both_paths {
     ($($test:ident)*) => {$(
         mod $test {

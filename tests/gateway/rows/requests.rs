@@ -86,7 +86,8 @@ async fn conditions_compare_the_content_of_the_row(triggers: &str) {
         GET billing/tables/invoice/7 -> 200 | etag: <first>
         GET billing/tables/invoice/7 | if-none-match: $first -> 304
         GET billing/tables/invoice/7 | if-modified-since: Sat, 01 Jan 2050 00:00:00 GMT -> 200
-        PATCH billing/tables/invoice/7 | token: $t | if-match: "1", $first | {"note": "a"} -> 200 | etag: <tag>
+        PATCH billing/tables/invoice/7 | token: $t | if-match: "1", $first | {"note": "a"}
+        -> 200 | etag: <tag>
         (GET|PUT|PATCH|DELETE) billing/tables/invoice/7 | token: $t | if-match: $first | {"note": "b"}
         PUT billing/tables/invoice/7 | token: $t | if-none-match: * | {"note": "b"}
         -> 412 version-mismatch | {"detail": "condition not met: the row has version *"}
@@ -133,7 +134,8 @@ async fn transaction_writes_rows_and_records_or_nothing() {
     let mut served = ServedTables::invoices("").await;
     let requests = r#"
         POST audit/lease | {"ttl": "5m"} -> 201 | {"token": "<a>"}
-        POST /v1/transactions | idempotency-key: k | {"tokens": {"billing": "$t", "audit": "$a"}, "operations": [
+        POST /v1/transactions | idempotency-key: k
+            | {"tokens": {"billing": "$t", "audit": "$a"}, "operations": [
             {"op": "insert", "fence": "billing", "table": "invoice", "value": {"note": "new"}},
             {"op": "put", "fence": "audit", "key": "last", "value": 1},
             {"op": "patch", "fence": "billing", "table": "invoice", "key": (7|7), "value": {"paid": true}},
@@ -141,7 +143,8 @@ async fn transaction_writes_rows_and_records_or_nothing() {
             {"op": "delete", "fence": "billing", "table": "invoice", "key": [8], "if_match": "*"},
             {"op": "delete", "fence": "audit", "key": "never"}]}
         -> 200 | {"results": [
-            {"table": "invoice", "key": "100", "existed": false}, {"table": null, "key": "last", "version": "*"},
+            {"table": "invoice", "key": "100", "existed": false},
+            {"table": null, "key": "last", "version": "*"},
             {"key": "7", "existed": true}, {"key": "8", "existed": false, "version": "*"},
             {"key": "8", "existed": true, "version": null}, {"key": "never", "existed": false}]}
 
@@ -202,7 +205,8 @@ async fn rows_have_the_limit_of_values() {
         GET billing/tables/invoice/7 -> 200
         PATCH billing/tables/invoice/7 | token: $t | {"note": "$x89"}
         POST /v1/transactions | {"tokens": {"billing": "$t"}, "operations": [
-            {"fence": "billing", "table": "invoice", "key": 7, "value": {"note": "$x89"}}]} -> 413 body-too-large
+            {"fence": "billing", "table": "invoice", "key": 7, "value": {"note": "$x89"}}]}
+        -> 413 body-too-large
         GET billing/tables/invoice/8 -> 403 not-allowed | {"detail": "*--max-value"}
     "#;
     served.as_holder(requests).await;

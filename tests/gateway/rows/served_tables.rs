@@ -11,7 +11,8 @@ on_both_paths! {
 async fn table_that_cannot_be_served_stops_the_start() {
     let backend = Backend::postgres().await;
     let create = "create table log (line text); create view unpaid as select * from invoice;
-                  create table guarded (id int primary key); select fencegate.protect('guarded', fence => 'a')";
+                  create table guarded (id int primary key);
+                  select fencegate.protect('guarded', fence => 'a')";
     backend.session().await.must(&format!("{INVOICES}{create}")).await;
     let program = Program::new();
     for (tables, error) in [

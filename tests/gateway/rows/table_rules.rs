@@ -12,7 +12,8 @@ on_both_paths! {
 async fn violated_constraint_is_named(triggers: &str) {
     let create = "
         create table customer (id int primary key); insert into customer values (1);
-        create table bill (id int generated always as identity primary key, number int constraint one_number unique,
+        create table bill (id int generated always as identity primary key,
+                           number int constraint one_number unique,
                            amount int not null default 0 constraint positive check (amount >= 0),
                            customer int constraint known_customer references customer initially deferred);
         insert into bill (number, customer) values (1, 1), (2, null)";
@@ -57,7 +58,8 @@ async fn triggers_run_once_with_the_settings_of_the_role() {
         PUT billing/tables/invoice/8 | token: $t | {"note": "b"} -> 201
         PUT billing/tables/invoice/(7|9) | token: $t | {"note": "refuse"}
         -> 409 row-refused | {"detail": "invoice * is closed"}
-        PUT billing/tables/invoice/(7|9) | token: $t | {"note": "skip"} -> 409 row-refused | {"detail": "*skipped*"}
+        PUT billing/tables/invoice/(7|9) | token: $t | {"note": "skip"}
+        -> 409 row-refused | {"detail": "*skipped*"}
     "#;
     served.as_holder(requests).await;
     assert_eq!(served.rows("invoice").await, "(7,f,A) (8,f,B)");

@@ -105,7 +105,8 @@ async fn every_usual_type_makes_the_round_trip(triggers: &str) {
 async fn value_that_does_not_fit_is_named_by_its_column(triggers: &str) {
     let create = "
         create table sample (id int primary key, n smallint, price numeric(4, 2), short varchar(3), code code,
-                             mood mood, list int[], at timestamptz, twice int generated always as (n * 2) stored);
+                             mood mood, list int[], at timestamptz,
+                             twice int generated always as (n * 2) stored);
         insert into sample values (1, 1);
         create table coded (code code primary key, n int); insert into coded values ('abc', 1)";
     let tables = ["sample:fence=billing", "coded:fence=billing"];
@@ -116,7 +117,8 @@ async fn value_that_does_not_fit_is_named_by_its_column(triggers: &str) {
 
         # A long key is not cut off.
         (GET|PATCH) billing/tables/coded/abcd | token: $t | {"n": 2} -> 404 row-not-found
-        PUT billing/tables/coded/abcd | token: $t | {"n": 2} -> 422 row-invalid | {"detail": "column \"code\": *"}
+        PUT billing/tables/coded/abcd | token: $t | {"n": 2}
+        -> 422 row-invalid | {"detail": "column \"code\": *"}
     "#;
     let token = served.as_holder(requests).await;
     for (column, value) in [

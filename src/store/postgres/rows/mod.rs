@@ -1,7 +1,7 @@
 //! Rows of the user's tables in Postgres.
 //!
-//! A write enters its fence as any program does, and runs with the role's own settings. So defaults, triggers,
-//! grants and row security apply as to any writer.
+//! A write enters its fence as any program does, and runs with the role's own settings. So defaults,
+//! triggers, grants and row security apply as to any writer.
 
 mod catalog;
 mod failure;
@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use sqlx::{AssertSqlSafe, PgConnection, Row, postgres::PgRow};
 
 pub(super) use self::catalog::{Catalog, DEFINITION_TTL, Definition, Definitions};
-use self::statement::{RowRequest, Statement};
+use self::statement::{RowRequest, RowStatement};
 use super::transaction::LOCK_TIMEOUT_MS;
 use crate::{
     database::{DatabaseError, kept_connection::KeptConnection},
@@ -198,7 +198,7 @@ async fn current_version(
 async fn fetch(
     connection: &mut PgConnection,
     request: &RowRequest<'_>,
-    statement: Statement,
+    statement: RowStatement,
 ) -> Result<Option<PgRow>, StoreError> {
     match statement.query().fetch_all(&mut *connection).await {
         // A primary key does not cover the tables that inherit from its table.

@@ -20,12 +20,12 @@ use crate::{
 const ROW_JSON: &str = "pg_catalog.convert_to(pg_catalog.to_json(t.*)::text, 'UTF8')";
 
 /// A statement and its parameters, which are all text.
-pub(super) struct Statement {
+pub(super) struct RowStatement {
     sql: String,
     parameters: Vec<String>,
 }
 
-impl Statement {
+impl RowStatement {
     pub(super) fn query(&self) -> database::Statement<'_> {
         let query = sqlx::query(AssertSqlSafe(self.sql.as_str()));
         self.parameters.iter().fold(query, |query, text| query.bind(text))
@@ -124,8 +124,8 @@ impl<'a> RowRequest<'a> {
     }
 
     /// Selects `json`, which is null if it has more than `max_length` bytes.
-    pub(super) fn read(&self, max_length: usize) -> Statement {
-        let mut sql = Builder::new(self);
+    pub(super) fn read(&self, max_length: usize) -> RowStatement {
+        let mut sql = StatementBuilder::new(self);
         let (table, filter) = (&self.table.identifier, sql.filter());
         sql.finish(format!(
             "select case when pg_catalog.octet_length(r.json) <= {max_length} then r.json end as json
@@ -134,8 +134,8 @@ impl<'a> RowRequest<'a> {
     }
 
     /// Selects the `hash` of the row. With `locks`, no other transaction changes it afterwards.
-    pub(super) fn hash(&self, locks: bool) -> Statement {
-        let mut sql = Builder::new(self);
+    pub(super) fn hash(&self, locks: bool) -> RowStatement {
+        let mut sql = StatementBuilder::new(self);
         let (table, filter) = (&self.table.identifier, sql.filter());
         let lock = if locks { " for no key update" } else { "" };
         sql.finish(format!(
@@ -145,7 +145,7 @@ impl<'a> RowRequest<'a> {
 
     /// Updates or deletes the row. Returns `None` if the change has no column to set.
     pub(super) fn change(&self, change: &RowChange) -> Option<RowWrite<'_>> {
-        let mut sql = Builder::new(self);
+        let mut sql = StatementBuilder::new(self);
         let table = &self.table.identifier;
         let write = match change {
             RowChange::Delete(_) => format!("delete from {table} t"),
@@ -160,7 +160,7 @@ impl<'a> RowRequest<'a> {
 
     /// Inserts the row.
     pub(super) fn insert(&self) -> RowWrite<'_> {
-        let mut sql = Builder::new(self);
+        let mut sql = StatementBuilder::new(self);
         let (mut names, mut values) = (Vec::new(), Vec::new());
         for (name, text) in self.given_texts() {
             names.push(sql.column(name).identifier.as_str());
@@ -197,7 +197,7 @@ impl<'a> RowRequest<'a> {
     }
 
     /// Returns for each column a statement that fails if its value does not fit, and changes nothing.
-    pub(super) fn conversions(&self) -> Vec<(&'a str, Statement)> {
+    pub(super) fn conversions(&self) -> Vec<(&'a str, RowStatement)> {
         let texts = self.given_texts();
         let texts = texts.map(|(name, text)| (name, serde_json::Value::from(text).to_string()));
         let values = self
@@ -205,7 +205,7 @@ impl<'a> RowRequest<'a> {
             .iter()
             .map(|(name, value)| (*name, value.get().to_owned()));
         let conversions = values.chain(texts).map(|(name, json)| {
-            let mut sql = Builder::new(self);
+            let mut sql = StatementBuilder::new(self);
             let value = sql.convert(name, &json);
             (name, sql.finish(format!("select {value} is null")))
         });
@@ -215,13 +215,13 @@ impl<'a> RowRequest<'a> {
 
 /// An insert, update or delete that still lacks its results.
 pub(super) struct RowWrite<'a> {
-    sql: Builder<'a>,
+    sql: StatementBuilder<'a>,
     write: String,
 }
 
 impl RowWrite<'_> {
-    /// Selects `hash`, `key` and `is_own` of the written row. `is_own` says whether the row is under the fence.
-    pub(super) fn in_transaction(mut self) -> Statement {
+    /// Selects `hash`, `key` and `is_own` of the written row. `is_own` says whether it is under the fence.
+    pub(super) fn in_transaction(mut self) -> RowStatement {
         let (write, is_own) = (self.write, self.sql.is_own());
         let key = self.sql.request.table.key.iter();
         let key = key.map(|name| format!("t.{}::text", self.sql.column(name).identifier));
@@ -237,7 +237,7 @@ impl RowWrite<'_> {
     /// `enter` raises an error, which rolls the whole statement back.
     ///
     /// Postgres evaluates the select list in its order, and starts the write when the last item needs it.
-    pub(super) fn alone(mut self, settings: &str, token: &Token) -> Statement {
+    pub(super) fn alone(mut self, settings: &str, token: &Token) -> RowStatement {
         let fence = self.sql.parameter(self.sql.request.fence.to_string());
         let (write, token) = (self.write, self.sql.parameter(token.expose()));
         self.sql.finish(format!(
@@ -249,12 +249,12 @@ impl RowWrite<'_> {
 }
 
 /// Makes the parts of one statement, and collects their parameters.
-struct Builder<'a> {
+struct StatementBuilder<'a> {
     request: &'a RowRequest<'a>,
     parameters: Vec<String>,
 }
 
-impl<'a> Builder<'a> {
+impl<'a> StatementBuilder<'a> {
     fn new(request: &'a RowRequest<'a>) -> Self {
         Self {
             request,
@@ -262,8 +262,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn finish(self, sql: String) -> Statement {
-        Statement {
+    fn finish(self, sql: String) -> RowStatement {
+        RowStatement {
             sql,
             parameters: self.parameters,
         }

@@ -43,8 +43,8 @@ pub struct ServeCommand {
     migrate: bool,
     /// Serve the rows of this table in Postgres; repeat it for more tables
     ///
-    /// A protected table needs only its name. For another one, add the fence that guards it, or the column that
-    /// names the fence of each row: invoice:fence=billing, account:fence-column=ledger.
+    /// A protected table needs only its name. For another one, add the fence that guards it, or the column
+    /// that names the fence of each row: invoice:fence=billing, account:fence-column=ledger.
     #[arg(long, value_name = "TABLE,...", env, value_delimiter = ',')]
     table: Vec<Table>,
     #[command(flatten)]
