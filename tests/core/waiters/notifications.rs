@@ -139,8 +139,12 @@ async fn release_succeeds_while_the_queue_of_notifications_is_full() {
     session.until("select pg_notification_queue_usage() > 0.9").await;
     let token = contested(&mut session, "f").await;
     release(&mut session, "f", &token).await;
-    stuck.must("commit").await;
-    stuck.must("select 1").await;
+    // Makes room for the notification by which `woken` finds the end.
+    let stop = format!(
+        "select pg_terminate_backend({}, 30000), pg_notification_queue_usage()",
+        stuck.pid
+    );
+    session.must(&stop).await;
     assert_eq!(woken(&mut listener, &mut session).await, [0; 0]);
 }
 
