@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 18;
+    revision constant int := 19;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -88,15 +88,16 @@ execute $file$
 -- has outlasted an attempt, the attempts are brief.
 do $$
 declare
-    -- In the order in which clients lock them. Only one migration changes the waiters, and in the releases
-    -- after it, `release` locks them last.
+    -- In the order in which clients lock them. A table with a version is locked only for that migration: in
+    -- later releases, `release` locks the waiters last. A gateway that waits for records gives way soon.
     relations regclass[] := array(
         select c.oid from pg_class c
-         where c.relnamespace = 'fencegate'::regnamespace
-           and (c.relkind = 'v' or c.relname = 'current_token'
-                or c.relname = 'waiter'
-                   and not exists (select from fencegate.migration m where m.version = 20261227000000))
-         order by c.relkind = 'r', c.relname = 'current_token', c.relname);
+          left join (values (1, 'idempotency_key', 20261228000100), (2, 'record', 20261228000101),
+                            (3, 'waiter', 20261227000000), (4, 'current_token', null)
+                    ) t (place, name, version) on t.name = c.relname
+         where c.relnamespace = 'fencegate'::regnamespace and (c.relkind = 'v' or t.name is not null)
+           and not exists (select from fencegate.migration m where m.version = t.version)
+         order by t.place nulls first, c.relname);
     brief constant interval := '200 ms';
     give_up timestamptz := clock_timestamp() + interval '1 min';
     present text := current_setting('lock_timeout');
@@ -561,7 +562,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 18$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 19$$;
 
 
 -- sql/leases/lease_end.sql
@@ -3161,7 +3162,8 @@ begin atomic
       from outdated o
     union all
     select p.relation::text,
-           case when r.is_renamed then 'its fence column was renamed, and another has its name'
+           case when r.is_renamed
+                then 'its fence column was renamed, and another has its name, so all writes are refused'
                 else 'a trigger was dropped, disabled or replaced' end
       from fencegate.present_protections() p
       join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace

@@ -6,15 +6,16 @@
 -- has outlasted an attempt, the attempts are brief.
 do $$
 declare
-    -- In the order in which clients lock them. Only one migration changes the waiters, and in the releases
-    -- after it, `release` locks them last.
+    -- In the order in which clients lock them. A table with a version is locked only for that migration: in
+    -- later releases, `release` locks the waiters last. A gateway that waits for records gives way soon.
     relations regclass[] := array(
         select c.oid from pg_class c
-         where c.relnamespace = 'fencegate'::regnamespace
-           and (c.relkind = 'v' or c.relname = 'current_token'
-                or c.relname = 'waiter'
-                   and not exists (select from fencegate.migration m where m.version = 20261227000000))
-         order by c.relkind = 'r', c.relname = 'current_token', c.relname);
+          left join (values (1, 'idempotency_key', 20261228000100), (2, 'record', 20261228000101),
+                            (3, 'waiter', 20261227000000), (4, 'current_token', null)
+                    ) t (place, name, version) on t.name = c.relname
+         where c.relnamespace = 'fencegate'::regnamespace and (c.relkind = 'v' or t.name is not null)
+           and not exists (select from fencegate.migration m where m.version = t.version)
+         order by t.place nulls first, c.relname);
     brief constant interval := '200 ms';
     give_up timestamptz := clock_timestamp() + interval '1 min';
     present text := current_setting('lock_timeout');

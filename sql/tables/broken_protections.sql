@@ -12,7 +12,8 @@ begin atomic
       from outdated o
     union all
     select p.relation::text,
-           case when r.is_renamed then 'its fence column was renamed, and another has its name'
+           case when r.is_renamed
+                then 'its fence column was renamed, and another has its name, so all writes are refused'
                 else 'a trigger was dropped, disabled or replaced' end
       from fencegate.present_protections() p
       join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace

@@ -75,9 +75,15 @@ async fn upgrade_from_every_release_succeeds_beside_overlapping_transactions() {
 
 #[tokio::test]
 async fn upgrade_that_gives_up_names_the_session_of_a_long_transaction() {
+    for relation in ["fences", "record"] {
+        give_up_behind_a_report_on(relation).await;
+    }
+}
+
+async fn give_up_behind_a_report_on(relation: &str) {
     let (server, mut session) = THIRD.restore().await;
     let mut report = Session::open(&server.url()).await;
-    report.must("begin; table fencegate.fences").await;
+    report.must(&format!("begin; table fencegate.{relation}")).await;
     let impatient = SCRIPT.replace(
         "clock_timestamp() + interval '1 min'",
         "clock_timestamp() + interval '1 s'",
