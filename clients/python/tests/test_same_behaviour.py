@@ -111,6 +111,23 @@ def test_results_and_errors(fence, sql, caplog, driver, is_pooled, autocommit):
     assert plain[-2] == ["(1,;)", "(2,two)", "(4,four++++++++)", "1"]
 
 
+@pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
+def test_batch_that_fails_leaves_the_same_rows(fence, sql, driver, autocommit):
+    def program(engine):
+        def insert(*ids):
+            with engine.begin() as connection:
+                statement = sa.text("insert into item values (:id)")
+                return connection.execute(statement, [{"id": each} for each in ids]).rowcount
+
+        with psycopg.connect(URL) as admin:
+            admin.execute(TABLES)
+        return insert(2, 3), outcome(lambda: insert(4, 5, 4, 6)), sql(ROWS)
+
+    plain, held = in_both_runs(make_engine(driver, autocommit=autocommit), fence, program)
+    assert held == plain
+
+
 def keeps_prepared_statements(connection):
     connection.execute("prepare own as select 7")
     for _ in range(8):

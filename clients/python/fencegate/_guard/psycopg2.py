@@ -14,8 +14,8 @@ from __future__ import annotations
 import functools
 import threading
 import weakref
-from collections.abc import MutableMapping
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from psycopg2 import extensions, sql
@@ -195,10 +195,28 @@ def _guard_cursor_method(base: Any, name: str) -> Method:
         with session.mutex:
             if name == "execute":
                 return guard.run_blocking(text, send)
+            # A subclass of the application may read all parameters before it sends the first statement.
+            if getattr(base, name) is extensions.cursor.executemany and held() and guard.is_autocommit():
+                return _execute_each(cursor, session, text, *arguments, **options)
             with blocking(guard.guarding(text)):
                 return send()
 
     return method
+
+
+def _execute_each(
+    cursor: Any, session: Session, text: Callable[[], Text], query: Any, vars_list: Iterable[Any]
+) -> None:
+    """In autocommit, `executemany` commits each statement, and an error leaves the earlier ones."""
+    with ExitStack() as transaction:
+
+        def guarded() -> Iterator[Any]:
+            for values in vars_list:
+                transaction.enter_context(blocking(Psycopg2Guard(cursor.connection, session).guarding(text)))
+                yield values
+                transaction.close()
+
+        extensions.cursor.executemany(cursor, query, guarded())
 
 
 def _guard_commit(base: Any, name: str) -> Method:
