@@ -233,6 +233,7 @@ features:
 	@set -e; for feature in "" $(FEATURES); do \
 		echo "cargo clippy --lib --bins --no-default-features --features '$$feature' -- -D warnings"; \
 		cargo clippy --quiet --lib --bins --no-default-features --features "$$feature" -- -D warnings; \
+		RUSTDOCFLAGS=-Dwarnings cargo doc --quiet --lib --no-deps --no-default-features --features "$$feature"; \
 	done
 
 doc:

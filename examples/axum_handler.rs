@@ -34,12 +34,11 @@ async fn pay(
     token: CallerToken,
 ) -> Result<StatusCode, Error> {
     // The service names the fence. A caller that has lost it gets a 412.
-    let mut transaction = token.begin(&pool, "invoices:2026-11").await?;
+    let db = token.guard(&pool, "invoices:2026-11").await?;
     let paid = sqlx::query("update invoice set paid_by = 'http' where id = $1 and paid_by is null")
         .bind(id)
-        .execute(&mut *transaction)
+        .execute(&db)
         .await?;
-    transaction.commit().await?;
     Ok(match paid.rows_affected() {
         0 => StatusCode::CONFLICT,
         _ => StatusCode::NO_CONTENT,

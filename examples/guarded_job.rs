@@ -1,14 +1,12 @@
-//! A worker pays invoices, and its whole process stalls in the middle of a payment: timers, renewals and the
-//! open transaction. Another worker takes over and pays all of them. When the first one wakes up, its payment
-//! is refused.
+//! A worker hangs in the middle of a payment, with an open transaction, until its lease is over. Another
+//! worker takes over and pays all invoices. When the first one wakes up, its payment is refused.
 //!
 //!     cargo run --example guarded_job -- postgres://postgres@localhost/postgres
 
 use std::time::Duration;
 
-use fencegate::{Locks, connect};
+use fencegate::{Error, GuardedPool, connect};
 use sqlx::{Executor, PgPool};
-use tokio::sync::oneshot;
 
 const FENCE: &str = "invoices:2026-11";
 
@@ -34,49 +32,32 @@ pub async fn run(url: &str) -> Result<(String, Vec<String>), Box<dyn std::error:
     )
     .await?;
 
-    let (paying, has_begun) = oneshot::channel();
-    let url = url.to_owned();
-    let first = std::thread::spawn(move || stalling_worker(&url, paying));
-    has_begun.await?;
-    second_worker(&locks, &pool).await?;
+    let first = locks.acquire(FENCE, Duration::from_secs(3)).await?;
+    let mut transaction = first.guard(&pool).begin().await?;
+    transaction
+        .execute("update invoice set paid_by = 'first' where paid_by is null")
+        .await?;
+    // From here on its lease is not renewed, as in a process that is paused.
+    first.set_max_hold(Duration::from_millis(1))?;
 
-    let result = first.join().map_err(|_| "the first worker panicked")?;
+    let second = locks.acquire(FENCE, Duration::from_secs(10)).await?;
+    pay_all(&second.guard(&pool), "second").await?;
+    second.release().await?;
+
+    let result = match transaction.commit().await.map_err(Error::from) {
+        Ok(()) => "committed".into(),
+        Err(error) if error.needs_new_lease() => error.to_string(),
+        Err(error) => return Err(error.into()),
+    };
     let paid_by = sqlx::query_scalar("select paid_by from invoice order by id")
         .fetch_all(&pool)
         .await?;
     Ok((result, paid_by))
 }
 
-/// Has a runtime with one thread, so that sleeping stops all of it, as SIGSTOP or a long garbage collection
-/// would.
-#[tokio::main(flavor = "current_thread")]
-async fn stalling_worker(url: &str, paying: oneshot::Sender<()>) -> String {
-    let pay = async {
-        let locks = connect(url, None).await?;
-        let pool = PgPool::connect(url).await?;
-        let lease = locks.acquire(FENCE, Duration::from_secs(1)).await?;
-        let mut transaction = lease.begin(&pool).await?;
-        transaction
-            .execute("update invoice set paid_by = 'first' where paid_by is null")
-            .await?;
-        let _ = paying.send(());
-        std::thread::sleep(Duration::from_secs(4));
-        transaction.commit().await?;
-        Ok::<_, Box<dyn std::error::Error>>(())
-    };
-    match pay.await {
-        Ok(()) => "committed".into(),
-        Err(error) => error.to_string(),
-    }
-}
-
-async fn second_worker(locks: &Locks, pool: &PgPool) -> Result<(), Box<dyn std::error::Error>> {
-    let lease = locks.acquire(FENCE, Duration::from_secs(10)).await?;
-    let mut transaction = lease.begin(pool).await?;
-    transaction
-        .execute("update invoice set paid_by = 'second' where paid_by is null")
-        .await?;
-    transaction.commit().await?;
-    lease.release().await?;
+/// The work gets the guard, so that it has no way to write without the lease.
+async fn pay_all(db: &GuardedPool, worker: &str) -> sqlx::Result<()> {
+    let pay = sqlx::query("update invoice set paid_by = $1 where paid_by is null");
+    pay.bind(worker).execute(db).await?;
     Ok(())
 }

@@ -47,9 +47,7 @@ pub async fn campaign(
         match lease.run(lead(&lease, file, candidate)).await {
             Err(lost) => report(format!("steps down: {lost}")),
             // A write was under way when the lease was lost, and was refused.
-            Ok(Err(refused @ (Error::Refused(_) | Error::LeaseLost))) => {
-                report(format!("steps down: {refused}"))
-            }
+            Ok(Err(refused)) if refused.needs_new_lease() => report(format!("steps down: {refused}")),
             Ok(Err(error)) => return Err(error.into()),
             Ok(Ok(never)) => match never {},
         }

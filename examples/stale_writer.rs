@@ -49,13 +49,14 @@ pub async fn run(file: &Path) -> Result<(String, i64)> {
     Ok((refusal, balance(&bank).await?))
 }
 
-/// Has a runtime with one thread, so that blocking it stops all of it, as SIGSTOP would: also the renewals.
 #[tokio::main(flavor = "current_thread")]
 async fn stalling_writer(file: PathBuf, stall: Sender<()>, resumed: Receiver<()>) -> Result<String> {
     let locks = connect(&format!("sqlite:{}", file.display()), None).await?;
     let bank = SqliteFile::open(&file).await?;
     let lease = locks.acquire(FENCE, Duration::from_millis(500)).await?;
     let stale_balance = balance(&bank).await?;
+    // From here on its lease is not renewed, as in a process that is paused.
+    lease.set_max_hold(Duration::from_millis(1))?;
     let _ = stall.send(());
     resumed.recv()?;
     // It goes on with the balance that it has read. Without the fence, the 20 would be lost.
@@ -76,7 +77,7 @@ async fn balance(bank: &SqliteFile) -> Result<i64> {
         .await?)
 }
 
-/// Leaves the decision to the database. `Lease::begin` would not even ask it, once the lease has expired.
+/// Leaves the decision to the database. `Lease::begin` would not even ask it, once the lease is lost.
 async fn deposit(bank: &SqliteFile, lease: &Lease, balance: i64) -> std::result::Result<(), Error> {
     let isolation = Isolation::default();
     let mut transaction = FencedTransaction::begin(bank, lease.fence(), lease.token(), isolation).await?;

@@ -4,8 +4,12 @@
 
 use std::{fmt, sync::LazyLock, time::Duration};
 
-use tokio::task::JoinError;
+use tokio::{
+    runtime::Handle,
+    task::{JoinError, JoinHandle},
+};
 use tokio_util::task::TaskTracker;
+use tracing::{Instrument, instrument::WithSubscriber};
 
 use crate::{clock::Moment, name::FenceName, retry::pauses};
 
@@ -22,8 +26,51 @@ static RELEASE_TASKS: LazyLock<TaskTracker> = LazyLock::new(|| {
 
 /// Runs a future in the background; drops it where no Tokio runtime is left.
 pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) {
-    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+    if let Ok(runtime) = Handle::try_current() {
         RELEASE_TASKS.spawn_on(work, &runtime);
+    }
+}
+
+/// Runs a future in the background, on this runtime.
+///
+/// If the caller has a runtime, [`wait_for_releases`] waits only while that lives. Otherwise each test of a
+/// program would wait for the leases of earlier tests, whose servers are gone.
+pub(crate) fn spawn_on(runtime: &Handle, work: impl Future<Output = ()> + Send + 'static) {
+    let task = runtime.spawn(work);
+    let waiting = Handle::try_current().unwrap_or_else(|_| runtime.clone());
+    RELEASE_TASKS.spawn_on(async { drop(task.await) }, &waiting);
+}
+
+/// Runs a future on another runtime, or in place if there is none. It is dropped if the caller goes away.
+pub(crate) async fn run_on<T: Send + 'static>(
+    runtime: Option<&'static Handle>,
+    future: impl Future<Output = T> + Send + 'static,
+) -> T {
+    let Some(runtime) = runtime else {
+        return future.await;
+    };
+    let task = runtime.spawn(future.in_current_span().with_current_subscriber());
+    RemoteTask(runtime, Some(task)).join().await
+}
+
+/// A task that is aborted when this is dropped. [`wait_for_releases`] then waits for its end, and so for the
+/// releases that begin with that.
+struct RemoteTask<T: Send + 'static>(&'static Handle, Option<JoinHandle<T>>);
+
+impl<T: Send + 'static> RemoteTask<T> {
+    async fn join(mut self) -> T {
+        let ended = self.1.as_mut().expect("the task is joined once").await;
+        self.1 = None;
+        ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    }
+}
+
+impl<T: Send + 'static> Drop for RemoteTask<T> {
+    fn drop(&mut self) {
+        if let Some(task) = self.1.take() {
+            task.abort();
+            spawn_on(self.0, async { drop(task.await) });
+        }
     }
 }
 

@@ -26,7 +26,28 @@ const MAX_CONNECTIONS: u32 = 16;
 /// # Errors
 /// [`ConnectError`]. Its message names the URLs that can be used, and never shows the given one, which may contain a password.
 pub async fn connect(store: &str, locks: Option<&str>) -> Result<Locks, ConnectError> {
-    Ok(open(store, locks).await?.0)
+    let (store, locks) = (store.to_owned(), locks.map(str::to_owned));
+    Locks::on_own_thread(async move { Ok(open(&store, locks.as_deref()).await?.0) }).await
+}
+
+/// Like [`connect`], for the Postgres server of these options, such as `pool.connect_options()`. fencegate
+/// opens connections of its own: those of the program may all be busy when a lease has to be renewed.
+///
+/// # Errors
+/// As [`connect`].
+#[cfg(feature = "postgres-base")]
+pub async fn connect_with(
+    options: &sqlx::postgres::PgConnectOptions,
+    locks: Option<&str>,
+) -> Result<Locks, ConnectError> {
+    let (options, locks) = (options.clone(), locks.map(str::to_owned));
+    Locks::on_own_thread(async move {
+        let service = open_lock_service(locks.as_deref(), "postgres://").await?;
+        let fences =
+            crate::fence::postgres::PostgresFences::new(crate::database::postgres::connect_with(options));
+        Ok(Locks::new(Arc::new(fences), service))
+    })
+    .await
 }
 
 /// Like [`connect`], and opens the records in the same database.

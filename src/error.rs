@@ -1,14 +1,19 @@
 //! The error of leases, locks and fenced transactions.
 
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
+mod sqlx_error;
+
 use std::{fmt, time::Duration};
 
+#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
+pub(crate) use self::sqlx_error::has_sqlstate;
 use crate::{
     database::DatabaseError,
     name::{FenceName, NameError},
 };
 
 /// The SQLSTATE with which Postgres refuses a stale token.
-pub(crate) const STALE_TOKEN: &str = "ZF001";
+const STALE_TOKEN: &str = "ZF001";
 
 /// Why a lease could not be acquired, renewed, released or used.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +33,9 @@ pub enum Error {
         /// The holder, if the lock service tells it.
         holder: Option<Box<LockHolder>>,
     },
+    /// The caller waits for a fence inside the work that holds it, which would never end.
+    #[error("{0} is held by the work that asks for it again: pass its lease on, locks are not re-entrant")]
+    HeldByCaller(FenceName),
     /// The lease is over: it expired, was released, or another client holds the fence.
     #[error("the lease is over: acquire the fence again, which gives a new token")]
     LeaseLost,
@@ -105,7 +113,7 @@ impl Error {
         match self {
             Self::ExternalLockNotHeld { .. } => true,
             #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
-            Self::Sql(sqlx::Error::Database(error)) => error.code().as_deref() == Some(STALE_TOKEN),
+            Self::Sql(error) => has_sqlstate(error, STALE_TOKEN),
             _ => self.is_lost() || self.is_stale(),
         }
     }
@@ -239,16 +247,6 @@ impl LockHolder {
             },
             expires_in: Some(expires_in),
             is_external: false,
-        }
-    }
-}
-
-#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
-impl From<sqlx::Error> for Error {
-    fn from(error: sqlx::Error) -> Self {
-        match DatabaseError::classify(&error) {
-            retryable if retryable.is_retryable() => Self::Database(retryable),
-            _ => Self::Sql(error),
         }
     }
 }

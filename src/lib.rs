@@ -9,24 +9,41 @@
 //! let pool = sqlx::PgPool::connect("postgres://localhost/app").await?;
 //! let locks = fencegate::connect("postgres://localhost/app", None).await?; // or Some("etcd://localhost:2379")
 //! let lease = locks.acquire("billing", std::time::Duration::from_secs(10)).await?; // renews itself
-//! let mut transaction = lease.begin(&pool).await?; // only the current holder can commit it
-//! sqlx::query("update invoice set paid = true where id = 7").execute(&mut *transaction).await?;
-//! transaction.commit().await?;
+//! let db = lease.guard(&pool); // writes only while the lease lasts
+//! sqlx::query("update invoice set paid = true where id = 7").execute(&db).await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! A *fence* is a named lock together with the newest token that the database accepts for it. A *lease* is holding a fence for a limited time.
 //!
-//! - [`connect`] opens a database and a lock service. [`Locks`] acquires leases, and a [`Lease`] renews itself.
-//! - [`Lease::begin`] begins a fenced transaction, and [`enter`] fences one that you have begun.
-//! - [`FencedTransaction::begin`] does the same under the token of a lease that another process renews.
-//! - [`CallerToken`] does the same in an axum handler, under the token in the header `Fencing-Token`.
+//! - [`Locks`] acquires leases, and a [`Lease`] renews itself.
 //! - [`Locks::once`] runs a job once in a period, [`Locks::lead`] elects a leader, and [`Locks::acquire_slot`]
 //!   admits several holders. [`Locks::history`] tells who held a fence, and how that ended.
-//! - [`migrate`] creates fencegate's tables and functions in Postgres. An [`SqliteFile`] has them from the beginning.
-//! - [`client`] has a typed client of the gateway, for programs that do not connect to the database.
-
+//! - [`Lease::begin`] begins a fenced transaction. [`FencedTransaction::begin`] does the same under the token
+//!   of a lease that another process renews.
+#![cfg_attr(
+    any(feature = "postgres-base", feature = "sqlite-base"),
+    doc = " - [`connect`] opens a database and a lock service."
+)]
+#![cfg_attr(
+    feature = "postgres-base",
+    doc = " - [`Lease::guard`] makes an sqlx pool a [`GuardedPool`]. [`enter`] fences your transaction.",
+    doc = " - [`migrate`] creates fencegate's tables and functions in Postgres."
+)]
+#![cfg_attr(
+    feature = "sqlite-base",
+    doc = " - An [`SqliteFile`] has fencegate's tables from the beginning."
+)]
+#![cfg_attr(
+    feature = "axum",
+    doc = " - [`CallerToken`] lets an axum handler write under the token in the header `Fencing-Token`."
+)]
+#![cfg_attr(
+    feature = "client-base",
+    doc = " - [`client`] has a typed client of the gateway, for programs that do not connect to the database."
+)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 #![cfg_attr(
@@ -64,6 +81,8 @@ mod gateway {
 
     pub use caller_token::CallerToken;
 }
+#[cfg(feature = "postgres-base")]
+mod guard;
 #[cfg(any(feature = "client-base", feature = "axum"))]
 #[cfg_attr(
     not(all(feature = "client-base", feature = "gateway")),
@@ -74,6 +93,7 @@ mod lease;
 mod lock;
 mod name;
 mod retry;
+mod runtime;
 #[allow(dead_code, reason = "each feature uses a part of it")]
 mod server_url;
 mod store;
@@ -84,6 +104,8 @@ mod token;
 mod url_scheme;
 
 pub use background_release::wait_for_releases;
+#[cfg(feature = "postgres-base")]
+pub use connect::connect_with;
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 pub use connect::{ConnectError, connect};
 pub use database::DatabaseError;
@@ -97,6 +119,8 @@ pub use fence::postgres::enter;
 pub use fence::{Database, Ending, FencedTransaction, Holding, Isolation, Outcome};
 #[cfg(feature = "axum")]
 pub use gateway::CallerToken;
+#[cfg(feature = "postgres-base")]
+pub use guard::{GuardedConnection, GuardedPool, GuardedTransaction};
 pub use lease::{AcquireOptions, DEFAULT_TTL, Lease, LeaseGroup, Locks};
 pub use lock::LockStatus;
 pub use name::{FenceName, NameError, RecordKey};

@@ -4,10 +4,10 @@ use std::{collections::HashMap, env, future::pending, io, time::Duration};
 
 use axum::{extract::FromRequestParts, http::Request};
 use fencegate::{
-    AcquireOptions, CallerToken, Error, FencedTransaction, Lease, LeaseGroup, Locks, Outcome, connect,
-    wait_for_releases,
+    AcquireOptions, CallerToken, Error, GuardedPool, GuardedTransaction, Lease, LeaseGroup, Locks, Outcome,
+    connect, wait_for_releases,
 };
-use sqlx::{PgPool, PgTransaction, postgres::PgConnectOptions};
+use sqlx::{PgExecutor, PgPool, postgres::PgConnectOptions};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::{mpsc, watch},
@@ -42,6 +42,8 @@ struct Adapter {
     locks: Locks,
     holding: Holding,
     leaders: JoinSet<Result<(), Error>>,
+    transaction: Option<GuardedTransaction>,
+    last_error: String,
 }
 
 #[tokio::main]
@@ -54,6 +56,8 @@ async fn main() -> Result<(), Failure> {
         url,
         holding: Holding::Nothing,
         leaders: JoinSet::new(),
+        transaction: None,
+        last_error: String::new(),
     };
     let (sender, mut lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || io::stdin().lines().try_for_each(|line| sender.send(line)));
@@ -61,7 +65,12 @@ async fn main() -> Result<(), Failure> {
         let words: Vec<_> = line.split(' ').collect();
         tokio::select! {
             _ = interruptions.recv() => println!("interrupted"),
-            answer = adapter.run(&words) => println!("{}", answer.unwrap_or_else(describe)),
+            answer = adapter.run(&words) => {
+                if let Err(failure) = &answer {
+                    adapter.last_error = failure.to_string();
+                }
+                println!("{}", answer.unwrap_or_else(describe));
+            }
         }
     }
     adapter.leaders.shutdown().await;
@@ -71,9 +80,13 @@ async fn main() -> Result<(), Failure> {
 }
 
 fn describe(failure: Failure) -> String {
+    let failure = match failure.downcast::<sqlx::Error>() {
+        Ok(error) => Error::from(*error).into(),
+        Err(failure) => failure,
+    };
     match failure.downcast_ref::<Error>() {
         Some(Error::Held { .. }) => "LockHeld".into(),
-        Some(error) if error.is_lost() || error.is_stale() => "LeaseLost".into(),
+        Some(error) if error.needs_new_lease() => "LeaseLost".into(),
         _ if failure.to_string() == "failed" => "failed".into(),
         _ => format!("error {failure}"),
     }
@@ -91,6 +104,26 @@ impl Adapter {
                 self.locks = connect(&self.url, Some(&env::var("REDIS_URL")?)).await?;
                 self.lock(ttl, wait, &[name]).await
             }
+            ["take", _, _, name, "renew=hangs"] => {
+                self.holding = Holding::One(self.locks.take(name, pending::<Result<bool, Failure>>).await?);
+                Ok("held".into())
+            }
+            ["nest", ttl, wait, name] => {
+                let options = AcquireOptions {
+                    ttl: milliseconds(ttl)?,
+                    wait: milliseconds(wait)?,
+                    ..AcquireOptions::default()
+                };
+                let lease = *self.leases().first().ok_or("no lease")?;
+                lease.run(self.locks.acquire_with(name, options)).await??;
+                Ok("held".into())
+            }
+            ["why"] => Ok(self.last_error.clone()),
+            ["begin", ref value @ ..] => self.begin(value.first().copied()).await,
+            ["commit"] => {
+                self.transaction.take().ok_or("no transaction")?.commit().await?;
+                Ok("committed".into())
+            }
             ["token"] => {
                 let tokens: Vec<_> = self.leases().iter().map(|lease| lease.token().expose()).collect();
                 Ok(tokens.join(" "))
@@ -99,7 +132,11 @@ impl Adapter {
                 self.holding = Holding::Adopted(fence.into(), tokens.join(" "));
                 Ok("adopted".into())
             }
-            ["write", value] => self.write(value).await,
+            ["write", value] => {
+                let (db, fences) = self.guard().await?;
+                update(&db, fences, value).await?;
+                Ok("written".into())
+            }
             ["release", ref how @ ..] => self.release(how == ["failed"]).await,
             ["once", period, fence, value] => self.once(period, fence, value).await,
             ["lead", ttl, fence] => self.lead(ttl, fence),
@@ -125,7 +162,7 @@ impl Adapter {
         let options = AcquireOptions {
             label: given.get("label").copied().unwrap_or_default().into(),
             ttl: milliseconds(ttl)?,
-            wait: milliseconds(wait)?,
+            wait: milliseconds(given.get("deadline").unwrap_or(&wait))?,
             ..AcquireOptions::default()
         };
         self.holding = match (names, given.get("limit")) {
@@ -150,21 +187,34 @@ impl Adapter {
         Ok(PgPool::connect_lazy_with(options))
     }
 
-    async fn write(&self, value: &str) -> Answer {
+    /// Returns a guarded pool, and its fences.
+    async fn guard(&self) -> Result<(GuardedPool, Vec<String>), Failure> {
         let database = self.database()?;
         let names = self.leases().into_iter().map(|lease| lease.fence().to_string());
-        let (transaction, names) = match &self.holding {
+        Ok(match &self.holding {
             Holding::Nothing => return Err("no lease".into()),
-            Holding::One(lease) => (lease.begin(&database).await?, names.collect()),
-            Holding::Several(leases) => (leases.begin(&database).await?, names.collect()),
+            Holding::One(lease) => (lease.guard(&database), names.collect()),
+            Holding::Several(leases) => (leases.guard(&database), names.collect()),
             Holding::Adopted(fence, token) => (adopt(&database, fence, token).await?, vec![fence.clone()]),
             Holding::Leader(fence, work) => {
                 let (token, _) = work.borrow().clone();
                 (adopt(&database, fence, &token).await?, vec![fence.clone()])
             }
-        };
-        update(transaction, names, value).await?;
-        Ok("written".into())
+        })
+    }
+
+    async fn begin(&mut self, value: Option<&str>) -> Answer {
+        let (db, fences) = self.guard().await?;
+        let transaction = self.transaction.insert(db.begin().await?);
+        match value {
+            Some(value) => update(&mut **transaction, fences, value).await?,
+            None => {
+                _ = sqlx::query("select count(*) from behaviour")
+                    .execute(&mut **transaction)
+                    .await?
+            }
+        }
+        Ok("begun".into())
     }
 
     async fn release(&mut self, has_failed: bool) -> Answer {
@@ -181,7 +231,7 @@ impl Adapter {
         let database = self.database()?;
         let job = async |lease: &Lease| match value {
             "fail" => Err("failed".into()),
-            _ => update(lease.begin(&database).await?, vec![fence.into()], value).await,
+            _ => update(&lease.guard(&database), vec![fence.into()], value).await,
         };
         let result = self.locks.once(fence, milliseconds(period)?, job).await?;
         Ok(if result.is_some() { "ran" } else { "skipped" }.into())
@@ -202,29 +252,21 @@ impl Adapter {
     }
 }
 
-/// Begins a transaction as a route of axum does.
-async fn adopt(
-    database: &PgPool,
-    fence: &str,
-    token: &str,
-) -> Result<FencedTransaction<PgTransaction<'static>>, Failure> {
+/// Guards a pool as a route of axum does.
+async fn adopt(database: &PgPool, fence: &str, token: &str) -> Result<GuardedPool, Failure> {
     let (mut request, ()) = Request::builder()
         .header("Fencing-Token", token)
         .body(())?
         .into_parts();
     let token = CallerToken::from_request_parts(&mut request, &()).await;
-    Ok(token.map_err(|_| "no token")?.begin(database, fence).await?)
+    Ok(token.map_err(|_| "no token")?.guard(database, fence).await?)
 }
 
-async fn update(
-    mut transaction: FencedTransaction<PgTransaction<'static>>,
-    fences: Vec<String>,
-    value: &str,
-) -> Result<(), Failure> {
+async fn update(db: impl PgExecutor<'_>, fences: Vec<String>, value: &str) -> Result<(), Failure> {
     sqlx::query("update behaviour set value = $1 where fence = any ($2)")
         .bind(value.parse::<i32>()?)
         .bind(fences)
-        .execute(&mut *transaction)
+        .execute(db)
         .await?;
-    Ok(transaction.commit().await?)
+    Ok(())
 }

@@ -13,8 +13,9 @@ use super::{
 use crate::{
     background_release,
     clock::Moment,
+    error::Error,
     fence::Outcome,
-    lease::{AcquireOptions, Lease, LeaseGrant, LeaseProvider, UNLIMITED_WAIT},
+    lease::{AcquireOptions, Lease, LeaseGrant, LeaseProvider, UNLIMITED_WAIT, context},
     lock::Term,
     name::{FenceName, NameError, RecordKey},
     store::{Record, Value, Version},
@@ -137,6 +138,14 @@ impl Client {
         let fence = fence
             .try_into()
             .map_err(|error| ClientError::Request(error.into().to_string()))?;
+        if kind.limit.is_none() && options.nonce.is_none() && !options.wait.is_zero() {
+            for token in context::held_tokens(&fence) {
+                // The same name may be a fence in another database.
+                if self.renew(&fence, &token).await.is_ok() {
+                    return Err(ClientError::Request(Error::HeldByCaller(fence).to_string()));
+                }
+            }
+        }
         let grant = self.wait_for_grant(&fence, &options.labelled(), kind).await?;
         Ok(Lease::start(self.clone(), grant))
     }
@@ -464,9 +473,7 @@ impl Lease<Client> {
         &self,
         request: impl Fn() -> F,
     ) -> Result<T, ClientError> {
-        if self.is_lost() {
-            return Err(ClientError::LeaseLost);
-        }
+        self.confirm().await?;
         match request().await {
             Err(error) if error.is_problem("token-not-renewed") => {
                 self.renew().await?;
@@ -479,6 +486,10 @@ impl Lease<Client> {
 
 impl LeaseProvider for Client {
     type Error = ClientError;
+
+    fn runtime(&self) -> Option<&'static tokio::runtime::Handle> {
+        Some(crate::runtime::own())
+    }
 
     /// Sends one request, with a timeout that leaves time for another attempt.
     async fn renew_lease(

@@ -128,11 +128,14 @@ impl Client {
             true => self.base_url.clone(),
             false => redirect::origin(request.url()),
         };
-        let answer = async {
-            let response = self.http.execute(request).await?;
+        let http = self.http.clone();
+        let answer = async move {
+            let response = http.execute(request).await?;
             let (status, headers) = (response.status(), response.headers().clone());
             Ok((status, headers, response.bytes().await?.to_vec()))
         };
+        // Renewals share the connections, so these must not depend on a runtime that the program may block.
+        let answer = crate::background_release::run_on(Some(crate::runtime::own()), answer);
         answer.await.map_err(|error: reqwest::Error| {
             let is_connect = error.is_connect();
             let detail = describe(&error.without_url());

@@ -15,7 +15,7 @@ pub mod postgres_url;
 #[cfg(feature = "postgres-base")]
 pub(crate) mod primary_pool;
 #[cfg(feature = "postgres-base")]
-mod replication_warning;
+pub(crate) mod replication_warning;
 #[cfg(feature = "sqlite-base")]
 mod restored_file;
 #[cfg(feature = "postgres-base")]
@@ -107,11 +107,17 @@ impl DatabaseError {
     /// The error of a commit, or of a statement that commits by itself.
     #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
     pub(crate) fn at_commit(error: sqlx::Error) -> Self {
+        Self::of_commit(&error)
+    }
+
+    /// As [`DatabaseError::at_commit`], for a caller that keeps the error.
+    #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
+    pub(crate) fn of_commit(error: &sqlx::Error) -> Self {
         // An error of the statement is reported after it was rolled back. Only the end of the session leaves
         // the outcome open.
-        let is_rolled_back = matches!(&error, sqlx::Error::Database(error)
+        let is_rolled_back = matches!(error, sqlx::Error::Database(error)
             if !error.code().is_some_and(|code| code.starts_with("57P") || code.starts_with("08")));
-        match Self::from(error) {
+        match Self::classify(error) {
             Self::Unavailable(text) if !is_rolled_back => Self::OutcomeUnknown(text),
             other => other,
         }

@@ -81,7 +81,16 @@ impl Default for PoolSize {
 /// # Errors
 /// [`DatabaseError::Url`] if the URL cannot be used.
 pub fn connect(url: &str, size: &PoolSize) -> Result<PrimaryPool, DatabaseError> {
-    let servers = Arc::new(Servers::parse(&postgres_url::normalize(url)?)?);
+    Ok(connect_to(Servers::parse(&postgres_url::normalize(url)?)?, size))
+}
+
+/// Makes a pool of the default size for one server. Does not connect yet.
+pub(crate) fn connect_with(options: sqlx::postgres::PgConnectOptions) -> PrimaryPool {
+    connect_to(Servers::new(vec![options]), &PoolSize::default())
+}
+
+fn connect_to(servers: Servers, size: &PoolSize) -> PrimaryPool {
+    let servers = Arc::new(servers);
     let options = servers.first();
     let pool = PgPoolOptions::new()
         .max_connections(size.connections)
@@ -119,7 +128,7 @@ pub fn connect(url: &str, size: &PoolSize) -> Result<PrimaryPool, DatabaseError>
             }
         })
         .connect_lazy_with(options);
-    Ok(PrimaryPool::new(pool, servers))
+    PrimaryPool::new(pool, servers)
 }
 
 /// Returns whether a connection can be used. One that was idle for long is asked, because the network may have
@@ -291,6 +300,12 @@ pub(crate) async fn begin_with(
         )))
     };
     Ok(with_connection(pool, begin).await??)
+}
+
+/// Begins a transaction with this statement, on a connection of any pool. Otherwise as [`begin_with`].
+pub(crate) async fn begin_on(connection: PoolConnection<Postgres>, statement: String) -> BeginResult {
+    let statement = AssertSqlSafe(statement).into_sql_str();
+    BeginOnAnyPool(Some(Transaction::begin(connection, Some(statement)))).await
 }
 
 /// A `begin` that is completed and rolled back in the background if its future is dropped. sqlx itself

@@ -119,11 +119,17 @@ impl Servers {
             super::file_sizes::check_password_files()?;
             let server = connection_security::apply(PgConnectOptions::from_url(&url)?, needs_identity);
             super::file_sizes::check_certificates(&server)?;
-            let server = server.application_name("fencegate");
-            // PgBouncer refuses this parameter by default.
-            options.push(server.extra_float_digits(None));
+            options.push(server);
         }
-        Ok(Self {
+        Ok(Self::new(options))
+    }
+
+    /// There is at least one server.
+    pub(super) fn new(options: Vec<PgConnectOptions>) -> Self {
+        // PgBouncer refuses `extra_float_digits` by default.
+        let own = |server: PgConnectOptions| server.application_name("fencegate").extra_float_digits(None);
+        let options: Vec<_> = options.into_iter().map(own).collect();
+        Self {
             present: Mutex::new(options[0].clone()),
             options,
             found: tokio::sync::Mutex::default(),
@@ -135,7 +141,7 @@ impl Servers {
             waits_for_standby: AtomicBool::default(),
             refusal: Mutex::default(),
             shortage: ConnectionShortage::default(),
-        })
+        }
     }
 
     pub(super) fn first(&self) -> PgConnectOptions {

@@ -131,12 +131,14 @@ impl SqliteFile {
             changes: Arc::new(Changes::open(path).map_err(|error| unavailable(&error))?),
         };
         if file.is_migrated().await {
-            // Compares the checksums only.
-            migrations().run(&file.pool).await?;
+            // Compares the checksums only. With `run`, this future would not be `Send`.
+            migrations()
+                .run_direct(None, &mut *file.pool.acquire().await?, false)
+                .await?;
         } else {
             // The migrator has no lock for SQLite, and two processes may open an empty file at once.
             let mut transaction = file.begin().await?;
-            migrations().run(&mut *transaction).await?;
+            migrations().run_direct(None, &mut *transaction, false).await?;
             transaction.commit().await?;
         }
         sqlx::query(CREATE_RESERVATIONS).execute(&file.pool).await?;

@@ -4,6 +4,7 @@
 //! releases. A [`FencedTransaction`] checks the row before it writes, and keeps it from changing until it ends, so a new holder never meets
 //! a transaction of an old one. In Postgres both are SQL functions, in `sql/`; [`sqlite`] has the same rule in Rust.
 
+pub(crate) mod claim;
 #[cfg(feature = "postgres-base")]
 mod group_commit;
 mod history;

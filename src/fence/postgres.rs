@@ -1,27 +1,22 @@
 //! Fences in Postgres: calls of the functions in `sql/`.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Arc, Mutex, PoisonError, Weak},
-    time::Duration,
-};
+pub(crate) mod transaction;
+
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, PgConnection, PgPool, Postgres, Row, Transaction,
-    postgres::{PgConnectOptions, PgRow, types::PgInterval},
+    AssertSqlSafe, PgConnection, Row,
+    postgres::{PgRow, types::PgInterval},
     types::Uuid,
 };
-// sqlx itself does not say how many savepoints a connection is in.
-use sqlx_core::transaction::TransactionManager;
 use time::OffsetDateTime;
 
+pub use self::transaction::enter;
 use super::{
-    AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, FencedTransaction, Fences, Holding,
-    Isolation, Outcome, ProtectedTable, Refusal, RefusalReason, Release, TakeCondition, TakeRequest,
-    TroubledFence,
+    AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, Holding, Outcome,
+    ProtectedTable, Refusal, RefusalReason, Release, TakeCondition, TakeRequest, TroubledFence,
     group_commit::{Replacement, TokenBatches},
     notifications::Notifications,
     rejections::{Rejection, StoredRejection},
@@ -462,50 +457,6 @@ impl FenceAdmin for PostgresFences {
     }
 }
 
-/// Lets a transaction that you have begun write under the fence. From here on no newer holder can write, or even acquire the fence, until the
-/// transaction ends. Works at all isolation levels, also after the transaction has read or written something.
-///
-/// One transaction can enter several fences. Tables that `fencegate.protect` protects then accept its writes.
-///
-/// # Errors
-/// [`Error::Refused`] if the token may not write: roll back. [`Error::NotInTransaction`] and [`Error::InSavepoint`], as far as sqlx knows: it
-/// does not see a `savepoint` that was sent as text. A retryable [`DatabaseError::Conflict`] if the token was replaced after a repeatable read
-/// transaction took its snapshot.
-///
-/// # Cancel safety
-/// The transaction has to be rolled back.
-pub async fn enter(connection: &mut PgConnection, fence: &FenceName, token: &Token) -> Result<(), Error> {
-    // The number of nested transactions on this connection, savepoints included.
-    match <Postgres as sqlx::Database>::TransactionManager::get_transaction_depth(connection) {
-        0 => return Err(Error::NotInTransaction),
-        1 => {}
-        _ => return Err(Error::InSavepoint),
-    }
-    // Behind a pooler such as PgBouncer the next transaction has another session, which lacks the prepared statement.
-    try_enter(connection, fence, token, false).await
-}
-
-async fn try_enter(
-    connection: &mut PgConnection,
-    fence: &FenceName,
-    token: &Token,
-    is_prepared: bool,
-) -> Result<(), Error> {
-    let token_text = token.expose();
-    let is_admitted: bool = sqlx::query("select fencegate.try_enter($1, $2)")
-        .persistent(is_prepared)
-        .bind(fence.as_str())
-        .bind(&token_text)
-        .fetch_one(&mut *connection)
-        .await
-        .map_err(DatabaseError::from)?
-        .try_get(0)?;
-    if is_admitted {
-        return Ok(());
-    }
-    Err(refusal_of(connection, fence, &token.digest()).await?)
-}
-
 fn refusal_query<'q>(fence: &'q FenceName, token: &'q TokenDigest) -> database::Statement<'q> {
     let query = sqlx::query("select reason, current from fencegate.refusal($1, $2)").persistent(false);
     query.bind(fence.as_str()).bind(&token.hash[..])
@@ -560,88 +511,6 @@ pub(crate) async fn enter_by_digest(
         return Ok(());
     };
     Err(refusal_of(connection, fence, token).await?)
-}
-
-/// Behind PgBouncer in transaction mode, connect with `statement-cache-capacity=0`.
-impl super::Database for PgPool {
-    type Transaction = Transaction<'static, Postgres>;
-
-    async fn begin_fenced(
-        &self,
-        fences: &[(&FenceName, &Token)],
-        isolation: Isolation,
-    ) -> Result<Self::Transaction, Error> {
-        let pool = database::PrimaryPool::from(self.clone());
-        super::Database::begin_fenced(&pool, fences, isolation).await
-    }
-}
-
-impl super::Database for database::PrimaryPool {
-    type Transaction = Transaction<'static, Postgres>;
-
-    async fn begin_fenced(
-        &self,
-        fences: &[(&FenceName, &Token)],
-        isolation: Isolation,
-    ) -> Result<Self::Transaction, Error> {
-        let begin = match isolation {
-            Isolation::ReadCommitted => "begin isolation level read committed",
-            Isolation::RepeatableRead => "begin isolation level repeatable read",
-            Isolation::Serializable => "begin isolation level serializable",
-        };
-        let mut transaction = database::begin_with(self, begin).await?;
-        for (fence, token) in fences {
-            try_enter(&mut transaction, fence, token, caches_statements(self)).await?;
-        }
-        Ok(transaction)
-    }
-}
-
-/// Returns whether the pool's connections keep prepared statements. `statement-cache-capacity=0` in the URL turns that off, and sqlx tells it
-/// in no other place. Cached by pool, because formatting the URL takes longer than entering a fence.
-fn caches_statements(pool: &PgPool) -> bool {
-    static CACHED_POOLS: Mutex<Vec<(Weak<PgConnectOptions>, bool)>> = Mutex::new(Vec::new());
-    let options = pool.connect_options();
-    let mut pools = CACHED_POOLS.lock().unwrap_or_else(PoisonError::into_inner);
-    // An address that still has a weak reference is not reused.
-    if let Some((_, caches)) = pools
-        .iter()
-        .find(|(pool, _)| pool.as_ptr() == Arc::as_ptr(&options))
-    {
-        return *caches;
-    }
-    let caches = !options
-        .to_url_lossy()
-        .query_pairs()
-        .any(|(name, value)| name == "statement-cache-capacity" && value == "0");
-    pools.retain(|(pool, _)| pool.strong_count() > 0);
-    pools.push((Arc::downgrade(&options), caches));
-    caches
-}
-
-impl FencedTransaction<Transaction<'static, Postgres>> {
-    /// Commits, unless the lease is lost: then nothing is sent, and everything is rolled back.
-    ///
-    /// # Errors
-    /// [`Error::LeaseLost`]; a retryable [`DatabaseError::Conflict`] at serializable; [`DatabaseError::OutcomeUnknown`] if the answer was lost.
-    /// Unlike sqlx's own commit it also fails if an earlier statement did: then Postgres rolls back and reports success.
-    ///
-    /// # Cancel safety
-    /// The transaction may or may not be committed.
-    pub async fn commit(self) -> Result<(), Error> {
-        Ok(database::commit(self.into_live()?).await?)
-    }
-
-    /// Rolls back. Dropping the transaction does so too, a little later.
-    ///
-    /// # Errors
-    /// If the connection broke, with the same outcome.
-    ///
-    /// # Cancel safety
-    /// The transaction is rolled back in any case.
-    pub async fn rollback(self) -> Result<(), Error> {
-        Ok(self.into_inner().rollback().await?)
-    }
 }
 
 pub(crate) fn refused(

@@ -5,6 +5,7 @@ use std::{
     ops::{Deref, DerefMut},
 };
 
+use super::claim::{Claims, LeaseState};
 use crate::{error::Error, name::FenceName, token::Token};
 
 /// Isolation level of a transaction.
@@ -19,7 +20,7 @@ pub enum Isolation {
     Serializable,
 }
 
-/// A database with fenced transactions: a [`sqlx::PgPool`], or an [`SqliteFile`](crate::SqliteFile), where each one is serializable.
+/// A database with fenced transactions: sqlx's `PgPool`, or an `SqliteFile`, where each one is serializable.
 pub trait Database: Sync {
     /// Its transactions.
     type Transaction: Send;
@@ -30,16 +31,32 @@ pub trait Database: Sync {
         fences: &[(&FenceName, &Token)],
         isolation: Isolation,
     ) -> impl Future<Output = Result<Self::Transaction, Error>> + Send;
-}
 
-/// Returns whether the lease that a transaction belongs to is lost.
-pub(crate) type LostCheck = Box<dyn Fn() -> bool + Send + Sync>;
+    /// Begins the transaction of a [`FencedTransaction`]. In Postgres, no statement can commit it.
+    #[doc(hidden)]
+    fn begin_blocking_commits(
+        &self,
+        fences: &[(&FenceName, &Token)],
+        isolation: Isolation,
+    ) -> impl Future<Output = Result<Self::Transaction, Error>> + Send {
+        self.begin_fenced(fences, isolation)
+    }
+
+    /// The server of transactions that block commits.
+    #[doc(hidden)]
+    #[cfg(feature = "postgres-base")]
+    fn postgres_server(&self) -> Option<std::sync::Arc<sqlx::postgres::PgConnectOptions>> {
+        None
+    }
+}
 
 /// A transaction that only the current holder of its fences can commit. It derefs to sqlx's connection, so `&mut *transaction` executes
 /// queries, and `transaction.begin()` makes a savepoint. Dropping it rolls back.
 pub struct FencedTransaction<T> {
     transaction: T,
-    is_lost: LostCheck,
+    pub(super) claims: Claims,
+    #[cfg(feature = "postgres-base")]
+    pub(super) server: Option<std::sync::Arc<sqlx::postgres::PgConnectOptions>>,
 }
 
 impl<T> FencedTransaction<T> {
@@ -57,17 +74,29 @@ impl<T> FencedTransaction<T> {
         token: &Token,
         isolation: Isolation,
     ) -> Result<Self, Error> {
-        let transaction = database.begin_fenced(&[(fence, token)], isolation).await?;
-        Ok(Self::new(transaction, Box::new(|| false)))
+        Self::begin_under(database, Claims::of_token(fence, token), isolation).await
     }
 
-    pub(crate) fn new(transaction: T, is_lost: LostCheck) -> Self {
-        Self { transaction, is_lost }
+    pub(crate) async fn begin_under(
+        database: &impl Database<Transaction = T>,
+        claims: Claims,
+        isolation: Isolation,
+    ) -> Result<Self, Error> {
+        let tokens = claims.tokens();
+        let begun = claims
+            .admit(|| database.begin_blocking_commits(&tokens, isolation))
+            .await;
+        Ok(Self {
+            transaction: begun.inspect_err(|error| claims.report(error))?,
+            claims,
+            #[cfg(feature = "postgres-base")]
+            server: database.postgres_server(),
+        })
     }
 
-    /// Returns the transaction to commit, unless a lease was lost.
+    /// Returns the transaction to commit, unless a lease has ended.
     pub(super) fn into_live(self) -> Result<T, Error> {
-        match (self.is_lost)() {
+        match self.claims.any_is(LeaseState::Lost) || self.claims.any_is(LeaseState::Released) {
             true => Err(Error::LeaseLost),
             false => Ok(self.transaction),
         }

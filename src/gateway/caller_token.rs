@@ -13,6 +13,7 @@ use super::{
 use crate::{
     error::{Error, RefusalReason},
     fence::{Database, FencedTransaction, Isolation},
+    name::FenceName,
     token::{Token, TokenError},
 };
 
@@ -30,9 +31,9 @@ const MAX_TOKENS: usize = 200;
 /// use sqlx::PgPool;
 ///
 /// async fn pay(State(pool): State<PgPool>, Path(id): Path<i32>, token: CallerToken) -> Result<(), Error> {
-///     let mut transaction = token.begin(&pool, "billing").await?;
-///     sqlx::query("update invoice set paid = true where id = $1").bind(id).execute(&mut *transaction).await?;
-///     transaction.commit().await
+///     let db = token.guard(&pool, "billing").await?;
+///     sqlx::query("update invoice set paid = true where id = $1").bind(id).execute(&db).await?;
+///     Ok(())
 /// }
 /// ```
 ///
@@ -74,12 +75,38 @@ impl CallerToken {
         fence: &str,
         isolation: Isolation,
     ) -> Result<FencedTransaction<D::Transaction>, Error> {
+        Ok(self.enter(database, &fence.parse()?, isolation).await?.0)
+    }
+
+    /// Returns the pool as one that writes only while the caller holds this fence.
+    ///
+    /// # Errors
+    /// [`Error::Name`]. If the caller has sent several tokens, also as [`CallerToken::begin`].
+    ///
+    /// # Cancel safety
+    /// Yes.
+    #[cfg(feature = "postgres-base")]
+    pub async fn guard(&self, pool: &sqlx::PgPool, fence: &str) -> Result<crate::guard::GuardedPool, Error> {
         let fence = fence.parse()?;
+        let token = match &self.tokens[..] {
+            [token] => token,
+            _ => self.enter(pool, &fence, Isolation::ReadCommitted).await?.1,
+        };
+        Ok(crate::guard::GuardedPool::new(pool, &fence, token))
+    }
+
+    /// Begins a transaction, and returns it with the one of the caller's tokens that belongs to the fence.
+    async fn enter<D: Database>(
+        &self,
+        database: &D,
+        fence: &FenceName,
+        isolation: Isolation,
+    ) -> Result<(FencedTransaction<D::Transaction>, &Token), Error> {
         let (mut token, mut others) = (&self.tokens[0], self.tokens[1..].iter());
         loop {
-            let refusal = match FencedTransaction::begin(database, &fence, token, isolation).await {
+            let refusal = match FencedTransaction::begin(database, fence, token, isolation).await {
                 Err(Error::Refused(refusal)) if refusal.reason == RefusalReason::Stale => refusal,
-                begun => return begun,
+                begun => return Ok((begun?, token)),
             };
             // A token does not name its fence. Only one with the fence's number can be the current one.
             match others.find(|other| Some(other.number()) == refusal.current) {

@@ -14,18 +14,25 @@
 //!
 //! The clock decides only whether a holder is displaced needlessly, never whether two may write.
 
-use std::{ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{
+    ops::RangeInclusive,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
-use futures::{FutureExt, StreamExt, future::BoxFuture};
+use futures::StreamExt;
 use tracing::Instrument;
 
-use super::{LeaseGrant, Locks};
+use super::{
+    LeaseGrant, Locks,
+    database_request::{DatabaseRequest, Response},
+};
 use crate::{
     SPAN_TARGET, background_release,
     clock::Moment,
     database::DatabaseError,
     error::Error,
-    fence::{AcquireRequest, Acquisition, FenceState, Release, TakeCondition, TakeRequest},
+    fence::{FenceState, Release, TakeCondition, TakeRequest},
     lock::{Lock, LockRequest, LockService, Poll, QueuePlace, Term},
     name::FenceName,
     retry::random_part,
@@ -36,7 +43,8 @@ use crate::{
 pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
 /// The TTLs that a lease can have.
-const TTL_RANGE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
+pub(super) const TTL_RANGE: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
 
 /// How long a fence can be reserved.
 const ONCE_RANGE: RangeInclusive<Duration> =
@@ -47,9 +55,6 @@ const MAX_RESERVATION_PAUSE: Duration = Duration::from_secs(5);
 
 /// The most bytes of a label.
 const MAX_LABEL_LENGTH: usize = 200;
-
-/// The longest delay of a request: the server closes a connection whose client has been silent for a minute.
-const MAX_REQUEST_DELAY: Duration = Duration::from_secs(60);
 
 /// The longest additional pause between two attempts while each of them has to open a connection.
 const MAX_CONNECTION_PAUSE: Duration = Duration::from_secs(10);
@@ -113,17 +118,27 @@ impl AcquireOptions {
     }
 }
 
-/// Undoes a request for a lease when it is dropped.
-type Undo = background_release::UndoGuard<BoxFuture<'static, ()>>;
-
 /// What a client asks for.
 #[derive(Debug, Clone)]
 pub(super) struct Acquire {
     pub(super) options: AcquireOptions,
     /// See [`Locks::acquire_once`]. Not among the options: a new field would break programs that name all of them.
     pub(super) once: Option<Duration>,
-    /// See [`AcquireRequest::slots`].
+    /// See [`Locks::acquire_slot`].
     pub(super) slots: Option<u32>,
+}
+
+impl Acquire {
+    pub(super) fn check(&self) -> Result<(), Error> {
+        self.options.check()?;
+        if let Some(once) = self.once.filter(|once| !ONCE_RANGE.contains(once)) {
+            let once = humantime::format_duration(once);
+            return Err(Error::Option(format!(
+                "a fence is reserved for 100ms to 365days, not {once}: pass another period for once"
+            )));
+        }
+        Ok(())
+    }
 }
 
 #[doc(hidden)]
@@ -156,18 +171,12 @@ impl Locks {
         options: AcquireOptions,
         once: Option<Duration>,
     ) -> Result<LeaseGrant, Error> {
-        options.check()?;
-        if let Some(once) = once.filter(|once| !ONCE_RANGE.contains(once)) {
-            let once = humantime::format_duration(once);
-            return Err(Error::Option(format!(
-                "a fence is reserved for 100ms to 365days, not {once}: pass another period for once"
-            )));
-        }
         let asked = Acquire {
             options,
             once,
             slots: None,
         };
+        asked.check()?;
         let options = &asked.options;
         let span =
             tracing::debug_span!(target: SPAN_TARGET, "acquire", %fence, lock_service = %self.service_name());
@@ -182,7 +191,7 @@ impl Locks {
             };
             // Boxed, because of many waiters only the first gets here. The others need no memory for it.
             match &self.service {
-                None => Box::pin(self.acquire_from_database(fence, &asked, give_up, place.into())).await,
+                None => Box::pin(self.acquire_from_database(fence, &asked, give_up, place)).await,
                 Some(service) => {
                     Box::pin(self.acquire_from_service(service, fence, &asked, give_up, &place)).await
                 }
@@ -211,99 +220,47 @@ impl Locks {
         Ok(self.fences.check(fence, &token.digest()).await.is_ok())
     }
 
-    /// Acquires a lease that the database itself grants.
+    /// Waits for a lease that the database itself grants.
     pub(super) async fn acquire_from_database(
         &self,
         fence: &FenceName,
         asked: &Acquire,
         give_up: Moment,
-        place: Arc<QueuePlace>,
+        place: QueuePlace,
     ) -> Result<LeaseGrant, Error> {
-        let options = &asked.options;
-        let mut request = AcquireRequest {
-            fence: fence.clone(),
-            slots: asked.slots,
-            ttl: options.ttl,
-            once: asked.once,
-            label: options.label.clone(),
-            nonce: options.nonce.clone().unwrap_or_else(Nonce::random),
-            over: match asked.slots {
-                None => self.states.get(&*self.fences, fence).await?.number,
-                Some(_) => 0,
-            },
-            waits: None,
-        };
-        let (poll, mut pauses) = (place.poll(), Poll::queue_pauses());
+        let (poll, mut pauses, warning) = (place.poll(), Poll::queue_pauses(), Once::new());
+        let mut request = DatabaseRequest::new(self, fence, asked, give_up, place).await?;
         // Subscribe before asking, so that no release is missed in between.
-        let mut notifications = self.fences.notifications(&request.nonce);
-        let (mut has_warned, mut steps_aside) = (false, false);
-        // A request without an answer may still arrive. It is undone, unless this call gets its lease.
-        let (mut unanswered, mut lost_answer) = (None, None);
+        let mut notifications = self.fences.notifications(request.nonce());
+        let mut keeps_place = true;
         loop {
-            let sent = Moment::now();
-            // The last request gives the place in the queue up.
-            let is_last = give_up.has_passed();
-            request.waits = (!options.wait.is_zero()).then_some(!is_last && !steps_aside);
-            let is_undone = options.nonce.is_none();
-            let (acquired, undo) = self
-                .request_lease(request.clone(), is_undone, place.clone())
-                .await;
-            let must_repeat = undo.is_some() && !is_last;
-            // The undoing of the newest request covers the earlier ones: they have the same nonce.
-            if let Some(earlier) = undo.and_then(|undo| unanswered.replace(undo)) {
-                earlier.disarm();
-            }
-            let advised = match unless_writers_remain(acquired.map(Some), give_up) {
-                // The connection may have gone silent, and a new one may work.
-                Err(error @ Error::Database(DatabaseError::OutcomeUnknown(_)))
-                    if must_repeat && lost_answer.is_none() =>
-                {
-                    lost_answer = Some(error);
-                    continue;
-                }
-                Ok(Some(Acquisition::Granted(fence, token))) => {
-                    if let Some(undo) = unanswered {
-                        undo.disarm();
-                    }
-                    self.states.set_number(&fence, token.number);
-                    let term = Term::new(sent, options.ttl);
-                    return Ok(LeaseGrant { fence, token, term });
-                }
-                // Other processes have had the fence since, and may have released it.
-                Ok(Some(Acquisition::NotGranted { number, .. })) if number != request.over => {
-                    self.states.set_number(fence, number);
-                    request.over = number;
+            let advised = match request.send(keeps_place).await? {
+                Response::Granted(grant) => return Ok(grant),
+                Response::Changed => {
                     // The turn of this waiter may be near.
                     pauses = Poll::queue_pauses();
                     continue;
                 }
-                Ok(Some(Acquisition::NotGranted { pause, .. })) => pause,
-                Ok(None) => Duration::ZERO,
-                // A token from a plain `fencegate.take` has no end, but its holder may still release it.
-                Err(Error::Database(DatabaseError::LockedElsewhere(cause))) if !is_last => {
-                    if !std::mem::replace(&mut has_warned, true) {
+                Response::Held(pause) => pause,
+                // Its holder may still release it.
+                Response::HeldWithoutEnd(cause) => {
+                    warning.call_once(|| {
                         tracing::warn!(%fence, cause, "waiting for a lock that does not expire here");
-                    }
+                    });
                     Duration::ZERO
                 }
-                // The second error would say that nothing was changed.
-                Err(error) => return Err(lost_answer.unwrap_or(error)),
             };
-            lost_answer = None;
-            if is_last {
-                return Err(self.held(fence).await);
-            }
             // The pauses grow while the fence keeps its holder. Slots have no number that would show a change.
             let mut pause = match asked.slots {
                 Some(_) if !advised.is_zero() => advised,
                 _ => advised.max(pauses.next().unwrap_or_default()),
             };
-            if std::mem::take(&mut steps_aside) {
+            if !keeps_place {
                 pause += random_part(MAX_CONNECTION_PAUSE);
-                pauses = Poll::queue_pauses();
+                (keeps_place, pauses) = (true, Poll::queue_pauses());
             } else if pause > MAX_CONNECTED_PAUSE && self.fences.is_short_of_connections() {
                 // Give up the place before the connection: an absent waiter would hold up all behind it.
-                steps_aside = true;
+                keeps_place = false;
                 continue;
             }
             tokio::select! {
@@ -311,66 +268,6 @@ impl Locks {
                 _ = notifications.next() => {}
             }
         }
-    }
-
-    /// Asks the database for a lease. With `is_undone`, a request that may have got one comes with its
-    /// [`Undo`], which also runs if the caller goes away.
-    async fn request_lease(
-        &self,
-        request: AcquireRequest,
-        is_undone: bool,
-        place: Arc<QueuePlace>,
-    ) -> (Result<Acquisition, Error>, Option<Undo>) {
-        let undo = is_undone.then(|| Undo::new(self.clone().undo_request(request.clone()).boxed()));
-        let fences = self.fences.clone();
-        // Also if the caller goes away: the database would execute a dropped request all the same, perhaps only when the fence is free, and
-        // after it was undone.
-        background_release::complete(async move {
-            let acquired = fences.acquire(&request).await;
-            // A caller that repeats its request waits until then. Otherwise this one could acquire again, after the caller has released.
-            drop(place);
-            let undo = match (&acquired, undo) {
-                (
-                    Ok(Acquisition::NotGranted { .. })
-                    | Err(Error::Database(DatabaseError::LockedElsewhere(_) | DatabaseError::Conflict(_))),
-                    Some(undo),
-                ) => {
-                    undo.disarm();
-                    None
-                }
-                (_, undo) => undo,
-            };
-            (acquired, undo)
-        })
-        .await
-    }
-
-    /// Repeats a request, which returns the same lease, and releases that.
-    async fn undo_request(self, request: AcquireRequest) {
-        let (expiry, latest_arrival) = (Moment::now() + request.ttl, Moment::now() + MAX_REQUEST_DELAY);
-        // A lease that the request has acquired keeps its own TTL.
-        let request = AcquireRequest {
-            ttl: *TTL_RANGE.start(),
-            waits: request.waits.and(Some(false)),
-            ..request
-        };
-        let fence = &request.fence;
-        let release = || async {
-            match self.fences.acquire(&request).await? {
-                Acquisition::Granted(fence, token) => self.release_as(&fence, &token, true).await.map(drop),
-                // The request may still arrive, and would pass when the present holder has released the fence.
-                Acquisition::NotGranted { number, .. }
-                    if number == request.over && !latest_arrival.has_passed() =>
-                {
-                    Err(Error::Held {
-                        fence: fence.clone(),
-                        holder: None,
-                    })
-                }
-                Acquisition::NotGranted { .. } => Ok(()),
-            }
-        };
-        background_release::retry_until(fence, expiry, release).await;
     }
 
     async fn acquire_from_service(

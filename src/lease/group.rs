@@ -1,15 +1,15 @@
 //! Several leases that are held together, or not at all.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::OnceLock};
 
 use futures::future::select_all;
 use tokio_util::sync::CancellationToken;
 
-use super::{AcquireOptions, Lease, Locks, begin_under};
+use super::{AcquireOptions, Lease, Locks, context};
 use crate::{
     clock::Moment,
     error::Error,
-    fence::{Database, FencedTransaction, Isolation},
+    fence::{Database, FencedTransaction, Isolation, claim::Claims},
     name::{FenceName, NameError},
 };
 
@@ -20,7 +20,7 @@ use crate::{
 pub struct LeaseGroup {
     /// In the order of the fences' names; at least one.
     leases: Vec<Lease>,
-    lost: CancellationToken,
+    lost: OnceLock<CancellationToken>,
 }
 
 impl Locks {
@@ -64,7 +64,10 @@ impl Locks {
         }
         let mut acquired = Vec::with_capacity(names.len());
         match self.acquire_in_order(names, options, &mut acquired).await {
-            Ok(()) => Ok(LeaseGroup::new(acquired)),
+            Ok(()) => Ok(LeaseGroup {
+                leases: acquired,
+                lost: OnceLock::new(),
+            }),
             Err(error) => {
                 // Before returning, so that the fences are free when the caller goes on.
                 let _ = release_all(acquired).await;
@@ -101,20 +104,27 @@ impl Locks {
 }
 
 impl LeaseGroup {
-    fn new(leases: Vec<Lease>) -> Self {
+    pub(crate) fn claims(&self) -> Claims {
+        self.leases.iter().map(Lease::claim).collect()
+    }
+
+    /// Returns a token that is cancelled with the first of the leases. From then on they are watched.
+    fn watch(&self) -> CancellationToken {
         let lost = CancellationToken::new();
-        let ends: Vec<_> = leases
+        let cancel = lost.clone().drop_guard();
+        let ends = self
+            .leases
             .iter()
-            .map(|lease| Box::pin(lease.cancelled().cancelled_owned()))
-            .collect();
-        tokio::spawn({
-            let lost = lost.clone();
-            async move {
-                select_all(ends).await;
-                lost.cancel();
-            }
+            .map(|lease| Box::pin(lease.cancelled().cancelled_owned()));
+        let first_end = select_all(ends);
+        self.leases[0].renewed.runtime.spawn(async move {
+            first_end.await;
+            drop(cancel);
         });
-        Self { leases, lost }
+        if self.is_lost() {
+            lost.cancel();
+        }
+        lost
     }
 
     /// The leases, in the order of the fences' names.
@@ -142,7 +152,7 @@ impl LeaseGroup {
 
     /// Returns a token that is cancelled when one of the leases is lost, or when they are released.
     pub fn cancelled(&self) -> CancellationToken {
-        self.lost.child_token()
+        self.lost.get_or_init(|| self.watch()).child_token()
     }
 
     /// Runs a future, and drops it if one of the leases is lost first.
@@ -153,6 +163,10 @@ impl LeaseGroup {
     /// # Cancel safety
     /// As that of the future.
     pub async fn run<F: Future>(&self, future: F) -> Result<F::Output, Error> {
+        let held = self
+            .iter()
+            .map(|lease| (lease.fence().clone(), lease.token().clone()));
+        let future = context::holding(held.collect(), future);
         tokio::select! {
             biased;
             () = self.lost() => Err(Error::LeaseLost),
@@ -183,7 +197,7 @@ impl LeaseGroup {
         database: &D,
         isolation: Isolation,
     ) -> Result<FencedTransaction<D::Transaction>, Error> {
-        begin_under(&self.leases, database, isolation).await
+        FencedTransaction::begin_under(database, self.claims(), isolation).await
     }
 
     /// Releases all of them.
@@ -194,7 +208,9 @@ impl LeaseGroup {
     /// # Cancel safety
     /// Dropping the future leaves the release to the background.
     pub async fn release(self) -> Result<(), Error> {
-        self.lost.cancel();
+        if let Some(lost) = self.lost.get() {
+            lost.cancel();
+        }
         release_all(self.leases).await
     }
 }

@@ -56,6 +56,9 @@ impl Locks {
     ///
     /// A candidate outlasts an outage of the database or the lock service.
     ///
+    /// For `tokio::spawn`, write the work as `async move |lease|`, and let it own what it uses, such as a
+    /// clone of the pool. If it borrows, the compiler says that "`Send` is not general enough".
+    ///
     /// # Errors
     /// That of the work, while it still holds the fence. Errors of [`Locks::acquire`] that are not temporary.
     ///

@@ -2,9 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::timeout;
+use tokio::{runtime::Handle, time::timeout};
 
-use super::{AcquireOptions, Lease, acquisition::noted_ttl, state_cache::StateCache};
+use super::{
+    AcquireOptions, Lease,
+    acquisition::{Acquire, noted_ttl},
+    context,
+    keeper::Keeper,
+    state_cache::StateCache,
+};
 use crate::{
     background_release,
     clock::Moment,
@@ -38,7 +44,11 @@ pub struct Locks {
     pub(super) fences: Arc<dyn Fences>,
     pub(super) states: StateCache,
     pub(super) queues: LocalQueues,
-    rejections: RejectionLog,
+    pub(super) rejections: RejectionLog,
+    /// The runtime that the connections belong to. `None`: that of the caller, as in the gateway.
+    pub(super) runtime: Option<&'static Handle>,
+    /// Only in the copy of a lease whose lock something else keeps.
+    pub(super) keeper: Option<Arc<Keeper>>,
 }
 
 /// A lease without automatic renewal, for callers that renew it themselves, as clients of the gateway do.
@@ -65,7 +75,8 @@ impl Locks {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Name`] and [`Error::Option`] for arguments that are out of range; otherwise as the lock service and the database fail.
+    /// [`Error::Name`] and [`Error::Option`] for arguments that are out of range; [`Error::HeldByCaller`] in
+    /// work that runs under the same fence; otherwise as the lock service and the database fail.
     ///
     /// # Cancel safety
     /// Yes: the waiter leaves the queue, or the lease is released in the background.
@@ -107,10 +118,7 @@ impl Locks {
         N::Error: Into<NameError>,
     {
         let fence = fence.try_into().map_err(Into::into)?;
-        Ok(Lease::start(
-            self.clone(),
-            self.acquire_grant(&fence, options.labelled()).await?,
-        ))
+        self.start_lease(fence, options, None, None).await
     }
 
     /// Acquires a lease that renews itself, for a job that several machines start and one shall run.
@@ -149,10 +157,50 @@ impl Locks {
         N::Error: Into<NameError>,
     {
         let fence = fence.try_into().map_err(Into::into)?;
-        let grant = self
-            .acquire_grant_once(&fence, options.labelled(), Some(once))
-            .await?;
-        Ok(Lease::start(self.clone(), grant))
+        self.start_lease(fence, options, Some(once), None).await
+    }
+
+    /// Acquires a fence or one of its slots, or shares it with `fencegate run`.
+    pub(super) async fn start_lease(
+        &self,
+        fence: FenceName,
+        options: AcquireOptions,
+        once: Option<Duration>,
+        slots: Option<u32>,
+    ) -> Result<Lease, Error> {
+        // A caller that chose the nonce may ask for its own lease again.
+        let own_tokens = match slots.is_none() && options.nonce.is_none() && !options.wait.is_zero() {
+            true => context::held_tokens(&fence),
+            false => Vec::new(),
+        };
+        let options = options.labelled();
+        let asked = Acquire { options, once, slots };
+        self.call(move |locks| async move {
+            for token in own_tokens {
+                if locks.is_current(&fence, &token).await? {
+                    return Err(Error::HeldByCaller(fence));
+                }
+            }
+            if let Some(shared) = locks.share_outer(&fence, &asked).await? {
+                return Ok(shared);
+            }
+            let grant = match slots {
+                Some(limit) => locks.acquire_slot_grant(&fence, limit, asked.options).await?,
+                None => locks.acquire_grant_once(&fence, asked.options, once).await?,
+            };
+            Ok(Lease::start(locks, grant))
+        })
+        .await
+    }
+
+    /// Runs a call on the runtime of the connections. On the caller's runtime it could keep one of them from
+    /// the renewals, for as long as another task blocks there.
+    pub(super) async fn call<T, F>(&self, call: impl FnOnce(Self) -> F) -> T
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        background_release::run_on(self.runtime, call(self.clone())).await
     }
 
     /// Ends the lease of a fence without its token, for operators. The holder learns of it when it next writes or renews. Waiting clients
@@ -164,6 +212,12 @@ impl Locks {
     /// # Cancel safety
     /// The lease may or may not be released; release again.
     pub async fn force_release(&self, fence: &FenceName) -> Result<(), Error> {
+        let fence = fence.clone();
+        self.call(move |locks| async move { locks.end_by_force(&fence).await })
+            .await
+    }
+
+    async fn end_by_force(&self, fence: &FenceName) -> Result<(), Error> {
         // The lock first: an acquisition that is under way then fails, because the fence's generation changes after it. The next holder may
         // have acquired the fence by then, and keeps it.
         let number = match &self.service {
@@ -191,7 +245,18 @@ impl Locks {
             fences,
             states: StateCache::default(),
             queues: LocalQueues::default(),
+            runtime: None,
+            keeper: None,
         }
+    }
+
+    /// Opens locks on fencegate's own thread, where all their calls and renewals then run.
+    pub(crate) async fn on_own_thread<E: Send + 'static>(
+        open: impl Future<Output = Result<Self, E>> + Send + 'static,
+    ) -> Result<Self, E> {
+        let runtime = Some(crate::runtime::own());
+        let locks = background_release::run_on(runtime, open).await?;
+        Ok(Self { runtime, ..locks })
     }
 
     /// The lock service; `None` if the database itself grants leases.
@@ -209,11 +274,6 @@ impl Locks {
     /// The fences in the database.
     pub fn fences(&self) -> &Arc<dyn Fences> {
         &self.fences
-    }
-
-    /// Log of the refusals that transactions under these leases met.
-    pub(crate) fn rejections(&self) -> &RejectionLog {
-        &self.rejections
     }
 
     /// Renews a lease: it lasts for its TTL from now. If this database granted it, also after it has expired, as long as no other client has
@@ -386,6 +446,11 @@ impl Locks {
     }
 
     async fn end_lease(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error> {
+        match self.keeper.as_deref() {
+            Some(Keeper::OuterRun(place)) => return Ok(place.lock().take().is_some()),
+            Some(Keeper::Program(_)) => return self.fences.release(fence, token, release).await,
+            None => {}
+        }
         let release_lock = async {
             match &self.service {
                 Some(service) => service.release(fence, &token.secret.owner()).await,

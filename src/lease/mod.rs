@@ -1,9 +1,12 @@
 //! Leases: holding a fence for a limited time.
 
 mod acquisition;
+pub(crate) mod context;
+mod database_request;
 mod external_lock;
 mod group;
 mod jobs;
+mod keeper;
 mod label;
 mod locks;
 mod renewal;
@@ -19,6 +22,7 @@ use std::{
     time::Duration,
 };
 
+use tokio::{runtime::Handle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use acquisition::{AcquireOptions, DEFAULT_TTL};
@@ -33,28 +37,34 @@ use renewal::RenewedLease;
 use crate::{
     background_release,
     clock::Moment,
-    error::{Error, RefusalReason},
-    fence::{Database, FencedTransaction, Isolation, Outcome},
+    error::{Error, Refusal},
+    fence::{
+        Database, FencedTransaction, Isolation, Outcome,
+        claim::{Claim, Claims, LeaseState},
+    },
     lock::Term,
     name::FenceName,
     token::Token,
 };
 
-/// A fence that this process holds. It renews itself when a third of its TTL has passed.
+/// How long [`Lease::release`] waits for open transactions of guarded pools.
+const OPEN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A fence that this process holds. It renews itself when a third of its TTL has passed, on a thread of
+/// fencegate's own. So it lasts while the program blocks its runtime.
 ///
 /// `P` is what granted it: [`Locks`], or a client of the gateway. Then the lease outlives the gateway that granted it if another gateway, or
 /// the same one after a restart, answers before the deadline. With ZooKeeper it ends with the gateway that granted it.
 ///
-/// It is lost at the latest at its deadline: one TTL after the last successful renewal was *sent*, on a clock that keeps running while the
-/// machine is suspended. Work that was started under it should then stop. Work that does not stop is refused by the database as soon as
-/// another client holds the fence.
+/// Its deadline is one TTL after the last successful renewal was *sent*, on a clock that keeps running while
+/// the machine is suspended. [`Lease::run`], [`Lease::lost`] and [`Lease::cancelled`] tell work to stop then,
+/// and the lease is lost. If nothing watches it, the lease goes on unless another client has acquired the
+/// fence. In either case the database refuses its writes as soon as another client holds the fence.
 ///
 /// Dropping a lease releases it in the background. [`Lease::release`] returns when that is done.
 #[derive(Debug)]
 pub struct Lease<P: LeaseProvider = Locks> {
     renewed: Arc<RenewedLease<P>>,
-    /// Whether its holder has begun to release it.
-    has_ended: AtomicBool,
     released: AtomicBool,
 }
 
@@ -64,7 +74,6 @@ impl<P: LeaseProvider> Lease<P> {
     pub fn start(provider: P, grant: LeaseGrant) -> Self {
         Self {
             renewed: RenewedLease::start(provider, grant),
-            has_ended: AtomicBool::new(false),
             released: AtomicBool::new(false),
         }
     }
@@ -117,7 +126,7 @@ impl<P: LeaseProvider> Lease<P> {
         self.renewed.is_held_too_long()
     }
 
-    /// Whether the lease is lost.
+    /// Whether the lease is lost. After its deadline it is, and then stays lost.
     pub fn is_lost(&self) -> bool {
         self.renewed.is_lost()
     }
@@ -127,11 +136,14 @@ impl<P: LeaseProvider> Lease<P> {
     /// # Cancel safety
     /// Yes.
     pub async fn lost(&self) {
+        let _watcher = self.renewed.watch();
         self.renewed.lost.cancelled().await;
     }
 
     /// Returns a token that is cancelled when the lease is lost or released: pass it to the work that the lease protects.
     pub fn cancelled(&self) -> CancellationToken {
+        // The token may be awaited at any later time.
+        std::mem::forget(self.renewed.watch());
         self.renewed.lost.child_token()
     }
 
@@ -143,6 +155,7 @@ impl<P: LeaseProvider> Lease<P> {
     /// # Cancel safety
     /// As that of the future.
     pub async fn run<F: Future>(&self, future: F) -> Result<F::Output, P::Error> {
+        let future = context::holding(vec![(self.fence().clone(), self.token().clone())], future);
         tokio::select! {
             biased;
             () = self.lost() => Err(P::lost()),
@@ -158,7 +171,13 @@ impl<P: LeaseProvider> Lease<P> {
     /// # Cancel safety
     /// The lease may or may not be renewed.
     pub async fn renew(&self) -> Result<(), P::Error> {
-        self.renewed.renew().await
+        self.renewed.renew_on_own_runtime().await
+    }
+
+    /// Fails if the lease has ended. Renews it first if its deadline has passed unnoticed.
+    #[cfg(feature = "client-base")]
+    pub(crate) async fn confirm(&self) -> Result<(), P::Error> {
+        self.renewed.confirm().await
     }
 
     /// Asks whether a lost lease can go on, because no other client has acquired the fence since. Returns it as another lease with the same
@@ -203,14 +222,26 @@ impl<P: LeaseProvider> Lease<P> {
 
     /// Releases the lease: its token stops writing, and the fence is free for others.
     ///
+    /// An open transaction of a guarded pool can still commit. If it takes longer than a second, this
+    /// returns, and the release follows in the background: after the transaction, or at the lease's deadline.
+    ///
     /// # Errors
     /// As the database and the lock service fail. The release is then retried in the background until the lock has expired.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the release to the background.
     pub async fn release(self) -> Result<(), P::Error> {
-        self.end();
-        let released = self.renewed.release().await;
+        let renewed = self.renewed.clone();
+        let is_in_use = self.end() == LeaseState::Released && !renewed.transactions.is_empty();
+        if is_in_use
+            && timeout(OPEN_TRANSACTION_TIMEOUT, renewed.transactions.wait())
+                .await
+                .is_err()
+        {
+            return Ok(());
+        }
+        let release = async move { renewed.release().await };
+        let released = background_release::run_on(self.provider().runtime(), release).await;
         self.released.store(released.is_ok(), Ordering::Relaxed);
         released
     }
@@ -233,18 +264,21 @@ impl<P: LeaseProvider> Lease<P> {
     }
 
     /// Stops renewing, before the release. Work that a panic or the loss of its lease has ended is no success.
-    fn end(&self) {
-        let has_failed = self.is_lost() || std::thread::panicking();
-        if !self.has_ended.swap(true, Ordering::Relaxed) && has_failed {
+    fn end(&self) -> LeaseState {
+        let ending = match self.renewed.state() {
+            LeaseState::Held => self.renewed.end_as(LeaseState::Released),
+            ending => ending,
+        };
+        if ending == LeaseState::Lost || std::thread::panicking() {
             self.renewed.outcome.lock().get_or_insert(Outcome::FAILED);
         }
-        self.renewed.stop();
+        ending
     }
 }
 
-impl Lease {
-    /// Begins a transaction that only the current holder can commit, on a Postgres pool or an
-    /// [`SqliteFile`](crate::database::sqlite::SqliteFile) that has fencegate's tables.
+impl<P: LeaseProvider> Lease<P> {
+    /// Begins a transaction that only the current holder can commit, on a Postgres pool or an `SqliteFile`
+    /// that has fencegate's tables. In Postgres, a `commit` among its statements fails.
     ///
     /// ```no_run
     /// # async fn example(lease: fencegate::Lease, pool: sqlx::PgPool) -> Result<(), Box<dyn std::error::Error>> {
@@ -295,62 +329,54 @@ impl Lease {
         database: &D,
         isolation: Isolation,
     ) -> Result<FencedTransaction<D::Transaction>, Error> {
-        begin_under(std::slice::from_ref(self), database, isolation).await
+        FencedTransaction::begin_under(database, self.claims(), isolation).await
     }
-}
 
-/// Begins a transaction under all of these leases. There is at least one.
-async fn begin_under<D: Database>(
-    leases: &[Lease],
-    database: &D,
-    isolation: Isolation,
-) -> Result<FencedTransaction<D::Transaction>, Error> {
-    if leases.iter().any(Lease::is_lost) {
-        return Err(Error::LeaseLost);
+    pub(crate) fn claims(&self) -> Claims {
+        Claims::from_iter([self.claim()])
     }
-    let tokens: Vec<_> = leases
-        .iter()
-        .map(|lease| (lease.fence(), lease.token()))
-        .collect();
-    let mut begun = database.begin_fenced(&tokens, isolation).await;
-    if matches!(&begun, Err(Error::Refused(refusal)) if refusal.reason == RefusalReason::NotRenewed) {
-        // The database server was restarted. A renewal lets the token write again.
-        for lease in leases {
-            lease.renew().await?;
-        }
-        begun = database.begin_fenced(&tokens, isolation).await;
+
+    fn claim(&self) -> Arc<dyn Claim> {
+        self.renewed.clone()
     }
-    if let (Err(Error::Refused(refusal)), Some(lease)) = (&begun, leases.first()) {
-        let client = format!("process {}", std::process::id());
-        lease.renewed.provider.rejections().record(refusal, &client);
-    }
-    let renewed: Vec<_> = leases.iter().map(|lease| lease.renewed.clone()).collect();
-    let is_lost = Box::new(move || renewed.iter().any(|lease| lease.is_lost()));
-    Ok(FencedTransaction::new(begun?, is_lost))
 }
 
 impl<P: LeaseProvider> Drop for Lease<P> {
     fn drop(&mut self) {
-        self.end();
-        if !self.released.load(Ordering::Relaxed) {
-            let (renewed, ttl) = (self.renewed.clone(), self.ttl());
-            background_release::spawn(async move {
-                let release = || renewed.release();
-                background_release::retry_until(&renewed.fence, Moment::now() + ttl, release).await;
-            });
+        let ending = self.end();
+        if self.released.load(Ordering::Relaxed) {
+            return;
         }
+        let (renewed, term) = (self.renewed.clone(), *self.renewed.term.lock());
+        background_release::spawn_on(&self.renewed.runtime, async move {
+            if ending == LeaseState::Released {
+                let _ = timeout(term.deadline.remaining(), renewed.transactions.wait()).await;
+            }
+            let release = || renewed.release();
+            background_release::retry_until(&renewed.fence, Moment::now() + term.ttl, release).await;
+        });
     }
 }
 
 impl LeaseProvider for Locks {
     type Error = Error;
 
-    async fn renew_lease(&self, fence: &FenceName, token: &Token, _ttl: Duration) -> Result<Term, Error> {
-        self.renew(fence, token).await
+    fn runtime(&self) -> Option<&'static Handle> {
+        self.runtime
+    }
+
+    async fn renew_lease(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<Term, Error> {
+        match self.keeper {
+            Some(_) => self.check_kept(fence, token, ttl).await,
+            None => self.renew(fence, token).await,
+        }
     }
 
     async fn resume_lease(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<Term, Error> {
-        self.resume(fence, token, ttl).await
+        match self.keeper {
+            Some(_) => self.check_kept(fence, token, ttl).await,
+            None => self.resume(fence, token, ttl).await,
+        }
     }
 
     async fn release_lease(&self, fence: &FenceName, token: &Token) -> Result<(), Error> {
@@ -367,5 +393,14 @@ impl LeaseProvider for Locks {
 
     fn lost() -> Error {
         Error::LeaseLost
+    }
+
+    fn into_error(error: Error) -> Error {
+        error
+    }
+
+    fn report(&self, refusal: &Refusal) {
+        self.rejections
+            .record(refusal, &format!("process {}", std::process::id()));
     }
 }

@@ -57,8 +57,7 @@ impl Locks {
         N::Error: Into<NameError>,
     {
         let name = name.try_into().map_err(Into::into)?;
-        let grant = self.acquire_slot_grant(&name, limit, options.labelled()).await?;
-        Ok(Lease::start(self.clone(), grant))
+        self.start_lease(name, options, None, Some(limit)).await
     }
 
     /// Like [`Locks::acquire_slot`], without automatic renewal.
@@ -83,7 +82,7 @@ impl Locks {
                 once: None,
                 slots: Some(limit),
             };
-            let place = self.queues.place(name).into();
+            let place = self.queues.place(name);
             Box::pin(self.acquire_from_database(name, &asked, give_up, place)).await
         } else {
             Box::pin(self.poll_slots(name, &slots, &options, give_up)).await

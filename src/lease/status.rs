@@ -27,6 +27,12 @@ impl Locks {
     /// # Errors
     /// As the lock service fails.
     pub async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
+        let fence = fence.clone();
+        self.call(move |locks| async move { locks.read_status(&fence).await })
+            .await
+    }
+
+    async fn read_status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
         let Some(service) = &self.service else {
             let holder = self.fences.fence(fence).await?.and_then(|found| found.holder());
             return Ok(LockStatus {
@@ -53,7 +59,9 @@ impl Locks {
     /// # Errors
     /// As the database fails.
     pub async fn history(&self, fence: &FenceName, limit: u32) -> Result<Vec<Holding>, Error> {
-        self.fences.history(fence, None, limit).await
+        let fence = fence.clone();
+        self.call(move |locks| async move { locks.fences.history(&fence, None, limit).await })
+            .await
     }
 
     /// Updates the holders of these fences, and the numbers of waiting clients, by the answers of the lock
@@ -81,7 +89,7 @@ impl Locks {
     pub(super) async fn held(&self, fence: &FenceName) -> Error {
         let holder = match &self.service {
             Some(service) => timeout(DATABASE_RENEWAL_TIMEOUT, service.status(fence)).await,
-            None => timeout(DATABASE_RENEWAL_TIMEOUT, self.status(fence)).await,
+            None => timeout(DATABASE_RENEWAL_TIMEOUT, self.read_status(fence)).await,
         };
         let holder = holder.ok().and_then(Result::ok).and_then(|status| status.holder);
         let held = Error::Held {

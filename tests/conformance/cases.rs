@@ -12,13 +12,12 @@ use std::{
 use fencegate::{
     AcquireOptions, Error, Locks, Nonce,
     internal::fence::{TakeCondition, TakeRequest},
-    wait_for_releases,
 };
 use futures::poll;
 use tokio::task::JoinSet;
 
 use super::{TwoClients, acquire, assert_held};
-use crate::support::{backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use crate::support::{backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases};
 
 /// With this TTL, a lock that is left behind fails the test.
 const LONG_TTL: Duration = Duration::from_secs(3600);

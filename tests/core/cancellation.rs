@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use fencegate::{
-    internal::{
-        database::postgres::{PoolSize, PrimaryPool, begin, connect},
-        store::{Store, postgres::PostgresStore},
-    },
-    wait_for_releases,
+use fencegate::internal::{
+    database::postgres::{PoolSize, PrimaryPool, begin, connect},
+    store::{Store, postgres::PostgresStore},
 };
 
-use crate::support::{Backend, Proxy, Session, backend::put, eventually, eventually::CONDITION_TIMEOUT};
+use crate::support::{
+    Backend, Proxy, Session, backend::put, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases,
+};
 
 /// A pool of one connection through a proxy, so that the next caller gets the connection of the last one.
 async fn pool_of_one(backend: &Backend) -> (Proxy, PrimaryPool) {

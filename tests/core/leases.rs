@@ -5,9 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fencegate::{AcquireOptions, Error, Locks, Nonce, connect, wait_for_releases};
+use fencegate::{AcquireOptions, Error, Locks, Nonce, connect};
 
-use crate::support::{Backend, Postgres, Proxy, backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use crate::support::{
+    Backend, Postgres, Proxy, backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases,
+};
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 
@@ -267,29 +269,33 @@ async fn unused_lease_leaves_the_fence_unreserved() {
 /// The network delivers a request when its caller has long given up, and another lease has come and gone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_request_acquires_nothing() {
-    let (backend, proxy, locks) = behind_a_proxy().await;
+    let (backend, network, _) = behind_a_proxy().await;
+    let (watcher, network) = (Proxy::start(network.addr()).await, std::sync::Arc::new(network));
+    let url = format!("postgres://postgres@{}/postgres", watcher.addr());
+    let (locks, nonce) = (connect(&url, None).await.unwrap(), Nonce::random());
+    // The network stalls at the request itself, and not at a ping or at its preparation.
+    let (stalling, bytes) = (network.clone(), hex::decode(nonce.expose()).unwrap());
+    let answered = watcher.cut_on_request(move |chunk| {
+        let is_request = chunk.windows(bytes.len()).any(|part| part == bytes);
+        if is_request {
+            stalling.pause_requests();
+        }
+        is_request
+    });
     let options = AcquireOptions {
         ttl: LONG_TTL,
-        nonce: Some(Nonce::random()),
+        nonce: Some(nonce),
         ..AcquireOptions::default()
     };
-    // Then the statements are prepared, and the late request is complete.
-    locks
-        .acquire("f", LONG_TTL)
-        .await
-        .unwrap()
-        .release()
-        .await
-        .unwrap();
-    proxy.pause_requests();
     locks
         .acquire_grant(&name("f"), options.clone())
         .await
         .unwrap_err();
     let again = backend.locks.acquire_grant(&name("f"), options).await.unwrap();
     backend.locks.release(&name("f"), &again.token).await.unwrap();
-    proxy.resume();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    network.resume();
+    let answered = tokio::time::timeout(CONDITION_TIMEOUT, answered).await;
+    answered.expect("the server answers the late request").unwrap();
     backend.locks.try_acquire("f", LONG_TTL).await.unwrap();
 }
 

@@ -20,11 +20,10 @@ use fencegate::{
         lock::{Lock, LockRequest, LockService, LockServiceAdmin, Server, Term},
         token::LockOwner,
     },
-    wait_for_releases,
 };
 use futures::future::{BoxFuture, join_all};
 
-use crate::support::{Backend, backend::name, eventually::CONDITION_TIMEOUT};
+use crate::support::{Backend, backend::name, eventually::CONDITION_TIMEOUT, wait_for_releases};
 
 const SHORT_TTL: Duration = Duration::from_millis(500);
 

@@ -7,7 +7,7 @@
 //! | promise | tests |
 //! | --- | --- |
 //! | locked out before you begin | `handover`, `generated_orders` |
-//! | only the current token writes | `enter`, `protected_tables`, `rows_of_statements`, `connection_tokens`, `transactions`, `records`, `random_schedules` |
+//! | only the current token writes | `guard`, `enter`, `protected_tables`, `rows_of_statements`, `connection_tokens`, `transactions`, `records`, `random_schedules` |
 //! | one holder per token | `lock_to_token`, `sql_leases`, `conformance` |
 //! | released is dead | `enter`, `records`, `conformance` |
 //! | all or nothing | `durability`, `batches`, `cancellation` |
@@ -20,11 +20,13 @@ mod database_load;
 mod database_settings;
 mod defects;
 mod durability;
+mod embedding;
 mod enter;
 #[cfg(feature = "etcd")]
 mod external_locks;
 mod generated_orders;
 mod generated_writes;
+mod guard;
 mod handover;
 mod idle_fences;
 mod jobs;

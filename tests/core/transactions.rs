@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use backon::{ExponentialBuilder, Retryable};
-use fencegate::{Error, FencedTransaction, Isolation, SqliteFile, enter, wait_for_releases};
+use fencegate::{Error, FencedTransaction, Isolation, SqliteFile, enter};
 use sqlx::{Connection, Executor, PgPool};
 
-use crate::support::{self, Backend, PgBouncer, backend::name, session::sqlstate};
+use crate::support::{self, Backend, PgBouncer, backend::name, session::sqlstate, wait_for_releases};
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 const ISOLATION_LEVELS: [Isolation; 3] = [

@@ -18,6 +18,7 @@ pub mod random;
 pub mod readiness_probe;
 pub mod reaper;
 pub mod redis;
+mod releases;
 pub mod session;
 pub mod zookeeper;
 
@@ -30,5 +31,6 @@ pub use process::Process;
 pub use proxy::Proxy;
 pub use reaper::folder;
 pub use redis::Redis;
+pub use releases::wait_for_releases;
 pub use session::Session;
 pub use zookeeper::ZooKeeper;

@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 use fencegate::{
     AcquireOptions,
     client::{Client, ClientError, WriteOptions},
-    wait_for_releases,
 };
 
 use super::{LONG_TTL, client, fence, key, once};
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_gateway},
-    support::{Process, Proxy, eventually, eventually::CONDITION_TIMEOUT, gateway::Program, ports::Port},
+    support::{
+        Process, Proxy, eventually, eventually::CONDITION_TIMEOUT, gateway::Program, ports::Port,
+        wait_for_releases,
+    },
 };
 
 on_every_store! {
@@ -171,4 +173,26 @@ async fn abandoned_acquisition_leaves_the_fence_free(backend: GatewayBackend) {
     wait_for_releases().await;
     holder.release().await.unwrap();
     client.acquire("a", LONG_TTL).await.unwrap();
+}
+
+/// The gateway is a process, because the test blocks its own runtime.
+#[tokio::test]
+async fn lease_guards_a_pool_and_lasts_while_the_program_blocks() {
+    use sqlx::Executor;
+    let backend = crate::support::Backend::postgres().await;
+    let (program, port) = (Program::new(), Port::reserve());
+    let address = format!("127.0.0.1:{}", port.number());
+    let serve = program.command(&["serve", "--listen", &address, "--store", &backend.url]);
+    let (_process, client) = (program.serve(serve).await, client(port.number()));
+    let lease = client.acquire("a", SHORT_TTL * 2).await.unwrap();
+    let db = lease.guard(&backend.pool());
+    let blocking = async { std::thread::sleep(SHORT_TTL * 3) };
+    lease.run(blocking).await.unwrap();
+    assert!(!lease.is_lost());
+    let nested = lease.run(client.acquire("a", LONG_TTL)).await.unwrap();
+    assert!(nested.unwrap_err().to_string().contains("not re-entrant"));
+    db.execute("create table held ()").await.unwrap();
+    backend.locks.force_release(&fence("a")).await.unwrap();
+    let refusal = db.execute("create table lost ()").await.unwrap_err();
+    assert!(fencegate::Error::from(refusal).needs_new_lease());
 }

@@ -1,0 +1,122 @@
+//! The tokens that a transaction writes under, and what it needs of their leases.
+
+use std::{fmt, sync::Arc};
+
+use async_trait::async_trait;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::{
+    error::{Error, Refusal, RefusalReason},
+    name::FenceName,
+    token::Token,
+};
+
+/// What this process knows about a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LeaseState {
+    Held,
+    Lost,
+    Released,
+}
+
+/// A token for a fence. The defaults are those of a token that another process renews.
+#[async_trait]
+pub(crate) trait Claim: fmt::Debug + Send + Sync {
+    fn fence(&self) -> &FenceName;
+
+    fn token(&self) -> &Token;
+
+    fn state(&self) -> LeaseState {
+        LeaseState::Held
+    }
+
+    /// Fails if the lease has ended. Renews it first if its deadline has passed.
+    async fn confirm(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Renews the lease, which lets its token write again after a restart of the server. Returns `false` if
+    /// this process cannot.
+    async fn renew(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    /// Stores a refusal for operators.
+    fn report(&self, _: &Refusal) {}
+
+    /// Puts off the release of the lease until the result is dropped.
+    fn delay_release(&self) -> Option<TaskTrackerToken> {
+        None
+    }
+}
+
+impl Claim for (FenceName, Token) {
+    fn fence(&self) -> &FenceName {
+        &self.0
+    }
+
+    fn token(&self) -> &Token {
+        &self.1
+    }
+}
+
+/// All claims of a transaction.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Claims(Arc<[Arc<dyn Claim>]>);
+
+impl FromIterator<Arc<dyn Claim>> for Claims {
+    fn from_iter<I: IntoIterator<Item = Arc<dyn Claim>>>(claims: I) -> Self {
+        Self(claims.into_iter().collect())
+    }
+}
+
+impl Claims {
+    /// The claim of a token that another process renews.
+    pub(crate) fn of_token(fence: &FenceName, token: &Token) -> Self {
+        Self::from_iter([Arc::new((fence.clone(), token.clone())) as Arc<dyn Claim>])
+    }
+
+    pub(crate) fn tokens(&self) -> Vec<(&FenceName, &Token)> {
+        self.0
+            .iter()
+            .map(|claim| (claim.fence(), claim.token()))
+            .collect()
+    }
+
+    pub(crate) fn any_is(&self, state: LeaseState) -> bool {
+        self.0.iter().any(|claim| claim.state() == state)
+    }
+
+    /// Calls `enter` unless a lease has ended. After a restart of the server, renews and calls it again.
+    pub(crate) async fn admit<T, F>(&self, enter: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        for claim in self.0.iter() {
+            claim.confirm().await?;
+        }
+        match enter().await {
+            Err(Error::Refused(refusal)) if refusal.reason == RefusalReason::NotRenewed => {
+                for claim in self.0.iter() {
+                    if !claim.renew().await? {
+                        return Err(Error::Refused(refusal));
+                    }
+                }
+                enter().await
+            }
+            entered => entered,
+        }
+    }
+
+    /// Stores the error for operators, if it is a refusal.
+    pub(crate) fn report(&self, error: &Error) {
+        if let (Error::Refused(refusal), Some(claim)) = (error, self.0.first()) {
+            claim.report(refusal);
+        }
+    }
+
+    /// See [`Claim::delay_release`].
+    pub(crate) fn delay_releases(&self) -> Vec<TaskTrackerToken> {
+        self.0.iter().filter_map(|claim| claim.delay_release()).collect()
+    }
+}

@@ -1,0 +1,292 @@
+//! Fenced transactions in Postgres: begin, enter, commit.
+
+use std::{
+    future::ready,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use futures::TryStreamExt;
+use sqlx::{
+    ConnectOptions, Connection, Executor, PgConnection, PgPool, PgTransaction, Postgres, Row,
+    postgres::PgConnectOptions,
+};
+// sqlx itself does not say how many savepoints a connection is in.
+use sqlx_core::transaction::TransactionManager;
+
+use super::refusal_of;
+use crate::{
+    database::{DatabaseError, postgres as database, replication_warning::replicated},
+    error::{Error, has_sqlstate},
+    fence::{
+        Database, FencedTransaction, Isolation,
+        claim::{Claims, LeaseState},
+    },
+    name::FenceName,
+    token::Token,
+};
+
+/// Makes every `commit` fail that does not close this cursor first, because Postgres runs the query of a held
+/// cursor at the commit. Otherwise the rest of a script with its own `commit` would write without a token.
+/// Unlike a setting or a lock of the session, the cursor leaves nothing behind for other clients of a pooler.
+const BLOCK_COMMITS: &str = "declare fencegate_commit cursor with hold for select pg_catalog.current_setting(\
+    'fencegate: a statement cannot commit a fenced transaction, call its method commit')";
+
+/// Fails, and so aborts the transaction.
+const ABORT: &str = "do $$ begin raise 'fencegate: the token was refused' using errcode = 'ZF001'; end $$";
+
+/// SQLSTATE of a session that another one has ended, as a successor does.
+const TERMINATED: &str = "57P01";
+/// SQLSTATE of a statement in an aborted transaction.
+const ABORTED: &str = "25P02";
+/// SQLSTATE of a missing cursor.
+const NO_CURSOR: &str = "34000";
+
+/// How long the server has to tell why it ended a session. It answers when the successor has committed.
+const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Lets a transaction that you have begun write under the fence. From here on no newer holder can write, or
+/// even acquire the fence, until the transaction ends. Works at all isolation levels, also after the
+/// transaction has read or written something.
+///
+/// One transaction can enter several fences. Tables that `fencegate.protect` protects then accept its writes.
+///
+/// # Errors
+/// [`Error::Refused`] if the token may not write: the transaction is aborted then, and commits nothing.
+/// [`Error::NotInTransaction`] and [`Error::InSavepoint`], as far as sqlx knows: it does not see a
+/// `savepoint` that was sent as text. A retryable [`DatabaseError::Conflict`] if the token was replaced after
+/// a repeatable read transaction took its snapshot.
+///
+/// # Cancel safety
+/// The transaction has to be rolled back.
+pub async fn enter(connection: &mut PgConnection, fence: &FenceName, token: &Token) -> Result<(), Error> {
+    // The number of nested transactions on this connection, savepoints included.
+    match <Postgres as sqlx::Database>::TransactionManager::get_transaction_depth(connection) {
+        0 => return Err(Error::NotInTransaction),
+        1 => {}
+        _ => return Err(Error::InSavepoint),
+    }
+    // Behind a pooler, the next transaction has another session, which lacks the prepared statement.
+    let entered = try_enter(connection, fence, token, false).await;
+    if matches!(entered, Err(Error::Refused(_))) {
+        let _ = connection.execute(ABORT).await;
+    }
+    entered
+}
+
+async fn try_enter(
+    connection: &mut PgConnection,
+    fence: &FenceName,
+    token: &Token,
+    is_prepared: bool,
+) -> Result<(), Error> {
+    let row = sqlx::query("select fencegate.try_enter($1, $2)")
+        .persistent(is_prepared)
+        .bind(fence.as_str())
+        .bind(token.expose())
+        .fetch_one(&mut *connection)
+        .await;
+    match row.map_err(DatabaseError::from)?.try_get(0)? {
+        true => Ok(()),
+        false => Err(refusal_of(connection, fence, &token.digest()).await?),
+    }
+}
+
+/// Enters these fences in a transaction of this pool.
+pub(crate) async fn enter_all(
+    pool: &PgPool,
+    connection: &mut PgConnection,
+    fences: &[(&FenceName, &Token)],
+) -> Result<(), Error> {
+    for (fence, token) in fences {
+        try_enter(connection, fence, token, caches_statements(pool)).await?;
+    }
+    Ok(())
+}
+
+/// Completes a `begin` statement, so that only [`commit`] can commit its transaction.
+pub(crate) fn blocking_commits(begin: &str) -> String {
+    format!("{begin}; {BLOCK_COMMITS}")
+}
+
+impl Isolation {
+    pub(crate) fn begin_statement(self) -> &'static str {
+        match self {
+            Self::ReadCommitted => "begin isolation level read committed",
+            Self::RepeatableRead => "begin isolation level repeatable read",
+            Self::Serializable => "begin isolation level serializable",
+        }
+    }
+}
+
+async fn begin(
+    pool: &database::PrimaryPool,
+    fences: &[(&FenceName, &Token)],
+    statement: &str,
+) -> Result<PgTransaction<'static>, Error> {
+    let mut transaction = database::begin_with(pool, statement).await?;
+    enter_all(pool, &mut transaction, fences).await?;
+    Ok(transaction)
+}
+
+/// Implements [`Database`] for a pool that converts to a [`database::PrimaryPool`].
+macro_rules! postgres_database {
+    ($pool:ty) => {
+        /// Behind PgBouncer in transaction mode, connect with `statement-cache-capacity=0`.
+        impl Database for $pool {
+            type Transaction = PgTransaction<'static>;
+
+            async fn begin_fenced(
+                &self,
+                fences: &[(&FenceName, &Token)],
+                isolation: Isolation,
+            ) -> Result<Self::Transaction, Error> {
+                begin(&self.into(), fences, isolation.begin_statement()).await
+            }
+
+            async fn begin_blocking_commits(
+                &self,
+                fences: &[(&FenceName, &Token)],
+                isolation: Isolation,
+            ) -> Result<Self::Transaction, Error> {
+                begin(
+                    &self.into(),
+                    fences,
+                    &blocking_commits(isolation.begin_statement()),
+                )
+                .await
+            }
+
+            fn postgres_server(&self) -> Option<Arc<PgConnectOptions>> {
+                Some(self.connect_options())
+            }
+        }
+    };
+}
+
+postgres_database!(PgPool);
+postgres_database!(database::PrimaryPool);
+
+/// Returns whether the pool's connections keep prepared statements. `statement-cache-capacity=0` in the URL
+/// turns that off, and sqlx tells it in no other place. Cached by pool, because formatting the URL takes
+/// longer than entering a fence.
+fn caches_statements(pool: &PgPool) -> bool {
+    static CACHED_POOLS: Mutex<Vec<(Weak<PgConnectOptions>, bool)>> = Mutex::new(Vec::new());
+    let options = pool.connect_options();
+    let mut pools = CACHED_POOLS.lock().unwrap_or_else(PoisonError::into_inner);
+    // An address that still has a weak reference is not reused.
+    if let Some((_, caches)) = pools
+        .iter()
+        .find(|(pool, _)| pool.as_ptr() == Arc::as_ptr(&options))
+    {
+        return *caches;
+    }
+    let caches = !options
+        .to_url_lossy()
+        .query_pairs()
+        .any(|(name, value)| name == "statement-cache-capacity" && value == "0");
+    pools.retain(|(pool, _)| pool.strong_count() > 0);
+    pools.push((Arc::downgrade(&options), caches));
+    caches
+}
+
+/// Commits a transaction that began with [`blocking_commits`].
+///
+/// Errors of the server stay as they are. One that leaves the outcome open, a loss and an earlier failure are
+/// wrapped by [`Error::into_sqlx`].
+pub(crate) async fn commit(
+    mut transaction: PgTransaction<'static>,
+    claims: &Claims,
+    server: &PgConnectOptions,
+) -> Result<(), sqlx::Error> {
+    // In one round trip. The last statement is for sqlx, which cannot be told that the transaction is over,
+    // and rolls the new one back when it is dropped.
+    let statements = "close fencegate_commit; set local client_min_messages to warning; commit; begin";
+    let mut has_begun = false;
+    let results = transaction.execute_many(statements).try_for_each(|_| {
+        has_begun = true;
+        ready(Ok(()))
+    });
+    let Err(error) = replicated(results).await else {
+        return Ok(());
+    };
+    drop(transaction);
+    let own_error = if has_sqlstate(&error, ABORTED) {
+        DatabaseError::Refused(
+            "an earlier statement of the transaction failed, so nothing was committed".into(),
+        )
+    } else if has_sqlstate(&error, NO_CURSOR) && !has_begun {
+        DatabaseError::Refused("a statement has ended the fenced transaction before its commit".into())
+    } else if has_sqlstate(&error, TERMINATED) && !has_begun {
+        // The server sends the results that it has before this error, so the commit was never read.
+        return Err(explain(error, claims, server).await);
+    } else {
+        match DatabaseError::of_commit(&error) {
+            unknown @ DatabaseError::OutcomeUnknown(_) => unknown,
+            _ => return Err(error),
+        }
+    };
+    Err(Error::Database(own_error).into_sqlx())
+}
+
+/// Returns the loss in place of a broken connection, if a successor has ended the session.
+pub(crate) async fn explain(error: sqlx::Error, claims: &Claims, server: &PgConnectOptions) -> sqlx::Error {
+    if !database::is_dead_connection(&error) || database::is_from_read_only_server(&error) {
+        return error;
+    }
+    if claims.any_is(LeaseState::Lost) {
+        return Error::LeaseLost.into_sqlx();
+    }
+    let enter_again = async {
+        // Not from the pool: the broken connection may be its only one.
+        let mut connection = server.connect().await?;
+        let mut transaction = connection
+            .begin_with(Isolation::ReadCommitted.begin_statement())
+            .await?;
+        let mut entered = Ok(());
+        for (fence, token) in claims.tokens() {
+            entered = entered.and(try_enter(&mut transaction, fence, token, false).await);
+        }
+        drop(transaction);
+        let _ = connection.close().await;
+        entered
+    };
+    match tokio::time::timeout(EXPLANATION_TIMEOUT, enter_again).await {
+        Ok(Err(loss)) if loss.needs_new_lease() => {
+            claims.report(&loss);
+            loss.into_sqlx()
+        }
+        _ => error,
+    }
+}
+
+impl FencedTransaction<PgTransaction<'static>> {
+    /// Commits, unless the lease is lost: then nothing is sent, and everything is rolled back.
+    ///
+    /// # Errors
+    /// [`Error::needs_new_lease`] after a loss; a retryable [`DatabaseError::Conflict`] at serializable;
+    /// [`DatabaseError::OutcomeUnknown`] if the answer was lost. Unlike sqlx's own commit it also fails if an
+    /// earlier statement did: then Postgres rolls back and reports success.
+    ///
+    /// # Cancel safety
+    /// The transaction may or may not be committed.
+    pub async fn commit(self) -> Result<(), Error> {
+        let (claims, server) = (self.claims.clone(), self.server.clone());
+        match server {
+            Some(server) => Ok(commit(self.into_live()?, &claims, &server).await?),
+            // A `Database` of the program's own has begun it.
+            None => Ok(database::commit(self.into_live()?).await?),
+        }
+    }
+
+    /// Rolls back. Dropping the transaction does so too, a little later.
+    ///
+    /// # Errors
+    /// If the connection broke, with the same outcome.
+    ///
+    /// # Cancel safety
+    /// The transaction is rolled back in any case.
+    pub async fn rollback(self) -> Result<(), Error> {
+        Ok(self.into_inner().rollback().await?)
+    }
+}

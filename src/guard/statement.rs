@@ -1,0 +1,198 @@
+//! The little that the guard reads from the text of a statement. Text never decides what writes.
+
+/// Commands that a read-only transaction keeps from writing.
+const QUERIES: &[&str] = &["select", "with", "values", "table", "("];
+
+/// Commands that change rows. Like queries, they can always run in a transaction block.
+const WRITES: &[&str] = &["insert", "update", "delete", "merge"];
+
+/// How a text has to be guarded.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Commands {
+    pub(super) are_queries: bool,
+    /// Whether Postgres may refuse one of them in a transaction block: `vacuum`, a procedure that commits.
+    pub(super) may_need_autocommit: bool,
+    pub(super) begins_transaction: bool,
+    pub(super) ends_transaction: bool,
+}
+
+impl Commands {
+    pub(super) fn of(text: &str) -> Self {
+        let mut commands = Self {
+            are_queries: true,
+            ..Self::default()
+        };
+        for start in command_starts(text) {
+            let mut tokens = Tokens(start).map(str::to_ascii_lowercase);
+            let mut next = || tokens.next().unwrap_or_default();
+            let first = next();
+            match first.as_str() {
+                "" | ";" => continue,
+                "begin" | "start" => commands.begins_transaction = true,
+                "prepare" => commands.ends_transaction |= next() == "transaction",
+                "commit" | "end" | "rollback" | "abort" => {
+                    let mut object = next();
+                    if ["work", "transaction"].contains(&object.as_str()) {
+                        object = next();
+                    }
+                    commands.ends_transaction |= !["to", "prepared"].contains(&object.as_str());
+                }
+                _ => {}
+            }
+            let is_query = QUERIES.contains(&first.as_str());
+            commands.are_queries &= is_query;
+            commands.may_need_autocommit |= !is_query && !WRITES.contains(&first.as_str());
+        }
+        commands
+    }
+}
+
+/// Returns the text from each place on where a command may begin.
+fn command_starts(text: &str) -> Vec<&str> {
+    let (mut starts, mut tokens) = (vec![text], Tokens(text));
+    if !text.contains(';') {
+        return starts;
+    }
+    let (mut previous, mut is_in_function) = ("", false);
+    while let Some(token) = tokens.next() {
+        if token == ";" {
+            // The body of `create function ... begin atomic` has semicolons, and its `end` commits nothing.
+            let is_end = Tokens(tokens.0)
+                .next()
+                .is_some_and(|next| next.eq_ignore_ascii_case("end"));
+            if !(is_end && std::mem::take(&mut is_in_function)) {
+                starts.push(tokens.0);
+            }
+        } else if previous.eq_ignore_ascii_case("begin") && token.eq_ignore_ascii_case("atomic") {
+            is_in_function = true;
+        } else if token.starts_with('\'') && token.ends_with("\\'") {
+            // Where this string ends depends on a setting of the server, so every later semicolon counts.
+            let rest = tokens.0;
+            starts.extend(rest.match_indices(';').map(|(place, _)| &rest[place + 1..]));
+            break;
+        }
+        previous = token;
+    }
+    starts
+}
+
+/// The words, strings and signs of a text, without its comments.
+struct Tokens<'a>(&'a str);
+
+impl<'a> Iterator for Tokens<'a> {
+    type Item = &'a str;
+
+    fn next(&mut self) -> Option<&'a str> {
+        loop {
+            let text = self.0.trim_start_matches([' ', '\t', '\n', '\r', '\x0b', '\x0c']);
+            let length = match text.as_bytes() {
+                [] => return None,
+                [b'-', b'-', ..] => text.find(['\n', '\r']),
+                [b'/', b'*', ..] => comment_length(text.as_bytes()),
+                [b'e' | b'E', b'\'', ..] => escape_string_length(text.as_bytes()),
+                [quote @ (b'\'' | b'"'), ..] => text[1..].find(char::from(*quote)).map(|end| end + 2),
+                [b'$', ..] => dollar_string_length(text),
+                _ if text.starts_with(is_letter) => text.find(|sign| !is_letter(sign) && sign != '$'),
+                _ => Some(1),
+            };
+            let (token, rest) = text.split_at(length.unwrap_or(text.len()));
+            self.0 = rest;
+            if !token.starts_with("--") && !token.starts_with("/*") {
+                return Some(token);
+            }
+        }
+    }
+}
+
+fn is_letter(sign: char) -> bool {
+    sign.is_ascii_alphanumeric() || sign == '_' || !sign.is_ascii()
+}
+
+/// Comments nest.
+fn comment_length(text: &[u8]) -> Option<usize> {
+    let (mut place, mut depth) = (2, 1);
+    while depth > 0 {
+        match text.get(place..place + 2)? {
+            b"/*" => (place, depth) = (place + 2, depth + 1),
+            b"*/" => (place, depth) = (place + 2, depth - 1),
+            _ => place += 1,
+        }
+    }
+    Some(place)
+}
+
+fn escape_string_length(text: &[u8]) -> Option<usize> {
+    let mut place = 2;
+    loop {
+        match text.get(place..)? {
+            [b'\\', ..] | [b'\'', b'\'', ..] => place += 2,
+            [b'\'', ..] => return Some(place + 1),
+            _ => place += 1,
+        }
+    }
+}
+
+/// The length of `$tag$ ... $tag$`, or 1 for the sign of a parameter.
+fn dollar_string_length(text: &str) -> Option<usize> {
+    let after_name = text[1..].trim_start_matches(is_letter);
+    if !after_name.starts_with('$') || text[1..].starts_with(|sign: char| sign.is_ascii_digit()) {
+        return Some(1);
+    }
+    let (tag, body) = text.split_at(text.len() - after_name.len() + 1);
+    body.find(tag).map(|end| end + 2 * tag.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The guard does not send control statements by themselves, so it needs fewer kinds than other clients.
+    #[test]
+    fn cases_of_all_clients() {
+        let cases = include_str!("../../clients/behaviour/statements.txt").lines();
+        for case in cases.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            let (kinds, text) = case.split_once(' ').unwrap_or((case, ""));
+            let text = text.trim_start().replace("<LF>", "\n").replace("<CR>", "\r");
+            let commands = Commands::of(&text);
+            let is_boundary = commands.begins_transaction || commands.ends_transaction;
+            let fits = |kind| match kind {
+                "control" => text.contains("--") || text.is_empty() || !commands.are_queries,
+                "commit" => commands.ends_transaction,
+                // The fences are entered before every savepoint.
+                "spanning" => is_boundary || text.starts_with("rollback to"),
+                "procedure" => commands.may_need_autocommit && !is_boundary,
+                "query" => commands.are_queries && !is_boundary,
+                "other" => !commands.are_queries && !is_boundary,
+                _ => panic!("{case}"),
+            };
+            assert!(kinds.split('|').any(fits), "{case}: {commands:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_end_of_the_whole_transaction_counts() {
+        for (text, ends) in [
+            ("rollback", true),
+            ("abort work", true),
+            ("rollback and chain", true),
+            ("rollback work to savepoint a", false),
+            (
+                "create function f() returns int begin atomic select 1; end",
+                false,
+            ),
+            (
+                "create function f() returns int begin atomic select 1; end; end",
+                true,
+            ),
+        ] {
+            assert_eq!(Commands::of(text).ends_transaction, ends, "{text}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_text_can_be_read(text in r#"([;'"$\\eé1 \n*/-]|end){0,20}"#) {
+            Commands::of(&text);
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Transactions of a guarded pool.
+
+use std::{
+    fmt,
+    ops::{Deref, DerefMut},
+    sync::Arc,
+};
+
+use async_stream::try_stream;
+use futures::{FutureExt, TryStreamExt, future::BoxFuture};
+use sqlx::{
+    Acquire, Describe, Execute, Executor, PgConnection, PgPool, PgTransaction, Postgres, SqlStr,
+    postgres::{PgConnectOptions, PgRow, PgStatement, PgTypeInfo},
+};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::{GuardedQuery, Steps, failed, first_row};
+use crate::{
+    database::postgres as database,
+    error::Error,
+    fence::{
+        claim::{Claims, LeaseState},
+        postgres::transaction::{blocking_commits, commit, enter_all, explain},
+    },
+};
+
+/// A transaction that only the current holder can commit. As with sqlx's own, `&mut *transaction` executes
+/// queries, and dropping it rolls back. The release of its lease waits for it.
+#[derive(Debug)]
+pub struct GuardedTransaction(GuardedConnection);
+
+/// The connection of a [`GuardedTransaction`], an sqlx [`Executor`]. It refuses statements that would end the
+/// transaction, and reports the loss if a successor has ended it.
+///
+/// It derefs to sqlx's connection, for savepoints, `copy`, and functions that take a `&mut PgConnection`.
+pub struct GuardedConnection {
+    transaction: PgTransaction<'static>,
+    claims: Claims,
+    server: Arc<PgConnectOptions>,
+    _delays: Vec<TaskTrackerToken>,
+}
+
+impl GuardedTransaction {
+    /// Errors of the pool stay as they are, in [`Error::Sql`].
+    pub(super) async fn begin(pool: &PgPool, claims: &Claims, statement: &str) -> Result<Self, Error> {
+        let (_delays, tokens) = (claims.delay_releases(), claims.tokens());
+        let enter = || async {
+            let connection = pool.acquire().await.map_err(Error::Sql)?;
+            let begun = database::begin_on(connection, blocking_commits(statement)).await;
+            let mut transaction = begun.map_err(Error::Sql)?;
+            enter_all(pool, &mut transaction, &tokens).await?;
+            Ok(transaction)
+        };
+        Ok(Self(GuardedConnection {
+            transaction: claims.admit(enter).await?,
+            claims: claims.clone(),
+            server: pool.connect_options(),
+            _delays,
+        }))
+    }
+
+    /// Commits, unless a lease is lost.
+    ///
+    /// # Errors
+    /// Those of the server, or the loss. Unlike sqlx's own commit it also fails if an earlier statement did.
+    /// If the answer was lost, the SQLSTATE is `08007`, and `?` gives
+    /// [`DatabaseError::OutcomeUnknown`](crate::DatabaseError::OutcomeUnknown).
+    ///
+    /// # Cancel safety
+    /// The transaction may or may not be committed.
+    pub async fn commit(self) -> sqlx::Result<()> {
+        let Self(connection) = self;
+        if connection.claims.any_is(LeaseState::Lost) {
+            return Err(Error::LeaseLost.into_sqlx());
+        }
+        commit(connection.transaction, &connection.claims, &connection.server).await
+    }
+
+    /// Rolls back. Dropping the transaction does so too, a little later.
+    ///
+    /// # Errors
+    /// If the connection broke, with the same outcome.
+    ///
+    /// # Cancel safety
+    /// The transaction is rolled back in any case.
+    pub async fn rollback(self) -> sqlx::Result<()> {
+        self.0.transaction.rollback().await
+    }
+}
+
+impl GuardedConnection {
+    pub(super) fn run(&mut self, query: GuardedQuery) -> Steps<'_> {
+        Box::pin(try_stream! {
+            let mut steps = self.transaction.fetch_many(query);
+            loop {
+                match steps.try_next().await {
+                    Ok(Some(step)) => yield step,
+                    Ok(None) => break,
+                    Err(error) => Err(explain(error, &self.claims, &self.server).await)?,
+                }
+            }
+        })
+    }
+}
+
+impl<'c> Executor<'c> for &'c mut GuardedConnection {
+    type Database = Postgres;
+
+    fn fetch_many<'e, 'q: 'e, E: 'q + Execute<'q, Postgres>>(self, query: E) -> Steps<'e>
+    where
+        'c: 'e,
+    {
+        match GuardedQuery::new(query) {
+            Err(error) => failed(error),
+            Ok(query) if query.commands.ends_transaction => failed(sqlx::Error::InvalidArgument(
+                "a statement cannot end a guarded transaction: call its method commit or rollback, or send \
+                 the script to the guarded pool"
+                    .into(),
+            )),
+            Ok(query) => self.run(query),
+        }
+    }
+
+    fn fetch_optional<'e, 'q: 'e, E: 'q + Execute<'q, Postgres>>(
+        self,
+        query: E,
+    ) -> BoxFuture<'e, sqlx::Result<Option<PgRow>>>
+    where
+        'c: 'e,
+    {
+        first_row(self.fetch_many(query)).boxed()
+    }
+
+    fn prepare_with<'e>(
+        self,
+        sql: SqlStr,
+        types: &'e [PgTypeInfo],
+    ) -> BoxFuture<'e, sqlx::Result<PgStatement>>
+    where
+        'c: 'e,
+    {
+        self.transaction.prepare_with(sql, types)
+    }
+
+    fn describe<'e>(self, sql: SqlStr) -> BoxFuture<'e, sqlx::Result<Describe<Postgres>>>
+    where
+        'c: 'e,
+    {
+        self.transaction.describe(sql)
+    }
+}
+
+/// `begin` makes a savepoint.
+impl<'c> Acquire<'c> for &'c mut GuardedTransaction {
+    type Database = Postgres;
+    type Connection = &'c mut PgConnection;
+
+    fn acquire(self) -> BoxFuture<'c, sqlx::Result<Self::Connection>> {
+        self.0.transaction.acquire()
+    }
+
+    fn begin(self) -> BoxFuture<'c, sqlx::Result<PgTransaction<'c>>> {
+        self.0.transaction.begin()
+    }
+}
+
+/// Hides the password in the connect options.
+impl fmt::Debug for GuardedConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GuardedConnection").finish_non_exhaustive()
+    }
+}
+
+impl Deref for GuardedTransaction {
+    type Target = GuardedConnection;
+
+    fn deref(&self) -> &GuardedConnection {
+        &self.0
+    }
+}
+
+impl DerefMut for GuardedTransaction {
+    fn deref_mut(&mut self) -> &mut GuardedConnection {
+        &mut self.0
+    }
+}
+
+impl Deref for GuardedConnection {
+    type Target = PgConnection;
+
+    fn deref(&self) -> &PgConnection {
+        &self.transaction
+    }
+}
+
+impl DerefMut for GuardedConnection {
+    fn deref_mut(&mut self) -> &mut PgConnection {
+        &mut self.transaction
+    }
+}

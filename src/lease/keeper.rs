@@ -1,0 +1,200 @@
+//! Leases whose lock something else keeps: `fencegate run` around this process, or the program itself.
+//!
+//! In place of a renewal, such a lease checks that its token is still current.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use futures::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
+
+use super::{DEFAULT_TTL, Lease, LeaseGrant, Locks, acquisition::Acquire, context, default_label};
+use crate::{
+    clock::Moment,
+    error::{Error, RefusalReason},
+    fence::{TakeCondition, TakeRequest},
+    lock::{QueuePlace, Term},
+    name::{FenceName, NameError},
+    token::{Nonce, Token},
+};
+
+/// How long the program's own lock service has to answer.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The lock service of [`Locks::take`], in the history.
+const SERVICE_NAME: &str = "external";
+
+/// What keeps the lock of a lease.
+pub(super) enum Keeper {
+    /// `fencegate run`, which also releases it. Until the lease ends here, its place in the local queue keeps
+    /// other tasks of this process waiting.
+    OuterRun(Mutex<Option<QueuePlace>>),
+    /// The program, which renews its lock when this is called.
+    Program(Box<dyn Fn() -> BoxFuture<'static, Result<(), Error>> + Send + Sync>),
+}
+
+impl fmt::Debug for Keeper {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::OuterRun(_) => "OuterRun",
+            Self::Program(_) => "Program",
+        })
+    }
+}
+
+impl Locks {
+    /// Fences a lock that the program holds elsewhere: from now on the database refuses its earlier holders.
+    /// The program goes on renewing that lock, and releases it after the lease.
+    ///
+    /// `renew` renews the lock, and returns whether the program still holds it. It is called before the token
+    /// is replaced, so that a late call cannot displace a newer holder, and again after a restart of the
+    /// database server. It has ten seconds to answer.
+    ///
+    /// # Errors
+    /// [`Error::LeaseLost`] if `renew` returns `false`; [`Error::LockServiceUnavailable`] if it fails;
+    /// [`Error::Held`] while the fence is reserved; otherwise as the database fails.
+    ///
+    /// # Cancel safety
+    /// The token may or may not be replaced.
+    pub async fn take<N, F, E>(
+        &self,
+        fence: N,
+        renew: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Result<Lease, Error>
+    where
+        N: TryInto<FenceName>,
+        N::Error: Into<NameError>,
+        F: Future<Output = Result<bool, E>> + Send + 'static,
+        E: fmt::Display + 'static,
+    {
+        let fence: FenceName = fence.try_into().map_err(Into::into)?;
+        let renew = move || require_held(renew()).boxed();
+        loop {
+            // In this order: if another client takes the fence after the renewal, the state is outdated.
+            let name = fence.clone();
+            let before = self
+                .call(move |locks| async move { locks.fences.state(&name).await })
+                .await?;
+            renew().await?;
+            let name = fence.clone();
+            let taken = self.call(move |locks| async move {
+                let request = TakeRequest {
+                    fence: &name,
+                    before: &before,
+                    condition: TakeCondition::Over(before.number),
+                    nonce: &Nonce::random(),
+                    service: SERVICE_NAME,
+                    label: &default_label(),
+                    once: None,
+                    ttl: None,
+                };
+                locks.take_unless_reserved(&request).await
+            });
+            if let Some(token) = taken.await? {
+                return Ok(self.kept_by(Keeper::Program(Box::new(renew)), fence, token, DEFAULT_TTL));
+            }
+        }
+    }
+
+    async fn take_unless_reserved(&self, request: &TakeRequest<'_>) -> Result<Option<Token>, Error> {
+        if let Some(token) = self.fences.take(request).await? {
+            return Ok(Some(token));
+        }
+        match self
+            .fences
+            .fence(request.fence)
+            .await?
+            .and_then(|found| found.reservation())
+        {
+            None => Ok(None),
+            Some(reservation) => Err(Error::Held {
+                fence: request.fence.clone(),
+                holder: Some(Box::new(reservation)),
+            }),
+        }
+    }
+
+    /// Returns the lease of `fencegate run`, if that holds what the caller asks for, in this database.
+    pub(super) async fn share_outer(
+        &self,
+        name: &FenceName,
+        asked: &Acquire,
+    ) -> Result<Option<Lease>, Error> {
+        for (fence, token) in context::outer_leases() {
+            let is_wanted = match asked.slots {
+                Some(limit) => name.slots(limit)?.contains(&fence),
+                None => fence == *name,
+            };
+            if !is_wanted || !self.is_current(&fence, &token).await? {
+                continue;
+            }
+            asked.check()?;
+            // A slot is shared once. Further tasks compete for the other slots.
+            let wait = asked.slots.map_or(asked.options.wait, |_| Duration::ZERO);
+            match self.queues.first_place(&fence, Moment::now() + wait).await {
+                Some(place) => {
+                    let keeper = Keeper::OuterRun(Mutex::new(Some(place)));
+                    return Ok(Some(self.kept_by(keeper, fence, token, asked.options.ttl)));
+                }
+                None if asked.slots.is_none() => return Err(self.held(&fence).await),
+                None => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the token is the current one of the fence in this database.
+    pub(super) async fn is_current(&self, fence: &FenceName, token: &Token) -> Result<bool, Error> {
+        match self.fences.check(fence, &token.digest()).await {
+            Err(Error::Refused(refusal)) => Ok(refusal.reason != RefusalReason::Stale),
+            checked => checked.map(|()| true),
+        }
+    }
+
+    fn kept_by(&self, keeper: Keeper, fence: FenceName, token: Token, ttl: Duration) -> Lease {
+        let locks = Self {
+            keeper: Some(Arc::new(keeper)),
+            ..self.clone()
+        };
+        let term = Term::new(Moment::now(), ttl);
+        Lease::start(locks, LeaseGrant { fence, token, term })
+    }
+
+    /// Checks the token of a lease that has a keeper.
+    pub(super) async fn check_kept(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        ttl: Duration,
+    ) -> Result<Term, Error> {
+        let sent = Moment::now();
+        match (
+            self.fences.check(fence, &token.digest()).await,
+            self.keeper.as_deref(),
+        ) {
+            (Err(error), _) if error.is_stale() => return Err(Error::LeaseLost),
+            // The server was restarted.
+            (Err(Error::Refused(_)), Some(Keeper::Program(renew))) => {
+                renew().await?;
+                self.fences.renew(fence, token).await?;
+            }
+            // `fencegate run` is going to renew it.
+            (Err(Error::Refused(_)), _) => {}
+            (checked, _) => checked?,
+        }
+        Ok(Term::new(sent, ttl))
+    }
+}
+
+/// Waits for the program's renewal of its own lock.
+async fn require_held<E: fmt::Display>(renewal: impl Future<Output = Result<bool, E>>) -> Result<(), Error> {
+    let detail = match tokio::time::timeout(RENEWAL_TIMEOUT, renewal).await {
+        Ok(Ok(true)) => return Ok(()),
+        Ok(Ok(false)) => return Err(Error::LeaseLost),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("`renew` did not answer within {} s", RENEWAL_TIMEOUT.as_secs()),
+    };
+    Err(Error::LockServiceUnavailable {
+        service: "of this program".into(),
+        detail,
+    })
+}

@@ -1,0 +1,21 @@
+//! fencegate's own thread. It renews leases and drives their connections, so that a lease lasts while the
+//! program blocks its runtime, and is released after that runtime has ended.
+
+use std::{future::pending, sync::LazyLock, thread};
+
+use tokio::runtime::{Builder, Handle};
+
+/// Returns the runtime of the thread, which starts at the first call and lasts as long as the process.
+pub(crate) fn own() -> &'static Handle {
+    static HANDLE: LazyLock<Handle> = LazyLock::new(|| {
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.expect("the system has no resources for fencegate's runtime");
+        let handle = runtime.handle().clone();
+        thread::Builder::new()
+            .name("fencegate".into())
+            .spawn(move || runtime.block_on(pending::<()>()))
+            .expect("the system has no resources for fencegate's thread");
+        handle
+    });
+    &HANDLE
+}

@@ -1,0 +1,303 @@
+//! The guarded pool. No table here is protected, so only the guard stands between a stale holder and the
+//! rows.
+
+mod ways;
+
+use std::time::Duration;
+
+use fencegate::{AcquireOptions, DatabaseError, Error, GuardedPool, Lease};
+use futures::TryStreamExt;
+use sqlx::{Executor, PgPool, postgres::PgPoolOptions};
+
+use crate::support::{
+    Backend, PgBouncer, Proxy, Session, backend::name, eventually::CONDITION_TIMEOUT, session::sqlstate,
+    wait_for_releases,
+};
+
+const LONG_TTL: Duration = Duration::from_secs(3600);
+
+const SCHEMA: &str = "
+    create table entry (n int unique deferrable initially deferred);
+    create function add_entry(n int) returns void language sql as 'insert into entry values (n)';
+    create procedure add_two_entries(n int) language plpgsql as $$
+        begin perform add_entry(n); commit; perform pg_advisory_xact_lock(1), add_entry(n + 1); end $$";
+
+/// A lease of `f`, and a pool of one connection: each statement meets what the last one has left behind.
+async fn holder() -> (Backend, PgPool, Lease) {
+    let backend = Backend::postgres().await;
+    let pool = PgPoolOptions::new()
+        .max_connections(1)
+        .connect(&backend.url)
+        .await
+        .unwrap();
+    pool.execute(SCHEMA).await.unwrap();
+    let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
+    (backend, pool, lease)
+}
+
+async fn rows(session: &mut Session) -> String {
+    session
+        .text("select coalesce(string_agg(n::text, ' ' order by n), '') from entry")
+        .await
+}
+
+#[track_caller]
+fn assert_loss(error: impl Into<Error>) {
+    let error = error.into();
+    assert!(error.needs_new_lease(), "{error:?}");
+}
+
+#[tokio::test]
+async fn queries_go_on_after_a_loss_and_only_writes_are_reported() {
+    let (backend, pool, lease) = holder().await;
+    let (db, mut session) = (lease.guard(&pool), backend.session().await);
+    session.take("f").await;
+    let count: i64 = sqlx::query_scalar("select count(*) from entry")
+        .fetch_one(&db)
+        .await
+        .unwrap();
+    assert_eq!(count, 0);
+    let error = db.execute("select add_entry(1)").await.unwrap_err();
+    assert_eq!(sqlstate(&error), "ZF001");
+    assert!(Error::from(error).is_stale());
+    session
+        .until("select sum(count) = 1 from fencegate.rejection")
+        .await;
+}
+
+#[tokio::test]
+async fn rows_are_streamed() {
+    let (backend, pool, lease) = holder().await;
+    let (db, mut session) = (lease.guard(&pool), backend.session().await);
+    session.must("select pg_advisory_lock(1)").await;
+    let query = "select repeat('x', 10000), case when n = 50 then pg_advisory_xact_lock(1) end
+                   from generate_series(1, 50) n";
+    let mut rows = sqlx::query(query).fetch(&db);
+    let first = tokio::time::timeout(CONDITION_TIMEOUT, rows.try_next()).await;
+    assert!(
+        first
+            .expect("a row before the end of the query")
+            .unwrap()
+            .is_some()
+    );
+    session.must("select pg_advisory_unlock(1)").await;
+    assert_eq!(rows.try_collect::<Vec<_>>().await.unwrap().len(), 49);
+}
+
+#[tokio::test]
+async fn successor_ends_a_statement_that_spans_transactions() {
+    for statement in [
+        "call add_two_entries(1)",
+        "begin; select add_entry(1); commit; select pg_advisory_xact_lock(1), add_entry(2)",
+    ] {
+        let (backend, pool, lease) = holder().await;
+        let (db, mut session) = (lease.guard(&pool), backend.session().await);
+        session.must("select pg_advisory_lock(1)").await;
+        let running = tokio::spawn(async move { db.execute(statement).await });
+        session.until("select count(*) = 1 from entry").await;
+        session.take("f").await;
+        session.must("select pg_advisory_unlock(1)").await;
+        assert_loss(running.await.unwrap().unwrap_err());
+        assert_eq!(rows(&mut session).await, "1");
+    }
+}
+
+#[tokio::test]
+async fn script_leaves_no_token_and_no_transaction_in_the_pool() {
+    let (backend, pool, lease) = holder().await;
+    let (db, mut session) = (lease.guard(&pool), backend.session().await);
+    session
+        .must("select fencegate.protect('entry', fence => 'f')")
+        .await;
+    for (script, error) in [
+        ("begin; select add_entry(1); commit", ""),
+        ("begin; commit; select 1 / 0", "division by zero"),
+        ("begin; select add_entry(2)", "left its transaction open"),
+    ] {
+        let result = db
+            .execute(script)
+            .await
+            .map_or_else(|error| error.to_string(), |_| String::new());
+        assert!(
+            result.contains(error) && result.is_empty() == error.is_empty(),
+            "{script}: {result}"
+        );
+        assert_eq!(
+            sqlstate(&pool.execute("select add_entry(3)").await.unwrap_err()),
+            "ZF003"
+        );
+    }
+    assert_eq!(rows(&mut session).await, "1");
+}
+
+#[tokio::test]
+async fn statement_cannot_end_a_transaction() {
+    let (backend, pool, lease) = holder().await;
+    let mut session = backend.session().await;
+    let mut transaction = lease.guard(&pool).begin().await.unwrap();
+    for script in [
+        "commit",
+        "select add_entry(1); end; select add_entry(2)",
+        "rollback; select add_entry(3)",
+    ] {
+        let error = transaction.execute(script).await.unwrap_err();
+        assert!(
+            error.to_string().contains("cannot end a guarded transaction"),
+            "{error}"
+        );
+    }
+    transaction.execute("select add_entry(4)").await.unwrap();
+    transaction.commit().await.unwrap();
+
+    // Here the statements go to sqlx's own connection.
+    let mut transaction = lease.begin(&pool).await.unwrap();
+    let error = transaction
+        .execute("select add_entry(5); commit; select add_entry(6)")
+        .await
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("cannot commit a fenced transaction"),
+        "{error}"
+    );
+    let error = transaction.commit().await.unwrap_err();
+    assert!(
+        error.to_string().contains("has ended the fenced transaction"),
+        "{error}"
+    );
+    assert_eq!(rows(&mut session).await, "4");
+}
+
+#[tokio::test]
+async fn transaction_that_a_successor_has_ended_reports_the_loss() {
+    let (backend, pool, first) = holder().await;
+    let mut session = backend.session().await;
+    let mut transaction = first.guard(&pool).begin().await.unwrap();
+    transaction.execute("select add_entry(1)").await.unwrap();
+    backend.locks.force_release(&name("f")).await.unwrap();
+    assert_loss(transaction.execute("select add_entry(2)").await.unwrap_err());
+    drop(transaction);
+
+    let second = backend.locks.acquire("f", LONG_TTL).await.unwrap();
+    let mut transaction = second.begin(&pool).await.unwrap();
+    transaction.execute("select add_entry(3)").await.unwrap();
+    backend.locks.force_release(&name("f")).await.unwrap();
+    assert_loss(transaction.commit().await.unwrap_err());
+    assert_eq!(rows(&mut session).await, "");
+}
+
+#[tokio::test]
+async fn session_that_an_administrator_has_ended_is_no_loss() {
+    let (backend, pool, lease) = holder().await;
+    let mut transaction = lease.guard(&pool).begin().await.unwrap();
+    let error = transaction
+        .execute("select pg_terminate_backend(pg_backend_pid())")
+        .await
+        .unwrap_err();
+    assert_eq!(sqlstate(&error), "57P01");
+    drop((transaction, backend));
+}
+
+#[tokio::test]
+async fn lost_answer_to_the_commit_is_not_retryable() {
+    let (backend, _, lease) = holder().await;
+    let port = backend.postgres.as_ref().unwrap().port();
+    let proxy = Proxy::start(format!("127.0.0.1:{port}")).await;
+    let url = backend
+        .url
+        .replace(&format!(":{port}"), &format!(":{}", proxy.addr().port()));
+    let db = lease.guard(&PgPool::connect(&url).await.unwrap());
+    let _cut = proxy.cut_on_request(|chunk| chunk.windows(8).any(|part| part == b"; commit"));
+    let error = Error::from(db.execute("select add_entry(1)").await.unwrap_err());
+    assert!(
+        matches!(error, Error::Database(DatabaseError::OutcomeUnknown(_))),
+        "{error:?}"
+    );
+    assert_eq!(rows(&mut backend.session().await).await, "1");
+}
+
+#[tokio::test]
+async fn release_waits_for_an_open_transaction() {
+    let (backend, pool, lease) = holder().await;
+    let (db, mut session) = (lease.guard(&backend.pool()), backend.session().await);
+    let mut transaction = lease.guard(&pool).begin().await.unwrap();
+    transaction.execute("select add_entry(1)").await.unwrap();
+    lease.release().await.unwrap();
+    assert_loss(db.execute("select add_entry(2)").await.unwrap_err());
+    transaction.commit().await.unwrap();
+    wait_for_releases().await;
+    backend.locks.try_acquire("f", LONG_TTL).await.unwrap();
+    assert_eq!(rows(&mut session).await, "1");
+}
+
+#[tokio::test]
+async fn guard_of_several_leases_or_of_a_token_stops_with_the_first_loss() {
+    let (backend, pool, _lease) = holder().await;
+    let options = AcquireOptions {
+        ttl: LONG_TTL,
+        ..Default::default()
+    };
+    let leases = backend.locks.acquire_many(["a", "b"], options).await.unwrap();
+    let b = leases.get("b").unwrap();
+    let guards = [leases.guard(&pool), GuardedPool::new(&pool, b.fence(), b.token())];
+    guards[0].execute("select add_entry(1)").await.unwrap();
+    guards[1].execute("select add_entry(2)").await.unwrap();
+    backend.locks.force_release(b.fence()).await.unwrap();
+    for db in &guards {
+        assert_loss(db.execute("select add_entry(3)").await.unwrap_err());
+    }
+    assert_eq!(rows(&mut backend.session().await).await, "1 2");
+}
+
+#[tokio::test]
+async fn guard_writes_after_a_restart() {
+    let (mut backend, pool, lease) = holder().await;
+    backend.postgres.as_mut().unwrap().restart().await;
+    lease.guard(&pool).execute("select add_entry(1)").await.unwrap();
+    assert_eq!(rows(&mut backend.session().await).await, "1");
+}
+
+#[tokio::test]
+async fn guard_keeps_the_default_isolation_level() {
+    let (_backend, pool, lease) = holder().await;
+    pool.execute("set default_transaction_isolation to serializable")
+        .await
+        .unwrap();
+    let level = sqlx::query_scalar::<_, String>("show transaction_isolation");
+    assert_eq!(
+        level.fetch_one(&lease.guard(&pool)).await.unwrap(),
+        "serializable"
+    );
+}
+
+#[tokio::test]
+async fn guard_behind_a_pooler_refuses_what_spans_transactions() {
+    let (backend, _, lease) = holder().await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+    let db = lease.guard(&PgPool::connect(&pooler.url()).await.unwrap());
+    db.execute("select add_entry(1)").await.unwrap();
+    for statement in ["call add_two_entries(2)", "rollback; select add_entry(4)"] {
+        let error = db.execute(statement).await.unwrap_err();
+        assert!(
+            error.to_string().contains("behind a connection pooler"),
+            "{error}"
+        );
+    }
+    backend.locks.force_release(lease.fence()).await.unwrap();
+    assert_loss(db.execute("select add_entry(5)").await.unwrap_err());
+    assert_eq!(rows(&mut backend.session().await).await, "1");
+}
+
+#[tokio::test]
+async fn refused_enter_leaves_a_transaction_that_cannot_commit() {
+    let (backend, pool, lease) = holder().await;
+    backend.locks.force_release(lease.fence()).await.unwrap();
+    let mut transaction = pool.begin().await.unwrap();
+    transaction.execute("select add_entry(1)").await.unwrap();
+    assert_loss(
+        fencegate::enter(&mut transaction, lease.fence(), lease.token())
+            .await
+            .unwrap_err(),
+    );
+    transaction.commit().await.unwrap();
+    assert_eq!(rows(&mut backend.session().await).await, "");
+}
