@@ -1,4 +1,4 @@
-# Every target that has a comment after `##` is listed by `make` alone.
+# `make` alone lists the targets in COMMON, and `make help-all` each one that has a comment after `##`.
 
 # Where rustup puts cargo, if the shell has not been told.
 export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin
@@ -13,9 +13,17 @@ PYTHON := $(VENV)/bin/python
 .DEFAULT_GOAL := help
 .PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' Makefile)
 
-help: ## List the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1 /p' $(MAKEFILE_LIST) | \
+COMMON := demo test test-others test-python test-node test-java test-go fmt lint bench check help-all
+# Prints the targets with a comment whose names match the argument of the call.
+list = sed -n 's/^\([a-z-]*\):.*\#\# /\1 /p' $(MAKEFILE_LIST) | grep -E $(1) | \
 	while read -r target text; do printf '  make %-23s %s\n' "$$target" "$$text"; done
+
+help:
+	@for name in $(COMMON); do $(call list,"^$$name "); done
+
+help-all: ## List all targets
+	@echo 'Tests:'; $(call list,'^(test|chaos|fuzz|model|check)')
+	@echo 'Others:'; $(call list,-v '^(test|chaos|fuzz|model|check)')
 
 demo: ## Watch a paused lock holder wake up, write, and be refused (LOCKS=etcd or zookeeper)
 	@tools/install-dependencies build $(filter etcd zookeeper,$(LOCKS))
