@@ -154,7 +154,11 @@ pub mod internal {
 /// The target of every span. A filter can select spans by it, independently of the log level.
 const SPAN_TARGET: &str = "fencegate::traces";
 
-/// The page about Rust is compiled with the documentation's examples.
+/// The page about Rust and the README are compiled with the documentation's examples.
 #[cfg(all(doctest, feature = "postgres-base"))]
 #[doc = include_str!("../docs/rust.md")]
 struct RustPage;
+
+#[cfg(all(doctest, feature = "postgres-base"))]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -52,7 +52,7 @@ MODELS = {
     "Django": test_django.Invoice,
     "psycopg, psycopg2 and asyncpg": None,
     "A lock in Redis": test_django.Invoice,
-    "At most three": test_django.Invoice,
+    "Semaphore": test_django.Invoice,
 }
 
 

@@ -1,7 +1,7 @@
 //! README.md: its commands in the shell.
 
 use crate::{
-    support::{Postgres, Session},
+    support::{Backend, Postgres, Session},
     terminal::Terminal,
 };
 
@@ -19,7 +19,13 @@ fn block(language: &str, part: &str) -> &'static str {
 
 #[tokio::test]
 async fn late_write_over_http_is_refused() {
-    let terminal = Terminal::with_gateway(&[]).await;
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    for statement in block("sh", "create table").split('\'').skip(1).step_by(2) {
+        session.must(statement).await;
+    }
+    let table = block("sh", "fencegate serve").split_whitespace().last().unwrap();
+    let terminal = Terminal::with_gateway_on(&backend.url, &["--table", table]).await;
     let gateway = terminal.variable("FENCEGATE_GATEWAY");
     super::run(
         include_str!("../../../README.md"),
@@ -27,6 +33,7 @@ async fn late_write_over_http_is_refused() {
         "http://127.0.0.1:7411",
         gateway,
     );
+    assert_eq!(session.text("select paid from invoice").await, "t");
 }
 
 #[tokio::test]
