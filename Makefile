@@ -77,6 +77,10 @@ test-java: ## Run the tests, lints and the table of situations of the client for
 test-go: ## Run the tests, lints and the table of situations of the client for Go
 	@tools/test-go
 
+test-rust-libraries: ## Run the recipes for sqlx, tokio-postgres, diesel and SeaORM
+	@tools/install-dependencies libpq
+	@tools/test-rust-libraries
+
 test-behaviour: program clients ## Run one table of situations with the clients for Rust, Python and Node.js
 	@cargo build --quiet --all-features --example behaviour
 	@clients/servers.py $(PYTHON) clients/behaviour/run.py

@@ -7,6 +7,7 @@ mod http;
 mod links;
 mod readme;
 mod recipes;
+mod rust;
 mod sql;
 mod tutorial;
 

@@ -1,0 +1,13 @@
+//! The pages about Rust show the code that `tools/test-rust-libraries` runs. Their other code is in doctests.
+
+use std::fs;
+
+#[test]
+fn pages_show_the_recipes_that_are_run() {
+    let read = |file: &str| fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let pages = read("docs/rust.md") + &read("docs/rust-libraries.md");
+    for library in ["sqlx", "deadpool", "diesel", "sea_orm", "sqlx_08"] {
+        let file = format!("examples/database_libraries/src/with_{library}.rs");
+        assert!(pages.contains(&read(&file)), "copy {file} into its page");
+    }
+}
