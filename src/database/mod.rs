@@ -5,7 +5,10 @@ mod connection_security;
 #[cfg(feature = "postgres-base")]
 mod connection_shortage;
 #[cfg(feature = "postgres-base")]
+mod encryption_fallback;
+#[cfg(feature = "postgres-base")]
 mod file_sizes;
+mod id;
 #[cfg(feature = "postgres-base")]
 pub(crate) mod kept_connection;
 #[cfg(feature = "postgres-base")]
@@ -26,6 +29,8 @@ mod session;
 pub mod sqlite;
 #[cfg(feature = "postgres-base")]
 pub(crate) mod timestamp;
+
+pub use id::DatabaseId;
 
 /// Includes the files of a folder in `migrations/`, in order.
 #[cfg(feature = "sqlite-base")]
@@ -154,6 +159,9 @@ impl DatabaseError {
                     "26000" | "42P05" => Self::Url(postgres::MIXED_UP_STATEMENTS.into()),
                     // Undefined table, schema, function, column.
                     "42P01" | "3F000" | "42883" | "42703" => Self::NotMigrated(text),
+                    // Postgres: the rules for connections refuse this one.
+                    #[cfg(feature = "postgres-base")]
+                    "28000" => Self::Refused(encryption_fallback::with_remedy(text)),
                     // Insufficient privilege.
                     "42501" => Self::NotPermitted(text),
                     // fencegate.acquire and fencegate.take.
@@ -173,6 +181,10 @@ impl DatabaseError {
                     _ if text.starts_with("no such table") => Self::NotMigrated(text),
                     _ => Self::Refused(text),
                 }
+            }
+            #[cfg(feature = "postgres-base")]
+            E::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                Self::Unavailable(encryption_fallback::with_remedy(error.to_string()))
             }
             E::Io(error) => {
                 let text = error.to_string();

@@ -4,7 +4,7 @@
 //! at once, all servers are asked, and the pool is led to the one that accepts writes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     ops::Deref,
     sync::{
         Arc,
@@ -13,12 +13,12 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use sqlx::{
-    ConnectOptions, Connection, PgConnection, PgPool, Postgres,
+    ConnectOptions, Connection, PgPool, Postgres, Row,
     pool::PoolConnection,
-    postgres::{PgConnectOptions, PgListener, PgPoolOptions},
+    postgres::{PgConnectOptions, PgListener, PgPoolOptions, PgSslMode},
 };
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -27,6 +27,7 @@ use url::Url;
 use super::{
     DatabaseError, connection_security,
     connection_shortage::ConnectionShortage,
+    encryption_fallback,
     postgres::{
         CONNECT_TIMEOUT, PING_TIMEOUT, PoolSize, connect, is_from_read_only_server, is_read_only, within,
     },
@@ -183,6 +184,26 @@ impl Servers {
         *self.replaced.lock() = Some(Instant::now());
     }
 
+    /// Leads new connections to this server, unless they go there already, with the same encryption.
+    fn follow(&self, pool: &PgPool, server: PgConnectOptions) {
+        let present = pool.connect_options();
+        let is_plain = |options: &PgConnectOptions| matches!(options.get_ssl_mode(), PgSslMode::Allow);
+        let is_moved = address(&server) != address(&present);
+        if is_moved {
+            tracing::info!(server = address(&server), "the database has another primary");
+        }
+        if is_plain(&server) && !is_plain(&present) {
+            let server = address(&server);
+            tracing::warn!(
+                server,
+                "connected without TLS, which failed: `fencegate doctor` says why"
+            );
+        }
+        if is_moved || is_plain(&server) != is_plain(&present) {
+            self.lead_to(pool, server);
+        }
+    }
+
     /// Asks all servers until one accepts writes, and leads the pool to it.
     async fn find_primary(&self, pool: &PgPool) {
         let mut found = self.found.lock().await;
@@ -194,22 +215,23 @@ impl Servers {
         let Some(primary) = searches.next().await else {
             return;
         };
-        let server = address(primary);
-        if server != address(&pool.connect_options()) {
-            tracing::info!(server, "the database has another primary");
-            self.lead_to(pool, primary.clone());
-        }
+        self.follow(pool, primary);
         self.problems.lock().clear();
         *found = Some(Instant::now());
     }
 
-    /// Asks a server until it accepts writes.
-    async fn until_writable<'a>(&self, options: &'a PgConnectOptions) -> &'a PgConnectOptions {
-        while let Err(error) = within(CONNECT_TIMEOUT, check_writable(options)).await {
-            self.problems.lock().insert(address(options), error.to_string());
+    /// Asks a server until it accepts writes. Returns the options that lead to it.
+    async fn until_writable(&self, options: &PgConnectOptions) -> PgConnectOptions {
+        loop {
+            match within(CONNECT_TIMEOUT, check_writable(options)).await {
+                Ok(server) => return server.options,
+                Err(error) => {
+                    let problem = encryption_fallback::with_remedy(error.to_string());
+                    self.problems.lock().insert(address(options), problem);
+                }
+            }
             tokio::time::sleep(SEARCH_PAUSE).await;
         }
-        options
     }
 
     /// The error for a caller that got no connection.
@@ -226,14 +248,24 @@ impl Servers {
     }
 }
 
+/// A primary that accepts writes.
+struct WritableServer {
+    options: PgConnectOptions,
+    /// Tells it from other servers, whichever address or pooler leads to it.
+    started_at: String,
+}
+
 /// Fails unless the server is a primary that accepts writes.
-async fn check_writable(options: &PgConnectOptions) -> Result<(), sqlx::Error> {
-    let mut connection = PgConnection::connect_with(options).await?;
+async fn check_writable(options: &PgConnectOptions) -> Result<WritableServer, sqlx::Error> {
+    let (mut connection, options) = encryption_fallback::connect(options).await?;
     session::prepare(&mut connection).await?;
     if is_read_only(&mut connection).await? {
         return Err(std::io::Error::other("this server is read-only").into());
     }
-    connection.close().await
+    let start = sqlx::raw_sql("select extract(epoch from pg_postmaster_start_time())::text");
+    let started_at = start.fetch_one(&mut connection).await?.try_get(0)?;
+    connection.close().await?;
+    Ok(WritableServer { options, started_at })
 }
 
 /// Returns whether the server closed the connection before it was ready.
@@ -364,15 +396,39 @@ impl PrimaryPool {
         }
     }
 
+    /// Returns an address of each server that accepts writes now, if the URL names several. More than one is a
+    /// mistake: each of them would grant the same fence.
+    pub async fn writable_servers(&self) -> Vec<String> {
+        let options = self.several_servers().map_or(&[][..], |servers| &servers.options);
+        let checks = options
+            .iter()
+            .map(|options| within(CONNECT_TIMEOUT, check_writable(options)));
+        let mut starts = HashSet::new();
+        let servers = join_all(checks).await.into_iter().flatten();
+        let servers = servers.filter(|server| starts.insert(server.started_at.clone()));
+        servers.map(|server| address(&server.options)).collect()
+    }
+
     /// Returns why no connection can be opened now. sqlx repeats attempts that fail, and reports only a timeout.
     pub async fn problem(&self) -> Option<DatabaseError> {
         if let Some(servers) = self.several_servers() {
             let is_down = !servers.problems.lock().is_empty();
             return is_down.then(|| servers.error());
         }
-        let options = self.pool.connect_options();
-        let connect = async { session::prepare(&mut PgConnection::connect_with(&options).await?).await };
-        within(CONNECT_TIMEOUT, connect).await.err().map(Into::into)
+        self.try_connection().await.err().map(Into::into)
+    }
+
+    /// Opens a connection beside the pool. If that needs TLS to be turned on or off, the pool follows.
+    async fn try_connection(&self) -> Result<(), sqlx::Error> {
+        let connect = async {
+            let (mut connection, options) =
+                encryption_fallback::connect(&self.pool.connect_options()).await?;
+            if let Some(servers) = &self.servers {
+                servers.follow(&self.pool, options);
+            }
+            session::prepare(&mut connection).await.map(drop)
+        };
+        within(CONNECT_TIMEOUT, connect).await
     }
 
     /// Takes an idle connection, or opens one to the present primary.
@@ -418,9 +474,15 @@ impl PrimaryPool {
         }
     }
 
+    /// Returns whether this pool may connect if TLS is turned on or off. The caller's own pool stays as it is.
+    fn may_fall_back(&self, error: &sqlx::Error) -> bool {
+        self.servers.is_some() && encryption_fallback::depends_on_encryption(error)
+    }
+
     async fn any_connection(&self) -> Result<PoolConnection<Postgres>, DatabaseError> {
         let Some(servers) = self.several_servers() else {
             let give_up = Instant::now() + CONNECT_TIMEOUT;
+            let mut has_fallen_back = false;
             let error = loop {
                 let acquired = tokio::select! {
                     biased;
@@ -432,6 +494,10 @@ impl PrimaryPool {
                     // The server is restarting. sqlx itself only repeats attempts that are refused.
                     Err(error) if is_cut_off(&error) && Instant::now() < give_up => {
                         tokio::time::sleep(SEARCH_PAUSE).await;
+                    }
+                    Err(error) if !has_fallen_back && self.may_fall_back(&error) => {
+                        has_fallen_back = true;
+                        self.try_connection().await?;
                     }
                     Err(error) => break error,
                 }

@@ -42,6 +42,7 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<Session, sq
     // A simple query, because behind PgBouncer an unnamed prepared statement may be gone when it is executed.
     let statement = sqlx::raw_sql(concat!(
         "select version() as version, pg_is_in_recovery() as is_standby,
+                to_regclass('pg_catalog.pg_dist_local_group') is not null as has_citus,
                 (select source <> 'client' from pg_settings where name = 'application_name') as is_pooled,
                 set_config('tcp_user_timeout', '30s', false), set_config('tcp_keepalives_idle', '30', false),
                 set_config('tcp_keepalives_count', '3', false),
@@ -65,6 +66,9 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<Session, sq
     if row.try_get("is_standby")? {
         return Err(std::io::Error::other("this server is a standby").into());
     }
+    if row.try_get("has_citus")? {
+        check_citus_node(connection).await?;
+    }
     // The name arrives with the first message of a connection. A pooler sets it later, in a session that was there before.
     let is_pooled: bool = row.try_get("is_pooled")?;
     Ok(Session {
@@ -85,6 +89,17 @@ fn check_engine(version: &str) -> Result<(), sqlx::Error> {
                 "{name} is not supported, because its locks do not keep a stale holder out as those of PostgreSQL do"
             )
             .into(),
+        )),
+    }
+}
+
+/// Refuses a worker of Citus. It has some of fencegate's functions, but not the fences.
+async fn check_citus_node(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
+    let worker = sqlx::raw_sql("select from pg_catalog.pg_dist_local_group where groupid <> 0");
+    match worker.fetch_all(connection).await?.is_empty() {
+        true => Ok(()),
+        false => Err(sqlx::Error::Configuration(
+            "this server is a worker of Citus: name the coordinator, which has the fences".into(),
         )),
     }
 }

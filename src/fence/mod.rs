@@ -30,6 +30,7 @@ pub use history::{Ending, Holding, Outcome, TroubledFence};
 pub use transaction::{Database, FencedTransaction, Isolation};
 
 use crate::{
+    database::DatabaseId,
     error::{Error, LockHolder, Refusal, RefusalReason},
     name::FenceName,
     token::{Nonce, Token, TokenDigest},
@@ -195,6 +196,11 @@ pub enum TakeCondition {
 pub trait Fences: FenceAdmin {
     /// Name of the lock service that this database is: `postgres` or `sqlite`.
     fn service_name(&self) -> &'static str;
+
+    /// Returns the identity of this database, which its locks in other services carry.
+    async fn database_id(&self) -> Result<DatabaseId, Error> {
+        Ok(DatabaseId::default())
+    }
 
     /// Returns whether the server runs short of connections, and each request of this process opens one: then requests should be rare.
     fn is_short_of_connections(&self) -> bool {

@@ -12,6 +12,7 @@ use sqlx::{
     types::Uuid,
 };
 use time::OffsetDateTime;
+use tokio::sync::OnceCell;
 
 pub use self::transaction::enter;
 use super::{
@@ -23,7 +24,7 @@ use super::{
     renewal_batches::RenewalBatches,
 };
 use crate::{
-    database::{DatabaseError, postgres as database, timestamp::Timestamp},
+    database::{DatabaseError, DatabaseId, postgres as database, timestamp::Timestamp},
     error::Error,
     name::FenceName,
     token::{Nonce, Secret, Token, TokenDigest},
@@ -36,6 +37,7 @@ pub struct PostgresFences {
     batches: TokenBatches,
     renewals: RenewalBatches,
     notifications: Notifications,
+    id: OnceCell<DatabaseId>,
 }
 
 impl PostgresFences {
@@ -46,6 +48,7 @@ impl PostgresFences {
             batches: TokenBatches::new(pool.clone()),
             renewals: RenewalBatches::new(pool.clone()),
             notifications: Notifications::new(pool.clone()),
+            id: OnceCell::new(),
             pool,
         }
     }
@@ -133,6 +136,11 @@ impl Fences for PostgresFences {
             .bind(fence.as_str())
         });
         row.await?.map(|row| read_fence(&row)).transpose()
+    }
+
+    async fn database_id(&self) -> Result<DatabaseId, Error> {
+        let id = self.id.get_or_try_init(|| DatabaseId::read(&self.pool));
+        Ok(id.await?.clone())
     }
 
     async fn state(&self, fence: &FenceName) -> Result<FenceState, Error> {

@@ -289,6 +289,7 @@ impl Locks {
                 fence: fence.clone(),
                 owner: secret.owner(),
                 label: options.label.clone(),
+                database: self.fences.database_id().await?,
                 ttl: options.ttl,
                 wait: give_up.remaining(),
                 poll: place.poll(),

@@ -223,7 +223,8 @@ impl Locks {
         let number = match &self.service {
             Some(service) => {
                 let before = self.fences.state(fence).await?;
-                service.force_release(fence).await?;
+                let database = self.fences.database_id().await?;
+                service.force_release(fence, &database).await?;
                 Some(before.number)
             }
             None => None,
@@ -377,6 +378,7 @@ impl Locks {
             if let Some(found) = fences.fence(&fence).await? {
                 request.label = found.label;
             }
+            request.database = fences.database_id().await?;
             let lock = match service.acquire(&request).await {
                 Err(Error::Held { .. }) => return Err(Error::LeaseLost),
                 lock => lock?,

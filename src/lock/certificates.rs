@@ -1,16 +1,17 @@
 //! The files with certificates that a lock service's URL names: `?ca=FILE&cert=FILE&key=FILE`.
+//!
+//! They are read again for each new connection, so that a renewed certificate needs no restart.
 
 use std::path::{Path, PathBuf};
 
-use crate::{
-    server_url::{ServerUrl, decode},
-    text,
-};
+use parking_lot::Mutex;
+
+use crate::{server_url::decode, text};
 
 const PARAMETER_RULE: &str = "its parameters are ca, cert and key, each with the name of a file";
 
 /// The files of one URL.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateFiles {
     /// The authority that signed the servers' certificates.
     pub ca: Option<PathBuf>,
@@ -18,11 +19,27 @@ pub struct CertificateFiles {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
+/// The contents of [`CertificateFiles`], in the PEM format.
+#[derive(Clone)]
+pub(super) struct Pem {
+    pub(super) ca: Option<String>,
+    pub(super) identity: Option<(String, String)>,
+}
+
+/// The files of one URL, and what they contained when they were last read.
+pub(super) struct Certificates {
+    files: CertificateFiles,
+    last: Mutex<Pem>,
+}
+
 impl CertificateFiles {
+    /// Names of the parameters.
+    pub const PARAMETERS: [&str; 3] = ["ca", "cert", "key"];
+
     /// Parses the parameters of a URL. Opens no file.
-    pub fn parse(url: &ServerUrl) -> Result<Self, &'static str> {
+    pub fn parse<'a>(parameters: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, &'static str> {
         let (mut ca, mut cert, mut key) = (None, None, None);
-        for (name, file) in url.parameters() {
+        for (name, file) in parameters {
             let target = match name {
                 "ca" => &mut ca,
                 "cert" => &mut cert,
@@ -43,7 +60,41 @@ impl CertificateFiles {
     }
 }
 
-/// Reads a file. The error names it.
-pub fn read(file: &Path) -> Result<String, String> {
-    text::read_file(file).map_err(|error| format!("{} cannot be read ({error})", file.display()))
+impl Certificates {
+    /// Reads the files for the first time. The error names the file that cannot be read.
+    pub(super) fn open(files: &CertificateFiles) -> Result<Self, String> {
+        let read = |file: &Path| {
+            text::read_file(file).map_err(|error| format!("{} cannot be read ({error})", file.display()))
+        };
+        let ca = files.ca.as_deref().map(read).transpose()?;
+        let identity = match &files.identity {
+            Some((cert, key)) => Some((read(cert)?, read(key)?)),
+            None => None,
+        };
+        Ok(Self {
+            files: files.clone(),
+            last: Mutex::new(Pem { ca, identity }),
+        })
+    }
+
+    /// Reads the files again. A file that is gone keeps its last content, as does a pipe, which can be read
+    /// only once.
+    pub(super) fn read(&self) -> Pem {
+        let read_again = |file: &Path, content: &mut String| {
+            if file.is_file()
+                && let Ok(new) = text::read_file(file)
+            {
+                *content = new;
+            }
+        };
+        let mut last = self.last.lock();
+        if let (Some(file), Some(ca)) = (&self.files.ca, &mut last.ca) {
+            read_again(file, ca);
+        }
+        if let (Some((cert_file, key_file)), Some((cert, key))) = (&self.files.identity, &mut last.identity) {
+            read_again(cert_file, cert);
+            read_again(key_file, key);
+        }
+        last.clone()
+    }
 }

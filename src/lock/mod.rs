@@ -13,10 +13,12 @@
 //!
 //! Locks that Postgres or SQLite grant need no service: [`Fences::acquire`](crate::fence::Fences::acquire) grants lock and token at once.
 
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
 mod certificates;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+#[cfg(any(feature = "zookeeper", feature = "redis"))]
+mod first_success;
 mod local_queue;
 #[cfg(feature = "redis")]
 pub mod redis;
@@ -36,6 +38,7 @@ pub use server_facts::{Facts, Server};
 
 use crate::{
     clock::Moment,
+    database::DatabaseId,
     error::{Error, LockHolder},
     name::FenceName,
     token::LockOwner,
@@ -56,6 +59,8 @@ pub struct LockRequest {
     pub owner: LockOwner,
     /// Describes the holder to people, in [`LockHolder::label`].
     pub label: String,
+    /// The database of the fence, which [`LockServiceAdmin::force_release`] compares.
+    pub database: DatabaseId,
     /// How long the lock lasts after its last renewal. The service may grant more.
     pub ttl: Duration,
     /// How long to wait while another client holds the lock; zero to try once.
@@ -75,6 +80,7 @@ impl LockRequest {
             fence,
             owner,
             label: String::new(),
+            database: DatabaseId::default(),
             ttl,
             wait: Duration::ZERO,
             poll: Poll::default(),
@@ -117,6 +123,17 @@ pub struct LockStatus {
     pub holder: Option<LockHolder>,
     /// Number of waiting clients; `None` if the service has no queue. Those of one other process may count as one.
     pub waiting: Option<u64>,
+}
+
+/// Logs why [`LockServiceAdmin::force_release`] leaves a lock alone.
+#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
+fn keep_lock_of_other_database(fence: &FenceName, holder: &str) -> Result<(), Error> {
+    tracing::warn!(
+        %fence,
+        holder,
+        "lock not released: its holder uses another database. Give each database its own lock prefix"
+    );
+    Ok(())
 }
 
 /// A service that grants locks.
@@ -172,9 +189,11 @@ pub trait LockServiceAdmin: fmt::Debug + Send + Sync {
 
     /// Releases the lock of a fence, also if the caller does not own it. Waiting clients keep their places.
     ///
+    /// The lock stays if a client of another database holds it: that has a fence with the same name.
+    ///
     /// # Errors
     /// [`Error::ExternalLock`] if a program holds it that does not use fencegate.
-    async fn force_release(&self, fence: &FenceName) -> Result<(), Error>;
+    async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error>;
 
     /// Returns the holder of a lock, and the number of waiting clients. Either may have changed when the answer arrives.
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error>;

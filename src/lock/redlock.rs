@@ -28,9 +28,11 @@ use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{
     Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
-    redis::{RedisLocks, RedisUrl, StoredLock, held_error},
+    redis::{RedisLocks, StoredLock, held_error},
 };
-use crate::{background_release, clock::Moment, error::Error, name::FenceName, token::LockOwner};
+use crate::{
+    background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName, token::LockOwner,
+};
 
 /// The lock service in several independent Redis servers. Clones share the connections.
 #[derive(Clone)]
@@ -46,13 +48,8 @@ impl Redlock {
     /// # Errors
     /// [`Error::LockServiceUrl`], also for an even number of servers.
     pub fn connect(url: &str) -> Result<Self, Error> {
-        let RedisUrl { servers, prefix } = RedisUrl::parse("redlock", url)?;
-        let servers = servers
-            .into_iter()
-            .map(|server| RedisLocks::new(server, &prefix, true));
-        Ok(Self {
-            servers: servers.collect(),
-        })
+        let servers = RedisLocks::of_url("redlock", url)?.into();
+        Ok(Self { servers })
     }
 
     fn majority(&self) -> usize {
@@ -256,10 +253,10 @@ impl LockServiceAdmin for Redlock {
         servers.into_iter().flatten().collect()
     }
 
-    async fn force_release(&self, fence: &FenceName) -> Result<(), Error> {
+    async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error> {
         let release = |server: RedisLocks| {
-            let fence = fence.clone();
-            async move { server.force_release(&fence).await }
+            let (fence, database) = (fence.clone(), database.clone());
+            async move { server.force_release(&fence, &database).await }
         };
         self.call_majority(release).await.map(drop)
     }

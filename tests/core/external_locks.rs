@@ -102,7 +102,7 @@ async fn first_use_ends_transactions_of_older_holders() {
         .locks
         .service()
         .unwrap()
-        .force_release(old.fence())
+        .force_release(old.fence(), &Default::default())
         .await
         .unwrap();
     let number = client.lock("f").await;

@@ -17,6 +17,7 @@ use fencegate::{
     AcquireOptions, Error, FenceName, LockStatus, Locks, Nonce,
     internal::{
         clock::Moment,
+        database::DatabaseId,
         lock::{Lock, LockRequest, LockService, LockServiceAdmin, Server, Term},
         token::LockOwner,
     },
@@ -113,7 +114,7 @@ impl LockServiceAdmin for TestLocks {
         Vec::new()
     }
 
-    async fn force_release(&self, _: &FenceName) -> Result<(), Error> {
+    async fn force_release(&self, _: &FenceName, _: &DatabaseId) -> Result<(), Error> {
         self.answer(LockCall::ForceRelease, None).await
     }
 

@@ -2,10 +2,12 @@
 //!
 //! `tests/conformance` has the tests that every service has to pass. `tests/core` runs them.
 
+mod certificates;
 mod etcd;
 mod interop;
 mod redis;
 mod redlock;
+mod two_databases;
 mod zookeeper;
 
 #[path = "../support/mod.rs"]

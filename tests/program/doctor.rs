@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::{
-    support::{Etcd, Postgres, Redis, Session, ZooKeeper, backend::etcd_url, gateway::ClientsFile},
+    support::{Etcd, Postgres, Proxy, Redis, Session, ZooKeeper, backend::etcd_url, gateway::ClientsFile},
     terminal::{Terminal, json},
 };
 
@@ -117,6 +117,40 @@ async fn postgres_has_to_keep_acknowledged_writes() {
         HEALTHY_STATUS,
         findings.map(|finding| ("ok", finding)),
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_writable_servers_are_unsafe() {
+    let primary = Postgres::builder().durable().keep_log().start().await;
+    let (standby, other) = tokio::join!(primary.start_standby(), Postgres::start());
+    let (terminal, proxy) = (
+        Terminal::new(),
+        Proxy::start(format!("127.0.0.1:{}", primary.port())).await,
+    );
+    let store = |second: u16| {
+        format!(
+            "--store postgres://postgres@127.0.0.1:{},127.0.0.1:{second}/postgres",
+            primary.port()
+        )
+    };
+    let both = format!(
+        "several servers accept writes: 127.0.0.1:{}, 127.0.0.1:{}",
+        primary.port(),
+        other.port()
+    );
+    check(
+        &terminal,
+        &store(other.port()),
+        UNSAFE_STATUS,
+        [("unsafe", &both)],
+    );
+    for second in [standby.port(), proxy.addr().port()] {
+        let report = terminal.run(&format!("fencegate doctor {} || true", store(second)));
+        assert!(
+            report.contains("fsync is on") && !report.contains("several servers"),
+            "{report}"
+        );
+    }
 }
 
 #[tokio::test]
@@ -300,6 +334,13 @@ async fn redis_that_can_lose_locks_is_a_warning() {
         HEALTHY_STATUS,
         [("note", "appendfsync cannot be read")],
     );
+    let restricted = Redis::builder().set("user", "app on >hunter2 ~* +@all -@dangerous");
+    let restricted = restricted.start().await;
+    terminal.set(
+        "FENCEGATE_LOCKS",
+        &format!("redis://app:hunter2@{}", restricted.endpoint()),
+    );
+    check(&terminal, "", HEALTHY_STATUS, [("note", "may not run INFO")]);
 
     let start = || Redis::builder().durable().start();
     let (a, mut b, c) = tokio::join!(start(), start(), start());

@@ -49,7 +49,7 @@ fn invalid_settings_are_refused_by_serve_and_by_config_check() {
         ("--store postgres://hunter2@h/db?sslmode=bogus", 1, "URL"),
         ("--store sqlite:x --locks ectd://a", 1, "did you mean etcd?"),
         ("--store sqlite:x --locks etcd://", 1, "write etcd://host:2379"),
-        ("--store sqlite:x --locks redis://a,b", 1, "one host"),
+        ("--store sqlite:x --locks redis://a?ca=f", 1, "need TLS"),
         (
             "--store postgres://h/db --locks sqlite:x",
             1,

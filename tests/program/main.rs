@@ -21,6 +21,7 @@ mod lock_location;
 mod many_jobs;
 mod pasted_text;
 mod paused_migrations;
+mod postgres_tls;
 mod protected_tables;
 mod prove;
 mod records;

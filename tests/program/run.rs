@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use crate::{
     support::{
-        Backend, Etcd, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT, process::is_alive,
+        Backend, Etcd, Redis, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT, process::is_alive,
     },
     terminal::{Terminal, exit_status},
 };
@@ -328,4 +328,18 @@ fn command_that_cannot_be_started_has_the_status_of_shells() {
             "{error}"
         );
     }
+}
+
+#[tokio::test]
+async fn redis_that_is_down_is_not_taken_for_an_open_transaction() {
+    let (mut terminal, mut redis) = (Terminal::new(), Redis::start().await);
+    terminal.set("FENCEGATE_STORE", "sqlite:store.db");
+    terminal.set("FENCEGATE_LOCKS", &redis.url());
+    terminal.run("fencegate run billing -- true");
+    redis.kill9();
+    let errors = terminal.fail(69, "fencegate run billing --wait 7s -- true");
+    assert!(
+        errors.contains("redis at") && !errors.contains("transaction"),
+        "{errors}"
+    );
 }

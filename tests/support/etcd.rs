@@ -169,6 +169,22 @@ impl Etcd {
         self.restart().await;
     }
 
+    /// Adds a learner to the cluster of this single member, and starts it without waiting for it.
+    #[cfg(feature = "etcd")]
+    pub async fn add_learner(&self) -> Self {
+        let builder = Self::builder().flag("--initial-cluster-state=existing");
+        let mut place = places(1, &builder).remove(0);
+        let peer = format!("http://127.0.0.1:{}", place.peer.number());
+        place.name = "learner".into();
+        place.cluster = format!("{},learner={peer}", self.place.cluster);
+        let mut client = etcd_client::Client::connect([self.endpoint()], None)
+            .await
+            .unwrap();
+        let learner = etcd_client::MemberAddOptions::new().with_is_learner();
+        client.member_add([peer], Some(learner)).await.unwrap();
+        Self::spawn(place)
+    }
+
     /// Starts a member that has ended, without waiting for it.
     pub fn respawn(&mut self) {
         self.process.kill9();

@@ -1,6 +1,6 @@
 //! A Redis server for each test.
 
-use std::process::Command;
+use std::{path::Path, process::Command, sync::Arc};
 
 use tempfile::TempDir;
 
@@ -14,6 +14,8 @@ const REDIS_PACKAGES: &str = "redis-server";
 pub struct Redis {
     process: Process,
     port: Port,
+    /// Where it demands TLS with a client certificate.
+    secure_port: Option<Arc<Port>>,
     settings: Vec<(String, String)>,
     folder: TempDir,
 }
@@ -21,6 +23,7 @@ pub struct Redis {
 #[derive(Default)]
 pub struct RedisBuilder {
     settings: Vec<(String, String)>,
+    secure_port: Option<Arc<Port>>,
 }
 
 impl RedisBuilder {
@@ -35,6 +38,15 @@ impl RedisBuilder {
         self.set("appendonly", "yes").set("appendfsync", "always")
     }
 
+    /// Opens a second port for TLS. The folder has `ca.pem`, `server.pem` and `server.key`.
+    pub fn tls(mut self, certificates: &Path) -> Self {
+        let port = self.secure_port.insert(Port::reserve().into()).number();
+        self.set("tls-port", port)
+            .set("tls-ca-cert-file", certificates.join("ca.pem").display())
+            .set("tls-cert-file", certificates.join("server.pem").display())
+            .set("tls-key-file", certificates.join("server.key").display())
+    }
+
     pub async fn start(self) -> Redis {
         with_free_ports(|| async {
             let (folder, port) = (reaper::folder("redis"), Port::reserve());
@@ -42,6 +54,7 @@ impl RedisBuilder {
             let mut server = Redis {
                 process,
                 port,
+                secure_port: self.secure_port.clone(),
                 settings: self.settings.clone(),
                 folder,
             };
@@ -69,6 +82,11 @@ impl Redis {
     /// `host:port`.
     pub fn endpoint(&self) -> String {
         format!("127.0.0.1:{}", self.port())
+    }
+
+    /// `host:port` for TLS.
+    pub fn secure_endpoint(&self) -> String {
+        format!("127.0.0.1:{}", self.secure_port.as_ref().unwrap().number())
     }
 
     pub fn url(&self) -> String {

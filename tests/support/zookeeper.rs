@@ -1,4 +1,6 @@
 //! A ZooKeeper server for each test.
+//!
+//! `FENCEGATE_TEST_ZOOKEEPER=/folder/with/jars` runs the tests on another version than the installed one.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -58,7 +60,7 @@ impl ZooKeeperBuilder {
         self.set("forceSync", "yes")
     }
 
-    /// Opens a second port for TLS. The folder has `ca.pem`, `server.pem` and `server.key`.
+    /// Opens a second port for TLS. The folder has `ca.pem` and `server-with-key.pem`.
     pub fn tls(mut self, certificates: &Path) -> Self {
         self.certificates = Some(certificates.into());
         self
@@ -67,9 +69,7 @@ impl ZooKeeperBuilder {
     pub async fn start(mut self) -> ZooKeeper {
         let secure_port = self.certificates.take().map(|certificates| {
             let port = Port::reserve();
-            let read = |name| std::fs::read_to_string(certificates.join(name)).unwrap();
             let store = certificates.join("server-with-key.pem");
-            std::fs::write(&store, read("server.pem") + &read("server.key")).unwrap();
             for (name, value) in [
                 (
                     "serverCnxnFactory",
@@ -202,7 +202,13 @@ fn spawn(folder: &TempDir, port: &Port, settings: &[(String, String)]) -> Proces
     }
     let configuration = folder.path().join("zoo.cfg");
     std::fs::write(&configuration, lines).unwrap();
-    let jar = installed_programs::require(Path::new(ZOOKEEPER_JAR), ZOOKEEPER_PACKAGES);
+    let class_path = match std::env::var("FENCEGATE_TEST_ZOOKEEPER") {
+        Ok(jars) => format!("{jars}/*"),
+        Err(_) => {
+            let jar = installed_programs::require(Path::new(ZOOKEEPER_JAR), ZOOKEEPER_PACKAGES);
+            format!("{}:{LOGGER_JAR}:{CODEC_JAR}", jar.display())
+        }
+    };
     let mut command = Command::new(installed_programs::find("java", ZOOKEEPER_PACKAGES, &[]));
     command
         .env_remove("CLASSPATH")
@@ -211,9 +217,7 @@ fn spawn(folder: &TempDir, port: &Port, settings: &[(String, String)]) -> Proces
     command
         .args(JVM_OPTIONS)
         .arg(format!("-Djava.io.tmpdir={}", folder.path().display()));
-    command
-        .arg("-cp")
-        .arg(format!("{}:{LOGGER_JAR}:{CODEC_JAR}", jar.display()));
+    command.arg("-cp").arg(class_path);
     command
         .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
         .arg(configuration);

@@ -4,22 +4,29 @@
 //! that balances requests would keep sending some to a member that hangs, since its kernel still accepts connections.
 //!
 //! A connection that has gone silent is replaced. Behind a load balancer or a NAT, a new one may work at once.
+//! A connection that has failed is replaced, too: the client library would reconnect with the old certificates.
 
 use std::{
     fmt, io,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
-use etcd_client::{Client, ConnectOptions, Error as EtcdError, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use etcd_client::{
+    Certificate, Client, ConnectOptions, Error as EtcdError, Identity, TlsOptions, Txn, TxnOp, TxnOpResponse,
+    TxnResponse,
+};
 use futures::future::join_all;
 use tokio::{sync::Mutex, time::timeout};
 
 use super::url::{EtcdUrl, url_error};
-use crate::{batches::Batches, clock::Moment, error::Error, name::FenceName, retry::pauses};
+use crate::{
+    batches::Batches, clock::Moment, error::Error, lock::certificates::Certificates, name::FenceName,
+    retry::pauses,
+};
 
 /// How long a request may take, including repetitions.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,6 +55,8 @@ const PARALLEL_BATCHES: usize = 4;
 pub(super) struct EtcdClient {
     pub(super) address: EtcdUrl,
     pub(super) members: Vec<EtcdMember>,
+    /// `None`: connections are not encrypted.
+    certificates: Option<Certificates>,
     /// Index of the member that gets the requests, modulo their number.
     preferred: AtomicUsize,
     batches: Batches<Txn, Result<Written, EtcdError>>,
@@ -62,7 +71,6 @@ pub(super) struct Written {
 /// One member, and the present connection to it.
 pub(super) struct EtcdMember {
     pub(super) address: String,
-    options: ConnectOptions,
     connection: Mutex<Arc<MemberConnection>>,
 }
 
@@ -72,29 +80,52 @@ struct MemberConnection {
     last_login: Mutex<Option<Moment>>,
     /// When the first request after the last answer was sent. It counts also if its caller has given up.
     silent_since: parking_lot::Mutex<Option<Moment>>,
+    has_failed: AtomicBool,
 }
 
 impl MemberConnection {
-    /// Connects with the first request.
-    async fn new(address: &str, options: &ConnectOptions) -> Result<Arc<Self>, EtcdError> {
+    /// Reads the certificates. Connects with the first request.
+    async fn new(address: &str, certificates: Option<&Certificates>) -> Result<Arc<Self>, EtcdError> {
+        let mut options = ConnectOptions::new()
+            .with_connect_timeout(Duration::from_secs(2))
+            .with_keep_alive(PING_INTERVAL, Duration::from_secs(3))
+            .with_keep_alive_while_idle(false)
+            .with_tcp_keepalive(TCP_KEEPALIVE)
+            .with_require_leader(true);
+        if let Some(pem) = certificates.map(Certificates::read) {
+            let mut tls = match pem.ca {
+                Some(ca) => TlsOptions::new().ca_certificate(Certificate::from_pem(ca)),
+                None => TlsOptions::new().with_native_roots(),
+            };
+            if let Some((cert, key)) = pem.identity {
+                tls = tls.identity(Identity::from_pem(cert, key));
+            }
+            options = options.with_tls(tls);
+        }
         Ok(Arc::new(Self {
-            client: Arc::new(Client::connect([address], Some(options.clone())).await?),
+            client: Arc::new(Client::connect([address], Some(options)).await?),
             last_login: Mutex::default(),
             silent_since: parking_lot::Mutex::default(),
+            has_failed: AtomicBool::new(false),
         }))
+    }
+
+    fn is_usable(&self) -> bool {
+        let silent_since = *self.silent_since.lock();
+        !self.has_failed.load(Ordering::Relaxed)
+            && silent_since.is_none_or(|since| since.elapsed() < MAX_SILENCE)
     }
 }
 
 impl EtcdMember {
     /// Returns the connection for a request. Requests and watches on a replaced connection go on.
-    async fn connection(&self) -> Result<Arc<MemberConnection>, EtcdError> {
+    async fn connection(
+        &self,
+        certificates: Option<&Certificates>,
+    ) -> Result<Arc<MemberConnection>, EtcdError> {
         let mut connection = self.connection.lock().await;
-        if connection
-            .silent_since
-            .lock()
-            .is_some_and(|since| since.elapsed() >= MAX_SILENCE)
-        {
-            *connection = MemberConnection::new(&self.address, &self.options).await?;
+        if !connection.is_usable() {
+            *connection = MemberConnection::new(&self.address, certificates).await?;
         }
         connection.silent_since.lock().get_or_insert_with(Moment::now);
         Ok(connection.clone())
@@ -104,21 +135,16 @@ impl EtcdMember {
 impl EtcdClient {
     /// Connects to no server yet.
     pub(super) async fn new(address: EtcdUrl) -> Result<Self, Error> {
-        let mut options = ConnectOptions::new()
-            .with_connect_timeout(Duration::from_secs(2))
-            .with_keep_alive(PING_INTERVAL, Duration::from_secs(3))
-            .with_keep_alive_while_idle(false)
-            .with_tcp_keepalive(TCP_KEEPALIVE)
-            .with_require_leader(true);
-        if let Some(tls) = address.tls()? {
-            options = options.with_tls(tls);
+        if address.is_encrypted {
+            crate::tls_provider::require().map_err(url_error)?;
         }
+        let certificates = address.is_encrypted.then(|| Certificates::open(&address.files));
+        let certificates = certificates.transpose().map_err(url_error)?;
         let mut members = Vec::new();
         for member in &address.members {
-            let connection = MemberConnection::new(member, &options).await;
+            let connection = MemberConnection::new(member, certificates.as_ref()).await;
             members.push(EtcdMember {
                 address: member.clone(),
-                options: options.clone(),
                 connection: Mutex::new(connection.map_err(|error| url_error(describe(&error)))?),
             });
         }
@@ -127,6 +153,7 @@ impl EtcdClient {
         Ok(Self {
             address,
             members,
+            certificates,
             preferred: AtomicUsize::new(random as usize),
             batches: Batches::new(PARALLEL_BATCHES),
         })
@@ -247,9 +274,13 @@ impl EtcdClient {
         F: Future<Output = Result<T, EtcdError>>,
     {
         let answer = async {
-            let (sent, connection) = (Moment::now(), member.connection().await?);
+            let sent = Moment::now();
+            let connection = member.connection(self.certificates.as_ref()).await?;
             let answer = request(connection.client.clone()).await;
             *connection.silent_since.lock() = None;
+            if answer.as_ref().is_err_and(is_connection_failure) {
+                connection.has_failed.store(true, Ordering::Relaxed);
+            }
             match (answer, &self.address.login) {
                 (Err(error), Some(login)) if is_login_missing(&error) || is_denied(&error) => {
                     let mut last_login = connection.last_login.lock().await;
@@ -298,15 +329,28 @@ fn no_answer(limit: Duration) -> EtcdError {
     io::Error::new(io::ErrorKind::TimedOut, detail).into()
 }
 
-/// Returns `true` for errors of the connection, and of a cluster that elects a leader or is overloaded.
+/// Returns `true` if another member may answer, or this one a little later.
 pub(super) fn is_transient(error: &EtcdError) -> bool {
     match error {
         // Cancelled, unknown, deadline exceeded, aborted, unavailable.
         EtcdError::GRpcStatus(status) if matches!(status.code() as i32, 1 | 2 | 4 | 10 | 14) => true,
         EtcdError::TransportError(_) | EtcdError::IoError(_) => true,
         EtcdError::WatchError(_) | EtcdError::LeaseKeepAliveError(_) => true,
-        error => is_overloaded(error),
+        error => is_overloaded(error) || is_of_learner(error),
     }
+}
+
+/// Returns `true` for an error that no member has sent.
+fn is_connection_failure(error: &EtcdError) -> bool {
+    match error {
+        EtcdError::GRpcStatus(status) => std::error::Error::source(status).is_some(),
+        error => matches!(error, EtcdError::TransportError(_)),
+    }
+}
+
+/// Returns `true` if the member is a learner, as each new member is at first. Its code depends on the version.
+fn is_of_learner(error: &EtcdError) -> bool {
+    matches!(error, EtcdError::GRpcStatus(status) if status.message().contains("not supported for learner"))
 }
 
 /// Returns `true` if a member refused a request because it is overloaded, and executed nothing. A full disk has the same code.

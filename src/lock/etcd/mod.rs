@@ -31,10 +31,14 @@ use self::{
     queue::{QueueKey, sorted},
     session::{EtcdSession, SpareSessions},
 };
-use super::{Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term};
+use super::{
+    Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
+    keep_lock_of_other_database,
+};
 use crate::{
     background_release::{self, UndoGuard},
     clock::Moment,
+    database::DatabaseId,
     error::Error,
     name::FenceName,
     token::LockOwner,
@@ -146,11 +150,16 @@ impl LockServiceAdmin for EtcdLocks {
         join_all(members.map(async |member| Server::new(&member.address, self.facts(member).await))).await
     }
 
-    async fn force_release(&self, fence: &FenceName) -> Result<(), Error> {
-        match self.first_key(fence).await?.0 {
-            Some(key) if key.value.is_none() => Err(Error::ExternalLock(fence.clone())),
-            Some(key) => self.delete_and_revoke(fence, key).await.map(drop),
-            None => Ok(()),
+    async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error> {
+        let Some(key) = self.first_key(fence).await?.0 else {
+            return Ok(());
+        };
+        match &key.value {
+            None => Err(Error::ExternalLock(fence.clone())),
+            Some(value) if value.database.differs_from(database) => {
+                keep_lock_of_other_database(fence, &value.label)
+            }
+            Some(_) => self.delete_and_revoke(fence, key).await.map(drop),
         }
     }
 
@@ -260,10 +269,8 @@ impl EtcdLocks {
         };
         if let Ok((members, alarms)) = self.client.send_to(member, REQUEST_TIMEOUT, others).await {
             let alarms = alarms.alarms().iter().map(|alarm| format!("{:?}", alarm.alarm()));
-            let (members, alarms) = (
-                members.members().len().to_string(),
-                alarms.collect::<Vec<_>>().join(","),
-            );
+            let voters = members.members().iter().filter(|member| !member.is_learner());
+            let (members, alarms) = (voters.count().to_string(), alarms.collect::<Vec<_>>().join(","));
             facts.settings.extend([("members", members), ("alarms", alarms)]);
         }
         Ok(facts)

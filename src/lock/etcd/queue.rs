@@ -14,6 +14,7 @@ use super::{EtcdLocks, held_error, session::EtcdSession};
 use crate::{
     background_release::UndoGuard,
     clock::Moment,
+    database::DatabaseId,
     error::Error,
     lock::{LockRequest, LockServiceAdmin},
     name::FenceName,
@@ -41,6 +42,8 @@ pub(super) struct LockValue {
     fencegate_owner: String,
     pub(super) label: String,
     ttl_ms: u64,
+    #[serde(default)]
+    pub(super) database: DatabaseId,
 }
 
 impl EtcdLocks {
@@ -56,6 +59,7 @@ impl EtcdLocks {
         let value = LockValue {
             fencegate_owner: request.owner.to_string(),
             label: request.label.clone(),
+            database: request.database.clone(),
             ttl_ms: u64::try_from(session.term.ttl.as_millis()).unwrap_or(u64::MAX),
         };
         let json = serde_json::to_vec(&value).expect("texts and a number are always JSON");

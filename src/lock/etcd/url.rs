@@ -1,15 +1,8 @@
 //! The URL of an etcd cluster: `etcds://user:password@host:2379,host:2379/prefix?ca=FILE&cert=FILE&key=FILE`.
 
-use std::path::Path;
-
-use etcd_client::{Certificate, Identity, TlsOptions};
-
 use crate::{
     error::Error,
-    lock::{
-        DEFAULT_PREFIX,
-        certificates::{CertificateFiles, read},
-    },
+    lock::{DEFAULT_PREFIX, certificates::CertificateFiles},
     server_url::{ServerUrl, host_and_port},
 };
 
@@ -53,7 +46,7 @@ impl EtcdUrl {
         if prefix.contains("//") || prefix.chars().any(char::is_control) {
             return Err(url_error("its path has an empty part, or a control character"));
         }
-        let files = CertificateFiles::parse(&url).map_err(url_error)?;
+        let files = CertificateFiles::parse(url.parameters()).map_err(url_error)?;
         if !is_encrypted && files != CertificateFiles::default() {
             return Err(url_error("ca, cert and key need etcds:// in place of etcd://"));
         }
@@ -64,26 +57,6 @@ impl EtcdUrl {
             is_encrypted,
             files,
         })
-    }
-
-    /// Reads the certificates. Returns `None` for `etcd://`.
-    ///
-    /// # Errors
-    /// [`Error::LockServiceUrl`] if a file cannot be read.
-    pub(super) fn tls(&self) -> Result<Option<TlsOptions>, Error> {
-        if !self.is_encrypted {
-            return Ok(None);
-        }
-        crate::tls_provider::require().map_err(url_error)?;
-        let read = |file: &Path| read(file).map_err(url_error);
-        let mut tls = match &self.files.ca {
-            Some(ca) => TlsOptions::new().ca_certificate(Certificate::from_pem(read(ca)?)),
-            None => TlsOptions::new().with_native_roots(),
-        };
-        if let Some((cert, key)) = &self.files.identity {
-            tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
-        }
-        Ok(Some(tls))
     }
 }
 

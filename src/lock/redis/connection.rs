@@ -13,53 +13,29 @@ use std::{
 };
 
 use redis::{
-    AsyncConnectionConfig, Client, Cmd, ErrorKind, FromRedisValue, Pipeline, PushInfo, RedisError,
-    RedisFuture, RedisResult, ScriptInvocation, ServerErrorKind, Value,
+    Cmd, ErrorKind, FromRedisValue, Pipeline, RedisError, RedisFuture, RedisResult, ScriptInvocation,
+    ServerErrorKind, Value,
     aio::{ConnectionLike, MultiplexedConnection},
-    cluster::ClusterClient,
     cluster_async::ClusterConnection,
-    sentinel::SentinelClient,
 };
 use tokio::sync::Mutex;
 
-use super::release_subscription::ReleaseWaiters;
-
-/// How long an answer may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+use super::{connector::Connector, release_subscription::ReleaseWaiters, url::RedisServer};
+use crate::lock::certificates::Certificates;
 
 /// How long connecting may take, which with sentinels needs several answers.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Number of requests that are queued before further ones wait.
-const MAX_QUEUED_REQUESTS: usize = 4096;
-
-/// A server to connect to.
-pub struct RedisServer {
-    /// Its address, or those of its sentinels, without credentials.
-    pub address: String,
-    /// Its client.
-    pub client: RedisClient,
-}
-
-/// How a connection is opened.
-pub enum RedisClient {
-    /// Connects to a fixed address.
-    Fixed(Box<Client>),
-    /// Connects to the master that sentinels name.
-    Sentinel(Box<SentinelClient>),
-    /// Connects to the servers of the cluster to which the fixed address belongs.
-    Cluster(Box<Client>),
-}
-
 /// Connection to one Redis server.
 pub(super) struct RedisConnection {
-    pub(super) address: String,
+    pub(super) server: RedisServer,
+    pub(super) certificates: Option<Arc<Certificates>>,
     pub(super) waiters: ReleaseWaiters,
     state: Mutex<ConnectionState>,
 }
 
 struct ConnectionState {
-    client: RedisClient,
+    connector: Connector,
     open: Option<Arc<OpenConnection>>,
 }
 
@@ -78,12 +54,15 @@ pub(super) enum ServerConnection {
 
 impl RedisConnection {
     /// Does not connect yet.
-    pub(super) fn new(server: RedisServer) -> Self {
+    pub(super) fn new(server: RedisServer, certificates: Option<Arc<Certificates>>) -> Self {
+        let waiters = ReleaseWaiters::default();
+        let connector = Connector::new(&server, certificates.clone(), waiters.clone());
         Self {
-            address: server.address,
-            waiters: ReleaseWaiters::default(),
+            server,
+            certificates,
+            waiters,
             state: Mutex::new(ConnectionState {
-                client: server.client,
+                connector,
                 open: None,
             }),
         }
@@ -104,7 +83,7 @@ impl RedisConnection {
                 return Ok(open.clone());
             }
             let open = Arc::new(OpenConnection {
-                redis: state.client.connect(&self.waiters).await?,
+                redis: state.connector.connect().await?,
                 is_broken: AtomicBool::new(false),
             });
             state.open = Some(open.clone());
@@ -122,17 +101,21 @@ impl RedisConnection {
     /// # Cancel safety
     /// The script may or may not run.
     pub(super) async fn run<T: FromRedisValue>(&self, script: &ScriptInvocation<'_>) -> RedisResult<T> {
-        match self.open().await?.run(script).await {
-            Err(error) if self.is_temporary(&error).await => self.open().await?.run(script).await,
-            answer => answer,
+        // The server of the second attempt may be another one, which redirects the request.
+        for _ in 0..2 {
+            match self.open().await?.run(script).await {
+                Err(error) if self.is_temporary(&error).await => {}
+                answer => return answer,
+            }
         }
+        self.open().await?.run(script).await
     }
 
     /// Returns whether a request that failed with this error may succeed soon, perhaps on another server.
     pub(super) async fn is_temporary(&self, error: &RedisError) -> bool {
         use ServerErrorKind::{BusyLoading, ClusterDown, MasterDown, TryAgain};
         if error.redirect_node().is_some() {
-            self.state.lock().await.client.follow_cluster();
+            self.state.lock().await.connector.follow_redirects();
             return true;
         }
         let is_starting = matches!(
@@ -140,11 +123,6 @@ impl RedisConnection {
             ErrorKind::Server(BusyLoading | ClusterDown | MasterDown | TryAgain)
         );
         is_starting || is_of_replica(error) || error.is_connection_dropped()
-    }
-
-    /// Sends a command that only reads.
-    pub(super) async fn query<T: FromRedisValue>(&self, command: &Cmd) -> RedisResult<T> {
-        command.query_async(&mut self.open().await?.redis.clone()).await
     }
 }
 
@@ -155,8 +133,8 @@ impl OpenConnection {
     /// The script may or may not run.
     pub(super) async fn run<T: FromRedisValue>(&self, script: &ScriptInvocation<'_>) -> RedisResult<T> {
         let answer = script.invoke_async(&mut self.redis.clone()).await;
-        // The client library connects to the other servers of a cluster by itself.
-        if let (Err(error), ServerConnection::Single(_)) = (&answer, &self.redis) {
+        // Also in a cluster: the client library would go on asking a master that hangs, and has been replaced.
+        if let Err(error) = &answer {
             let is_elsewhere = is_of_replica(error) || error.redirect_node().is_some();
             if error.is_unrecoverable_error() || error.is_timeout() || is_elsewhere {
                 self.is_broken.store(true, Ordering::Relaxed);
@@ -170,51 +148,6 @@ impl OpenConnection {
 fn is_of_replica(error: &RedisError) -> bool {
     let text = error.detail().unwrap_or_default();
     error.kind() == ErrorKind::Server(ServerErrorKind::ReadOnly) || text.contains("-READONLY ")
-}
-
-impl RedisClient {
-    /// The server belongs to a cluster, since it redirects to another one.
-    fn follow_cluster(&mut self) {
-        if let Self::Fixed(client) = self {
-            *self = Self::Cluster(client.clone());
-        }
-    }
-
-    async fn connect(&mut self, waiters: &ReleaseWaiters) -> RedisResult<ServerConnection> {
-        let waiters = waiters.clone();
-        let receive = move |message: PushInfo| {
-            waiters.receive(&message);
-            Ok::<(), ()>(())
-        };
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(ANSWER_TIMEOUT))
-            .set_response_timeout(Some(ANSWER_TIMEOUT))
-            .set_pipeline_buffer_size(MAX_QUEUED_REQUESTS);
-        let connection = match self {
-            Self::Fixed(client) => {
-                let config = config.set_push_sender(receive);
-                client.get_multiplexed_async_connection_with_config(&config).await
-            }
-            Self::Sentinel(client) => {
-                let config = config.set_push_sender(receive);
-                client.get_async_connection_with_config(&config).await
-            }
-            Self::Cluster(client) => {
-                let server = client.get_connection_info();
-                let cluster = ClusterClient::builder([server.clone()])
-                    .tcp_settings(server.tcp_settings().clone())
-                    .connection_timeout(ANSWER_TIMEOUT)
-                    .response_timeout(ANSWER_TIMEOUT)
-                    .push_sender(receive)
-                    .build()?;
-                return cluster
-                    .get_async_connection()
-                    .await
-                    .map(ServerConnection::Cluster);
-            }
-        };
-        connection.map(ServerConnection::Single)
-    }
 }
 
 impl ServerConnection {

@@ -1,5 +1,5 @@
 -- Reads or changes the lock KEYS[1]. ARGV[1] is the operation. It changes a lock only if the value begins with
--- ARGV[2]. A lock of fencegate has the value fencegate:<owner>:<attempt>:<ttl in ms>:<label>.
+-- ARGV[2]. A lock of fencegate has the value fencegate:<owner>:<attempt><database>:<ttl in ms>:<label>.
 local operation, beginning = ARGV[1], ARGV[2]
 local value = redis.pcall('get', KEYS[1])
 if type(value) == 'table' then

@@ -9,35 +9,39 @@
 //! then on.
 //!
 //! A server that belongs to a Redis Cluster redirects some requests. The client then connects to all servers of
-//! the cluster.
+//! the cluster: see `connector.rs`.
 //!
 //! The server speaks version 3 of the protocol: Redis 6 or newer, or Valkey.
 
 mod connection;
+mod connector;
+mod facts;
 mod release_subscription;
 mod url;
 
 use std::{
-    collections::HashMap,
     fmt,
     sync::{Arc, LazyLock, OnceLock},
     time::Duration,
 };
 
 use async_trait::async_trait;
-use futures::future::BoxFuture;
-use redis::{ErrorKind, RedisError, RedisResult, Script, ScriptInvocation, cmd};
-use time::OffsetDateTime;
-use uuid::Uuid;
+use futures::future::{BoxFuture, join_all};
+use redis::{ErrorKind, RedisError, RedisResult, Script, ScriptInvocation};
+use uuid::{Uuid, fmt::Simple};
 
-pub use self::{connection::RedisClient, url::RedisUrl};
+pub use self::url::{RedisTarget, RedisUrl};
 use self::{
-    connection::{OpenConnection, RedisConnection, RedisServer},
+    connection::{OpenConnection, RedisConnection},
     release_subscription::ReleaseSubscription,
 };
-use super::{Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term};
+use super::{
+    Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
+    certificates::Certificates, keep_lock_of_other_database,
+};
 use crate::{
-    background_release, clock::Moment, error::Error, name::FenceName, retry::pauses, token::LockOwner,
+    background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName, retry::pauses,
+    token::LockOwner,
 };
 
 /// How the values of all locks of fencegate begin.
@@ -50,16 +54,6 @@ const LATE_REQUEST_PAUSE: Duration = Duration::from_millis(250);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_RETRY_PAUSE: Duration = Duration::from_millis(500);
-
-/// Fields of `INFO` that `fencegate doctor` judges.
-const INFO_FIELDS: [&str; 6] = [
-    "cluster_enabled",
-    "role",
-    "aof_enabled",
-    "maxmemory",
-    "maxmemory_policy",
-    "connected_slaves",
-];
 
 static LOCK_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("lock.lua")));
 
@@ -89,6 +83,7 @@ pub(super) struct StoredLock {
     /// Identifies the holder: its owner, or the whole value of an external lock.
     pub(super) id: String,
     pub(super) holder: LockHolder,
+    database: DatabaseId,
 }
 
 impl RedisLocks {
@@ -96,7 +91,8 @@ impl RedisLocks {
     ///
     /// - `redis://user:password@host:6379/0?prefix=fencegate/locks`; the path is the number of the database,
     ///   and the prefix defaults to [`DEFAULT_PREFIX`](super::DEFAULT_PREFIX);
-    /// - `rediss://...`: the same over TLS;
+    /// - `redis://a:6379,b:6379`: some servers of a cluster;
+    /// - `rediss://...?ca=FILE&cert=FILE&key=FILE`: the same over TLS;
     /// - `redis+sentinel://user:password@host:26379,host:26379/master-name/0`: the master that sentinels
     ///   name; also `rediss+sentinel://...`. User and password are those of the master. The sentinels have
     ///   the parameters `sentinel_user` and `sentinel_password`.
@@ -104,21 +100,30 @@ impl RedisLocks {
     /// # Errors
     /// [`Error::LockServiceUrl`].
     pub fn connect(url: &str) -> Result<Self, Error> {
-        let RedisUrl { mut servers, prefix } = RedisUrl::parse("redis", url)?;
-        Ok(Self::new(servers.remove(0), &prefix, false))
+        Ok(Self::of_url("redis", url)?.remove(0))
     }
 
-    pub(super) fn new(server: RedisServer, prefix: &str, stores_first_use: bool) -> Self {
-        Self {
-            connection: Arc::new(RedisConnection::new(server)),
-            prefix: prefix.into(),
-            stores_first_use,
+    /// Returns the lock service of each server in a URL of `redis` or `redlock`.
+    pub(super) fn of_url(service: &'static str, url: &str) -> Result<Vec<Self>, Error> {
+        let url = RedisUrl::parse(service, url)?;
+        let url_error = |detail| Error::LockServiceUrl { service, detail };
+        let certificates = url.certificates.as_ref().map(Certificates::open);
+        let certificates = certificates.transpose().map_err(url_error)?.map(Arc::new);
+        if let Some(certificates) = &certificates {
+            connector::check_certificates(certificates)
+                .map_err(|error| url_error(format!("its certificates cannot be used: {error}")))?;
         }
+        let locks = url.servers.into_iter().map(|server| Self {
+            connection: Arc::new(RedisConnection::new(server, certificates.clone())),
+            prefix: url.prefix.as_str().into(),
+            stores_first_use: service == "redlock",
+        });
+        Ok(locks.collect())
     }
 
     /// Address of the server, without credentials.
     pub(super) fn address(&self) -> &str {
-        &self.connection.address
+        &self.connection.server.address
     }
 
     /// Tries once to acquire a lock. If the server restarts or another one takes over, tries again at once, and then until `give_up`.
@@ -150,7 +155,12 @@ impl RedisLocks {
     async fn send_request(&self, request: &LockRequest) -> RedisResult<LockAnswer> {
         let connection = self.connection.open().await?;
         // Identifies this attempt, so that its late release does not end a later attempt of the same owner.
-        let attempt = format!("{VALUE_PREFIX}{}:{}:", request.owner, Uuid::new_v4().simple());
+        let attempt = format!(
+            "{VALUE_PREFIX}{}:{}{}:",
+            request.owner,
+            Uuid::new_v4().simple(),
+            request.database
+        );
         let ttl_ms = request.ttl.as_nanos().div_ceil(1_000_000);
         let mut script = self.script("acquire", &request.fence, &owner_prefix(&request.owner));
         if self.stores_first_use {
@@ -206,12 +216,13 @@ impl RedisLocks {
         let Some(value) = value else { return Ok(None) };
         let value = String::from_utf8_lossy(&value);
         let fields: Vec<_> = value.splitn(5, ':').collect();
-        let (id, label, is_external) = match fields.as_slice() {
-            ["fencegate", owner, _attempt, _ttl, label] => (*owner, *label, false),
-            _ => (&*value, "", true),
+        let (id, attempt, label, is_external) = match fields.as_slice() {
+            ["fencegate", owner, attempt, _ttl, label] => (*owner, *attempt, *label, false),
+            _ => (&*value, "", "", true),
         };
         Ok(Some(StoredLock {
             id: id.into(),
+            database: DatabaseId::new(attempt.get(Simple::LENGTH..).unwrap_or_default()),
             holder: LockHolder {
                 number: None,
                 label: label.into(),
@@ -255,36 +266,14 @@ impl RedisLocks {
     }
 
     fn unavailable(&self, error: &RedisError) -> Error {
-        Error::LockServiceUnavailable {
-            service: format!("redis at {}", self.address()),
-            detail: error.to_string(),
-        }
+        unavailable(self.address(), error)
     }
+}
 
-    async fn facts(&self) -> RedisResult<Facts> {
-        let text: String = self.connection.query(&cmd("INFO")).await?;
-        let info: HashMap<&str, &str> = text.lines().filter_map(|line| line.split_once(':')).collect();
-        let sent = Moment::now();
-        let (seconds, micros): (i64, i64) = self.connection.query(&cmd("TIME")).await?;
-        let clock = OffsetDateTime::from_unix_timestamp(seconds).ok();
-        let settings = INFO_FIELDS
-            .iter()
-            .filter_map(|field| Some((*field, info.get(field)?.to_string())));
-        let mut facts = Facts {
-            version: info.get("redis_version").map(ToString::to_string),
-            clock: clock.map(|clock| (clock + time::Duration::microseconds(micros), sent.elapsed())),
-            settings: settings.collect(),
-            ..Facts::default()
-        };
-        // Managed servers may refuse it.
-        let settings: RedisResult<HashMap<String, String>> = self
-            .connection
-            .query(cmd("CONFIG").arg("GET").arg("appendfsync"))
-            .await;
-        if let Some(value) = settings.unwrap_or_default().remove("appendfsync") {
-            facts.settings.insert("appendfsync", value);
-        }
-        Ok(facts)
+fn unavailable(address: &str, error: &RedisError) -> Error {
+    Error::LockServiceUnavailable {
+        service: format!("redis at {address}"),
+        detail: error.to_string(),
     }
 }
 
@@ -352,14 +341,26 @@ impl LockService for RedisLocks {
 #[async_trait]
 impl LockServiceAdmin for RedisLocks {
     async fn servers(&self) -> Vec<Server> {
-        let facts = self.facts().await.map_err(|error| self.unavailable(&error));
-        vec![Server::new(self.address(), facts)]
+        let hosts = self.connection.server.each_host().into_iter();
+        join_all(hosts.map(async |host| {
+            let connection = RedisConnection::new(host, self.connection.certificates.clone());
+            let (address, facts) = (&connection.server.address, facts::read(&connection).await);
+            Server::new(address, facts.map_err(|error| unavailable(address, &error)))
+        }))
+        .await
     }
 
-    async fn force_release(&self, fence: &FenceName) -> Result<(), Error> {
-        match self.run("release", fence, VALUE_PREFIX).await? {
-            Some(false) => Err(Error::ExternalLock(fence.clone())),
-            _ => Ok(()),
+    async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error> {
+        match self.stored_lock(fence).await? {
+            None => Ok(()),
+            Some(lock) if lock.holder.is_external => Err(Error::ExternalLock(fence.clone())),
+            Some(lock) if lock.database.differs_from(database) => {
+                keep_lock_of_other_database(fence, &lock.holder.label)
+            }
+            Some(lock) => {
+                self.run("release", fence, &format!("{VALUE_PREFIX}{}:", lock.id))
+                    .await
+            }
         }
     }
 

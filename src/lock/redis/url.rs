@@ -5,19 +5,17 @@
 
 use std::collections::HashSet;
 
-use redis::{
-    Client, ConnectionInfo, IntoConnectionInfo, RedisConnectionInfo, TlsMode,
-    sentinel::{SentinelClient, SentinelNodeConnectionInfo, SentinelServerType},
-};
+use redis::{ConnectionInfo, IntoConnectionInfo, RedisConnectionInfo};
 use url::form_urlencoded;
 
-use super::connection::{RedisClient, RedisServer};
-use crate::{error::Error, lock::DEFAULT_PREFIX, server_url::ServerUrl};
+use crate::{
+    error::Error,
+    lock::{DEFAULT_PREFIX, certificates::CertificateFiles},
+    server_url::ServerUrl,
+};
 
 const SCHEME_HINT: &str = "write redis://, redis+sentinel:// or redlock://; for TLS, rediss://, \
                        rediss+sentinel:// or redlocks://";
-const SEVERAL_HOSTS_HINT: &str = "redis:// has one host: write redlock://host,host,host for independent servers, \
-                             or redis+sentinel://host,host/master-name for sentinels";
 const HOST_HINT: &str =
     "a host is missing or malformed: write host:6379, and percent-encode user and password";
 
@@ -27,10 +25,57 @@ pub struct RedisUrl {
     pub servers: Vec<RedisServer>,
     /// Prefix of the keys of all locks.
     pub prefix: String,
+    /// `None` without TLS. Without an authority, those that the system trusts count.
+    pub certificates: Option<CertificateFiles>,
+}
+
+/// A server that grants locks, or a cluster.
+#[derive(Clone)]
+pub struct RedisServer {
+    /// Its addresses, or those of its sentinels, without credentials.
+    pub address: String,
+    /// How it is found.
+    pub target: RedisTarget,
+}
+
+/// How a [`RedisServer`] is found.
+#[derive(Clone)]
+pub enum RedisTarget {
+    /// One server, or some servers of a cluster.
+    Hosts(Vec<ConnectionInfo>),
+    /// The master that sentinels name.
+    Sentinels {
+        /// The sentinels.
+        sentinels: Vec<ConnectionInfo>,
+        /// Their name for the master.
+        name: String,
+        /// Login, database and TCP settings of the master.
+        master: Box<ConnectionInfo>,
+    },
+}
+
+impl RedisServer {
+    fn of_hosts(hosts: Vec<ConnectionInfo>) -> Self {
+        Self {
+            address: addresses(&hosts),
+            target: RedisTarget::Hosts(hosts),
+        }
+    }
+
+    /// Returns each host that the URL names by itself. Sentinels stay together.
+    pub(super) fn each_host(&self) -> Vec<Self> {
+        match &self.target {
+            RedisTarget::Hosts(hosts) => hosts
+                .iter()
+                .map(|host| Self::of_hosts(vec![host.clone()]))
+                .collect(),
+            RedisTarget::Sentinels { .. } => vec![self.clone()],
+        }
+    }
 }
 
 impl RedisUrl {
-    /// Parses a URL of the lock service `redis` or `redlock`.
+    /// Parses a URL of the lock service `redis` or `redlock`. Opens no file.
     ///
     /// # Errors
     /// [`Error::LockServiceUrl`], which never shows the password.
@@ -64,6 +109,7 @@ fn parse(url: &ServerUrl) -> Result<RedisUrl, String> {
             ("prefix", _) => prefix = value.trim_matches('/').to_owned(),
             ("sentinel_user", "redis+sentinel") => sentinel_login = sentinel_login.set_username(value),
             ("sentinel_password", "redis+sentinel") => sentinel_login = sentinel_login.set_password(value),
+            (name, _) if CertificateFiles::PARAMETERS.contains(&name) => {}
             // A password with a question mark.
             _ if query.contains('@') => return Err(HOST_HINT.into()),
             _ => return Err(format!("unknown parameter {name:?}")),
@@ -71,6 +117,11 @@ fn parse(url: &ServerUrl) -> Result<RedisUrl, String> {
     }
     if prefix.is_empty() || prefix.contains("//") || prefix.chars().any(char::is_control) {
         return Err("the prefix has no control characters and no empty part".into());
+    }
+    let names_file = |(name, _): &(&str, &str)| CertificateFiles::PARAMETERS.contains(name);
+    let files = CertificateFiles::parse(url.parameters().filter(names_file))?;
+    if !is_tls && files != CertificateFiles::default() {
+        return Err("ca, cert and key need TLS: write rediss://, rediss+sentinel:// or redlocks://".into());
     }
 
     let mut path = url.path.split('/').filter(|part| !part.is_empty());
@@ -94,30 +145,37 @@ fn parse(url: &ServerUrl) -> Result<RedisUrl, String> {
                 let port = if has_port { "" } else { ":26379" };
                 Ok(server("", &format!("{host}{port}"))?.set_redis_settings(sentinel_login.clone()))
             };
-            let sentinels = hosts.iter().map(sentinel).collect::<Result<_, String>>()?;
-            // User and password in the URL are those of the master. The sentinels know its host.
-            vec![master_of(
-                sentinels,
-                master,
-                is_tls,
-                &server(login, "localhost")?,
-            )?]
+            let sentinels = hosts.iter().map(sentinel).collect::<Result<Vec<_>, String>>()?;
+            vec![RedisServer {
+                address: format!("{master} of {}", addresses(&sentinels)),
+                target: RedisTarget::Sentinels {
+                    sentinels,
+                    name: master.to_owned(),
+                    // User and password in the URL are those of the master. The sentinels know its host.
+                    master: Box::new(server(login, "localhost")?),
+                },
+            }]
         }
         _ => {
-            let servers = hosts.iter().map(|host| fixed(server(login, host)?));
-            servers.collect::<Result<Vec<_>, String>>()?
+            let hosts = hosts.iter().map(|host| server(login, host));
+            let server = RedisServer::of_hosts(hosts.collect::<Result<_, _>>()?);
+            match kind {
+                "redlock" => server.each_host(),
+                _ => vec![server],
+            }
         }
     };
     let addresses: HashSet<_> = servers.iter().map(|server| &server.address).collect();
-    if kind == "redis" && servers.len() > 1 {
-        return Err(SEVERAL_HOSTS_HINT.into());
-    }
     if kind == "redlock"
         && (addresses.len() < 3 || addresses.len() % 2 == 0 || addresses.len() < servers.len())
     {
         return Err("redlock needs an odd number of different servers: three or more".into());
     }
-    Ok(RedisUrl { servers, prefix })
+    Ok(RedisUrl {
+        servers,
+        prefix,
+        certificates: is_tls.then_some(files),
+    })
 }
 
 fn server(is_tls: bool, login: &str, host: &str, database: &str) -> Result<ConnectionInfo, String> {
@@ -134,33 +192,7 @@ fn server(is_tls: bool, login: &str, host: &str, database: &str) -> Result<Conne
     Ok(server.set_tcp_settings(tcp))
 }
 
-fn fixed(server: ConnectionInfo) -> Result<RedisServer, String> {
-    Ok(RedisServer {
-        address: server.addr().to_string(),
-        client: RedisClient::Fixed(Box::new(Client::open(server).map_err(|_| HOST_HINT)?)),
-    })
-}
-
-/// The master that sentinels name. It has the login, the database and the TCP settings of `like`.
-fn master_of(
-    sentinels: Vec<ConnectionInfo>,
-    name: &str,
-    is_tls: bool,
-    like: &ConnectionInfo,
-) -> Result<RedisServer, String> {
-    let addresses: Vec<_> = sentinels
-        .iter()
-        .map(|sentinel| sentinel.addr().to_string())
-        .collect();
-    let mut master = SentinelNodeConnectionInfo::default()
-        .set_redis_connection_info(like.redis_settings().clone())
-        .set_tcp_settings(like.tcp_settings().clone());
-    if is_tls {
-        master = master.set_tls_mode(TlsMode::Secure);
-    }
-    let client = SentinelClient::build(sentinels, name, Some(master), SentinelServerType::Master);
-    Ok(RedisServer {
-        address: format!("{name} of {}", addresses.join(",")),
-        client: RedisClient::Sentinel(Box::new(client.map_err(|_| HOST_HINT)?)),
-    })
+fn addresses(servers: &[ConnectionInfo]) -> String {
+    let addresses: Vec<_> = servers.iter().map(|server| server.addr().to_string()).collect();
+    addresses.join(",")
 }

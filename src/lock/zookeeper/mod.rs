@@ -42,10 +42,13 @@ use self::{
     session::{Contender, Session, Sessions, ZnodeData},
     tls::ZookeeperTls,
 };
-use super::{Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term};
+use super::{
+    Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
+    keep_lock_of_other_database,
+};
 use crate::{
-    background_release, clock::Moment, error::Error, name::FenceName, server_url::host_and_port,
-    token::LockOwner,
+    background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName,
+    server_url::host_and_port, token::LockOwner,
 };
 
 /// Number of times that a client queues up if it loses its place, even if the wait is over.
@@ -114,7 +117,9 @@ impl ZookeeperLocks {
         let (created, names) = join(session.create(&path_prefix, &data), session.queue(&queue)).await;
         if created == Err(ZkError::NoNode) {
             delete_on_drop.disarm();
-            session.create_queue(&queue).await?;
+            session
+                .create_queue(&self.sessions.address.prefix, &queue)
+                .await?;
             return Err(ZkError::NoNode);
         }
         let (mut number, mut names) = (created?, names?);
@@ -333,17 +338,18 @@ impl LockServiceAdmin for ZookeeperLocks {
         .await
     }
 
-    async fn force_release(&self, fence: &FenceName) -> Result<(), Error> {
-        match self.holder(fence).await? {
-            None => Ok(()),
-            Some((holder, _)) if holder.data.is_none() => Err(Error::ExternalLock(fence.clone())),
-            Some((holder, _)) => {
-                let session = self.sessions.get(STATUS_TTL).await?;
-                session
-                    .delete(&holder.path)
-                    .await
-                    .map(drop)
-                    .map_err(|error| self.sessions.error(error))
+    async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error> {
+        let Some((holder, _)) = self.holder(fence).await? else {
+            return Ok(());
+        };
+        match &holder.data {
+            None => Err(Error::ExternalLock(fence.clone())),
+            Some(data) if data.database.differs_from(database) => {
+                keep_lock_of_other_database(fence, &data.label)
+            }
+            Some(_) => {
+                let deleted = self.sessions.get(STATUS_TTL).await?.delete(&holder.path).await;
+                deleted.map(drop).map_err(|error| self.sessions.error(error))
             }
         }
     }

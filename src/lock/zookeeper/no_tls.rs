@@ -2,6 +2,7 @@
 
 use std::io;
 
+use futures::future::BoxFuture;
 use tokio::net::TcpStream;
 use zookeeper_client::{Client, Connector, Error as ZkError};
 
@@ -15,7 +16,11 @@ impl ZookeeperTls {
         Err("this build of fencegate has no TLS for ZooKeeper: build it with --features zookeeper-tls".into())
     }
 
-    pub(super) async fn connect_client(&self, _: Connector, _: &str) -> Result<Client, ZkError> {
+    pub(super) async fn connect_client(
+        &self,
+        _: Connector,
+        _: &str,
+    ) -> Result<(Client, BoxFuture<'static, ()>), ZkError> {
         match *self {}
     }
 

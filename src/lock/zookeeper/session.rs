@@ -9,19 +9,28 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join;
+use futures::{
+    FutureExt,
+    future::{join, pending},
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{runtime::Handle, sync::Semaphore, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
-use zookeeper_client::{Acls, Client, CreateMode, Error as ZkError, SessionState};
+use zookeeper_client::{Acl, Acls, Client, CreateMode, Error as ZkError, Permission, SessionState};
 
 use super::{
     tls::ZookeeperTls,
     url::{ZookeeperUrl, url_error},
 };
 use crate::{
-    background_release, clock::Moment, error::Error, lock::LockRequest, name::FenceName, token::LockOwner,
+    background_release,
+    clock::Moment,
+    database::DatabaseId,
+    error::Error,
+    lock::{LockRequest, first_success::first_success},
+    name::FenceName,
+    token::LockOwner,
 };
 
 /// How long a request may take, reconnecting included.
@@ -29,6 +38,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a server may be silent before the client tries another one.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Attempts to begin a session, and the time between them. During an election all servers refuse it. An attempt
+/// can also wait for a server that hangs, several times in a row.
+const SESSION_ATTEMPTS: usize = 5;
+const SESSION_ATTEMPT_DELAY: Duration = Duration::from_secs(1);
+
+/// Access to the znodes above the prefix of a login: other logins may create their prefixes there.
+static SHARED_PARENT_ACLS: [Acl; 2] = [
+    Acl::new_const(Permission::ALL, "auth", ""),
+    Acl::new_const(Permission::CREATE, "world", "anyone"),
+];
 
 /// How long a new lock waits for a session to reconnect before it gets another session.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -86,7 +106,8 @@ impl Sessions {
                 return Ok(session.clone());
             }
             let servers = self.address.connect_string();
-            let session = self.connect(&servers, session_timeout).await?;
+            let attempts = (0..SESSION_ATTEMPTS).map(|_| self.connect(&servers, session_timeout));
+            let session = first_success(attempts.collect(), SESSION_ATTEMPT_DELAY).await?;
             if session.timeout() < ttl.min(longest) {
                 let _ = self.longest.set(session.timeout());
             }
@@ -128,9 +149,11 @@ impl Sessions {
 pub(super) struct Session {
     client: Client,
     acls: Acls<'static>,
+    /// For the znodes above the prefix.
+    parent_acls: Acls<'static>,
     /// Bytes of paths that may still be watched.
     free_watch_bytes: Arc<Semaphore>,
-    /// The runtime that serves the connection, and a task that ends with it.
+    /// The runtime that serves the connection, and a task that ends with it. The task renews the certificates.
     pub(super) runtime: Handle,
     runtime_probe: Arc<AbortOnDropHandle<()>>,
 }
@@ -161,6 +184,8 @@ pub(super) struct ZnodeData {
     pub(super) owner: String,
     pub(super) label: String,
     pub(super) ttl_ms: u64,
+    #[serde(default)]
+    pub(super) database: DatabaseId,
     /// URL of the gateway that can renew the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) gateway: Option<String>,
@@ -172,6 +197,7 @@ impl ZnodeData {
             owner: request.owner.to_string(),
             label: request.label.clone(),
             ttl_ms: request.ttl.as_millis() as u64,
+            database: request.database.clone(),
             gateway: gateway.cloned(),
         }
     }
@@ -191,19 +217,21 @@ impl Session {
         if let Some(login) = &address.login {
             connector = connector.with_auth("digest", login);
         }
+        let (client, background) = match tls {
+            None => (connector.connect(servers).await?, pending().boxed()),
+            Some(tls) => tls.connect_client(connector, servers).await?,
+        };
+        let (acls, parent_acls) = match address.login {
+            Some(_) => (Acls::creator_all(), Acls::new(&SHARED_PARENT_ACLS)),
+            None => (Acls::anyone_all(), Acls::anyone_all()),
+        };
         let runtime = Handle::current();
         Ok(Self {
-            client: match tls {
-                None => connector.connect(servers).await?,
-                Some(tls) => tls.connect_client(connector, servers).await?,
-            },
-            acls: if address.login.is_some() {
-                Acls::creator_all()
-            } else {
-                Acls::anyone_all()
-            },
+            client,
+            acls,
+            parent_acls,
             free_watch_bytes: Arc::new(Semaphore::new(MAX_WATCHED_BYTES)),
-            runtime_probe: Arc::new(AbortOnDropHandle::new(runtime.spawn(std::future::pending()))),
+            runtime_probe: Arc::new(AbortOnDropHandle::new(runtime.spawn(background))),
             runtime,
         })
     }
@@ -262,10 +290,24 @@ impl Session {
         }
     }
 
-    /// Creates the znode of a queue. The server deletes it when the queue has been empty for a while.
-    pub(super) async fn create_queue(&self, path: &str) -> Result<(), ZkError> {
-        let options = CreateMode::Container.with_acls(self.acls);
-        self.request(|| self.client.mkdir(path, &options)).await
+    /// Creates the znode of a queue, and those above it. The server deletes each when it has been empty for a
+    /// while.
+    pub(super) async fn create_queue(&self, prefix: &str, queue: &str) -> Result<(), ZkError> {
+        // From the bottom up: the server refuses to create even an existing znode where the login has no rights.
+        let mut missing = vec![queue];
+        while let Some(&path) = missing.last() {
+            let acls = match path.len() < prefix.len() {
+                true => self.parent_acls,
+                false => self.acls,
+            };
+            let options = CreateMode::Container.with_acls(acls);
+            match self.request(|| self.client.create(path, &[], &options)).await {
+                Ok(_) | Err(ZkError::NodeExists) => drop(missing.pop()),
+                Err(ZkError::NoNode) => missing.push(path.rsplit_once('/').unwrap_or_default().0),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Reads after a sync with the leader. A server that was cut off from the leader still has the znodes of ended sessions.

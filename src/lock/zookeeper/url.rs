@@ -22,7 +22,7 @@ pub struct ZookeeperUrl {
     /// `host` or `host:port`, as the URL names them.
     pub servers: Vec<String>,
     /// An absolute path.
-    prefix: String,
+    pub(super) prefix: String,
     /// `user:password` for the authentication scheme `digest`.
     pub login: Option<Vec<u8>>,
     /// The certificates of `zookeepers://`.
@@ -37,14 +37,14 @@ impl ZookeeperUrl {
         let is_encrypted = url.scheme == "zookeepers";
         let login = url.user_and_password().map_err(url_error)?;
         let login = login.map(|login| [&login.user, b":".as_slice(), &login.password].concat());
-        let certificates = is_encrypted.then(|| CertificateFiles::parse(&url));
+        let certificates = is_encrypted.then(|| CertificateFiles::parse(url.parameters()));
         let certificates = certificates.transpose().map_err(url_error)?;
         // Without TLS, a question mark belongs to the path.
         let prefix = match url.query.filter(|_| !is_encrypted) {
             Some(_)
                 if url
                     .parameters()
-                    .any(|(name, _)| ["ca", "cert", "key"].contains(&name)) =>
+                    .any(|(name, _)| CertificateFiles::PARAMETERS.contains(&name)) =>
             {
                 return Err(url_error(
                     "ca, cert and key need zookeepers:// in place of zookeeper://",

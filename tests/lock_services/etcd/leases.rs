@@ -120,7 +120,7 @@ async fn force_release_frees_the_lock_for_the_next_waiter() {
     until_keys(&mut client, 2).await;
     connect(server.endpoint())
         .await
-        .force_release(&fence())
+        .force_release(&fence(), &Default::default())
         .await
         .unwrap();
     waiter.await.unwrap().unwrap();

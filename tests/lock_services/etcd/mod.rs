@@ -3,6 +3,7 @@
 
 mod batches;
 mod hanging_member;
+mod learner;
 mod leases;
 mod overload;
 mod queue;

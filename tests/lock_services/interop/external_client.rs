@@ -127,7 +127,7 @@ pub async fn external_lock_excludes_leases(shared_lock: SharedLock) {
         other => panic!("{other:?}"),
     }
     assert!(matches!(
-        locks.force_release(&name("a")).await,
+        locks.force_release(&name("a"), &Default::default()).await,
         Err(Error::ExternalLock(_))
     ));
 

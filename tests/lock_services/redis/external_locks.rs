@@ -63,11 +63,17 @@ async fn external_locks_and_ours_exclude_each_other() {
 async fn external_lock_is_not_released_by_force() {
     let server = Redis::start().await;
     let (locks, mut connection) = (locks(&server.url()), connect(&server).await);
-    locks.force_release(&name("a")).await.unwrap();
+    locks
+        .force_release(&name("a"), &Default::default())
+        .await
+        .unwrap();
     locks.acquire(&request("a")).await.unwrap();
-    locks.force_release(&name("a")).await.unwrap();
+    locks
+        .force_release(&name("a"), &Default::default())
+        .await
+        .unwrap();
     assert!(set(&mut connection).await);
-    let refused = locks.force_release(&name("a")).await;
+    let refused = locks.force_release(&name("a"), &Default::default()).await;
     assert!(matches!(refused, Err(Error::ExternalLock(_))), "{refused:?}");
     assert!(connection.exists::<_, bool>(LOCK_KEY).await.unwrap());
 }

@@ -1,12 +1,25 @@
 //! Failover to the replica that Sentinel names.
 
-use std::{collections::HashMap, process::Command};
+use std::{collections::HashMap, path::Path, process::Command};
 
 use fencegate::{Error, internal::lock::LockService};
 use redis::{AsyncCommands, Client};
 
 use super::{CONDITION_TIMEOUT, LOCK_KEY, connect, locks, request, script_calls};
-use crate::support::{Process, Redis, eventually, folder, installed_programs, ports::Port};
+use crate::support::{
+    Process, Proxy, Redis,
+    certificates::{url_parameters, write_certificates},
+    eventually, folder, installed_programs,
+    ports::Port,
+};
+
+fn spawn_sentinel(folder: &Path, lines: &str) -> Process {
+    let configuration = folder.join("sentinel.conf");
+    std::fs::write(&configuration, lines).unwrap();
+    let mut command = Command::new(installed_programs::find("redis-server", "redis-server", &[]));
+    command.arg(&configuration).arg("--sentinel").current_dir(folder);
+    Process::spawn("sentinel", command, &folder.join("log"))
+}
 
 #[tokio::test]
 async fn replicated_lock_outlives_a_failover() {
@@ -16,20 +29,13 @@ async fn replicated_lock_outlives_a_failover() {
         .start()
         .await;
     let (folder, port) = (folder("sentinel"), Port::reserve());
-    let configuration = folder.path().join("sentinel.conf");
     let lines = format!(
         "port {}\nbind 127.0.0.1\nsentinel monitor main 127.0.0.1 {} 1\nsentinel down-after-milliseconds main 300\n\
          sentinel failover-timeout main 2000\n",
         port.number(),
         master.port()
     );
-    std::fs::write(&configuration, lines).unwrap();
-    let mut command = Command::new(installed_programs::find("redis-server", "redis-server", &[]));
-    command
-        .arg(&configuration)
-        .arg("--sentinel")
-        .current_dir(folder.path());
-    let mut sentinel = Process::spawn("sentinel", command, &folder.path().join("log"));
+    let mut sentinel = spawn_sentinel(folder.path(), &lines);
     let number = port.number();
     let knows_replica = move || async move {
         let replicas = async {
@@ -59,7 +65,11 @@ async fn replicated_lock_outlives_a_failover() {
         .map_err(|error| error.text)
         .unwrap();
 
-    let locks = locks(&format!("redis+sentinel://127.0.0.1:{number}/main"));
+    // The first sentinels of the URL hang.
+    let proxy = Proxy::start(format!("127.0.0.1:{number}")).await;
+    proxy.pause();
+    let hanging = format!("{},", proxy.addr()).repeat(3);
+    let locks = locks(&format!("redis+sentinel://{hanging}127.0.0.1:{number}/main"));
     let request = request("a");
     locks.acquire(&request).await.unwrap();
     let mut connection = connect(&replica).await;
@@ -79,6 +89,36 @@ async fn replicated_lock_outlives_a_failover() {
     // The promotion closed the connection.
     let mut connection = connect(&replica).await;
     assert!(!connection.exists::<_, bool>(LOCK_KEY).await.unwrap());
+}
+
+#[tokio::test]
+async fn sentinel_and_master_get_their_logins_and_the_certificates() {
+    let (folder, port) = (folder("sentinel"), Port::reserve());
+    write_certificates(folder.path());
+    let master = Redis::builder().tls(folder.path());
+    let master = master.set("user", "app on >of-master ~* &* +@all").start().await;
+    let lines = format!(
+        "port 0\nbind 127.0.0.1\ntls-port {}\ntls-replication yes\ntls-ca-cert-file ca.pem\n\
+         tls-cert-file server.pem\ntls-key-file server.key\nrequirepass of-sentinel\nsentinel monitor main {} 1\n",
+        port.number(),
+        master.secure_endpoint().replace(':', " "),
+    );
+    let _sentinel = spawn_sentinel(folder.path(), &lines);
+    let locks = locks(&format!(
+        "rediss+sentinel://app:of-master@127.0.0.1:{}/main/2?sentinel_password=of-sentinel&{}",
+        port.number(),
+        url_parameters(folder.path())
+    ));
+    let request = request("a");
+    eventually(CONDITION_TIMEOUT, async || locks.acquire(&request).await.is_ok()).await;
+    let mut list = redis::cmd("CLIENT");
+    let clients: String = list
+        .arg("LIST")
+        .query_async(&mut connect(&master).await)
+        .await
+        .unwrap();
+    let is_holder = |client: &str| client.contains(" db=2 ") && client.contains(" user=app ");
+    assert!(clients.lines().any(is_holder), "{clients}");
 }
 
 #[tokio::test]

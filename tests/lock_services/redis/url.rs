@@ -1,6 +1,6 @@
 //! URLs of Redis servers, and of the lock service Redlock.
 
-use fencegate::internal::lock::redis::{RedisClient, RedisUrl};
+use fencegate::internal::lock::redis::{RedisTarget, RedisUrl};
 use redis::ConnectionInfo;
 
 fn parse(url: &str) -> RedisUrl {
@@ -18,9 +18,9 @@ fn addresses(url: &RedisUrl) -> Vec<&str> {
 
 /// The client library's own view of the first server.
 fn client(url: &RedisUrl) -> ConnectionInfo {
-    match &url.servers[0].client {
-        RedisClient::Fixed(client) => client.get_connection_info().clone(),
-        _ => panic!("not a fixed address"),
+    match &url.servers[0].target {
+        RedisTarget::Hosts(hosts) => hosts[0].clone(),
+        RedisTarget::Sentinels { .. } => panic!("not a fixed address"),
     }
 }
 
@@ -74,7 +74,8 @@ fn errors_name_the_cause_and_hide_the_password() {
         ("redis", "redis://:hunter2@a:99999", "a host is missing"),
         ("redis", "redis://:hunter2@a/locks", "the path is the number"),
         ("redis", "redis://:hunter2@a/0/locks", "the path is the number"),
-        ("redis", "redis://:hunter2@a,b", "one host"),
+        ("redis", "redis://:hunter2@a?ca=f", "need TLS"),
+        ("redis", "rediss://:hunter2@a?cert=f", "belong together"),
         ("redis", "redis://:hunter2@a#insecure", "percent-encode"),
         ("redis", "redis://:hu?nter2@a", "percent-encode"),
         ("redis", "redis://me:12?nter2@a", "percent-encode"),

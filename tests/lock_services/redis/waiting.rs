@@ -113,5 +113,10 @@ fn runtime_that_ends_takes_no_connection_with_it() {
     wait_in_own_runtime(&locks, async || {
         tokio::time::sleep(Duration::from_millis(50)).await
     });
-    runtime.block_on(async { locks.force_release(&"a".parse().unwrap()).await.unwrap() });
+    runtime.block_on(async {
+        locks
+            .force_release(&"a".parse().unwrap(), &Default::default())
+            .await
+            .unwrap()
+    });
 }

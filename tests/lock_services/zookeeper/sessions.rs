@@ -256,6 +256,23 @@ async fn server_that_is_down_is_named_and_may_start_later() {
     acquire(&locks, once(LONG_TTL)).await.unwrap();
 }
 
+/// During an election, no server accepts a session.
+#[tokio::test]
+async fn new_session_waits_until_a_server_accepts_it() {
+    let ensemble = Ensemble::start().await;
+    let mut proxy = Proxy::start(ensemble.server.endpoint()).await;
+    let locks = ensemble.process_at(proxy.addr()).await;
+    // The first session of a server is slow.
+    ensemble.session().await;
+    proxy.refuse(true).await;
+    let election = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        proxy.refuse(false).await;
+    };
+    let (acquired, ()) = tokio::join!(acquire(&locks, once(LONG_TTL)), election);
+    acquired.unwrap();
+}
+
 #[tokio::test]
 async fn silent_server_gives_an_error_in_time() {
     let ensemble = Ensemble::start().await;

@@ -99,3 +99,23 @@ async fn locks_of_a_login_are_closed_to_other_clients() {
     release(&other, &grant).await;
     acquire(&other, once(LONG_TTL)).await.unwrap();
 }
+
+#[tokio::test]
+async fn logins_share_the_znodes_above_their_prefixes_and_nothing_else() {
+    let ensemble = Ensemble::start().await;
+    let at =
+        |login: &str, prefix: &str| format!("{login}:p@{}/apps/locks/{prefix}", ensemble.server.endpoint());
+    let mut holders = Vec::new();
+    for team in ["shop", "billing"] {
+        let locks = ensemble.process_at(at(team, team)).await;
+        acquire(&locks, once(LONG_TTL)).await.unwrap();
+        holders.push(locks);
+    }
+    let neighbour = ensemble.process_at(at("billing", "shop")).await;
+    let refused = neighbour
+        .acquire_grant(&"other".parse().unwrap(), once(LONG_TTL))
+        .await;
+    assert!(refused.unwrap_err().to_string().contains("login"));
+    let deleted = ensemble.session().await.delete("/apps/locks/shop", None).await;
+    assert_eq!(deleted, Err(zookeeper_client::Error::NoAuth));
+}

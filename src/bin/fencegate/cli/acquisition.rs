@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    sync::atomic::{AtomicBool, Ordering},
     time::{Duration, Instant},
 };
 
@@ -84,18 +85,24 @@ impl Acquisition<'_> {
                 return Ok(Acquired::Outer(fence));
             }
         }
-        let attempt = || {
+        let is_outage = AtomicBool::new(false);
+        let attempt = || async {
             let wait = match self.once {
                 Some(_) => Duration::ZERO,
                 None => self.remaining(),
             };
-            self.attempt(self.once, wait)
+            let acquired = self.attempt(self.once, wait).await;
+            is_outage.store(
+                acquired.as_ref().is_err_and(|error| !is_conflict(error)),
+                Ordering::Relaxed,
+            );
+            acquired
         };
         tokio::select! {
             acquired = self.until_answered(attempt) => {
                 Ok(Acquired::Own(Lease::start(self.backend.clone(), acquired?)))
             }
-            never = self.show_holder() => match never {},
+            never = self.show_holder(&is_outage) => match never {},
         }
     }
 
@@ -163,13 +170,13 @@ impl Acquisition<'_> {
     }
 
     /// Says once what this process waits for, if the wait takes long, and what it holds meanwhile. Never returns.
-    async fn show_holder(&self) -> Infallible {
+    async fn show_holder(&self, is_outage: &AtomicBool) -> Infallible {
         let cause = match self.limit {
             Some(limit) => {
                 tokio::time::sleep(SILENT_WAIT).await;
                 format!("which has no free slot (--limit {limit})")
             }
-            None => self.find_holder().await,
+            None => self.find_holder(is_outage).await,
         };
         let held = match self.outer.fences().as_str() {
             "" => String::new(),
@@ -182,8 +189,9 @@ impl Acquisition<'_> {
         std::future::pending().await
     }
 
-    /// Describes what keeps this process from the fence, after a silent wait.
-    async fn find_holder(&self) -> String {
+    /// Describes what keeps this process from the fence, after a silent wait. `is_outage`: the last attempt got no
+    /// answer from a server.
+    async fn find_holder(&self, is_outage: &AtomicBool) -> String {
         let (fence, begun, mut was_free) = (self.fence, Instant::now(), false);
         loop {
             tokio::time::sleep(SILENT_WAIT).await;
@@ -209,6 +217,11 @@ impl Acquisition<'_> {
                     format!("which is held by {holder}{}", expires_in.unwrap_or_default())
                 }
                 (None, Some(ms)) => format!("which is reserved for another {}", format_milliseconds(ms)),
+                // The acquisition reports that, and may pause for a while after the service is back.
+                (None, None) if !status.lock_service_answers || is_outage.load(Ordering::Relaxed) => {
+                    was_free = false;
+                    continue;
+                }
                 (None, None) if was_free => {
                     "which is free, but a transaction of its last holder is still open".into()
                 }

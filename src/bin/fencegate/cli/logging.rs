@@ -10,7 +10,9 @@ use super::{opentelemetry, output::note};
 pub const SERVICE_FILTER: &str = "info,sqlx=warn,sqlx_core::pool=off";
 
 /// Default filter of other verbs. rustls_platform_verifier logs what the error message says, too.
-pub const COMMAND_FILTER: &str = "warn,sqlx=error,sqlx_core::pool=off,rustls_platform_verifier=off";
+/// ZooKeeper's client logs each attempt to connect, dozens during an election.
+pub const COMMAND_FILTER: &str =
+    "warn,sqlx=error,sqlx_core::pool=off,rustls_platform_verifier=off,zookeeper_client=error";
 
 /// Default filter of verbs that pass on the warnings of SQL functions.
 #[cfg(feature = "postgres")]

@@ -220,7 +220,16 @@ impl ReleaseCommand {
                 let message = format!("there is no fence {fence}");
                 return Err(Failure::error(ExitStatus::NotFound, message));
             }
-            if let Some(holder) = holder {
+            // The lock of another database's client stays.
+            let next = backend
+                .fence(fence)
+                .await
+                .ok()
+                .flatten()
+                .and_then(|found| found.holder);
+            if let Some(holder) =
+                holder.filter(|holder| next.as_ref().map(describe_holder).as_ref() != Some(holder))
+            {
                 note(&format!(
                     "{holder} can write no more. `fencegate run` ends its command within seconds; other programs \
                         go on until they renew the lease or write"

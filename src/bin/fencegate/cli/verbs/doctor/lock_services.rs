@@ -85,9 +85,8 @@ fn check_etcd(report: &mut Report, facts: &Facts) {
     }
     if facts.setting("learner") == Some("true") {
         report
-            .add(Warning, "it is a learner")
-            .why("a learner refuses writes")
-            .remedy("leave it out of --locks until it is promoted");
+            .add(Note, "it is a learner")
+            .why("it grants no lease until it is promoted, so requests go to the other members");
     }
     match facts.setting("members") {
         None => {}
@@ -140,11 +139,13 @@ fn check_zookeeper(report: &mut Report, facts: &Facts) {
 }
 
 fn check_redis(report: &mut Report, service: &str, facts: &Facts) {
-    report.ok(format!(
-        "Redis {}",
-        facts.version.as_deref().unwrap_or("of an unknown version")
-    ));
-    let is_in_cluster = facts.setting("cluster_enabled") == Some("1");
+    let name = match facts.setting("server") {
+        Some("valkey") => "Valkey",
+        _ => "Redis",
+    };
+    let version = facts.version.as_deref().unwrap_or("of an unknown version");
+    report.ok(format!("{name} {version}"));
+    let is_in_cluster = facts.setting("mode") == Some("cluster");
     if is_in_cluster && service == "redlock" {
         report
             .add(Unsafe, "it belongs to a Redis Cluster")
@@ -152,7 +153,7 @@ fn check_redis(report: &mut Report, service: &str, facts: &Facts) {
             .remedy("name one server of the cluster with redis://");
     } else if is_in_cluster {
         report.ok("a server of a Redis Cluster, which leads to the others");
-    } else if facts.setting("role") == Some("slave") {
+    } else if facts.setting("role") == Some("replica") {
         report
             .add(Unsafe, "it is a replica")
             .why("it refuses writes, so it grants no lease")
@@ -174,6 +175,10 @@ fn check_redis(report: &mut Report, service: &str, facts: &Facts) {
     let lost_locks = "locks that are lost in a crash are granted again, while their holders still work";
     let remedy = "set appendonly yes and appendfsync always in redis.conf";
     match (facts.setting("aof_enabled"), facts.setting("appendfsync")) {
+        (None, None) => report
+            .add(Note, "its settings cannot be read: the user may not run INFO")
+            .why(lost_locks)
+            .remedy("make sure of appendonly yes, appendfsync always and maxmemory-policy noeviction"),
         (Some("0"), _) => report
             .add(Warning, "appendonly is off")
             .why(lost_locks)

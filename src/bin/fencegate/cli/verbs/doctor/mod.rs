@@ -1,5 +1,7 @@
 //! `fencegate doctor`. It changes nothing on the servers.
 
+#[cfg(feature = "postgres")]
+mod citus;
 mod gateway;
 mod lock_services;
 #[cfg(feature = "postgres")]

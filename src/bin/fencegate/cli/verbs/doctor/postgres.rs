@@ -9,9 +9,13 @@ use fencegate::{
         schema::{check_migrated, replaced_functions},
     },
 };
-use sqlx::{Connection, PgConnection, Row, postgres::PgConnectOptions};
+use sqlx::{
+    Connection, PgConnection, Row,
+    postgres::{PgConnectOptions, PgSslMode},
+};
 
 use super::{
+    citus,
     report::{
         Report,
         Severity::{Down, Note, Unsafe, Warning},
@@ -92,7 +96,12 @@ pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
             .remedy(remedy);
         return Ok(());
     }
+    // With or without TLS, as the server has accepted it.
+    let options = pool.connect_options();
+    check_one_primary(report, &pool).await;
+    check_encryption(report, &options).await;
     check_settings(report, &pool).await?;
+    citus::check(report, &pool).await?;
     if pool.forgets_statements() {
         report
             .add(
@@ -115,6 +124,36 @@ pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
             .remedy("fencegate migrate, as the owner of this database"),
     }
     Ok(())
+}
+
+/// Checks that the servers of the URL are a primary and its standbys.
+async fn check_one_primary(report: &mut Report, pool: &PrimaryPool) {
+    let servers = pool.writable_servers().await;
+    if servers.len() > 1 {
+        report
+            .add(
+                Unsafe,
+                format!("several servers accept writes: {}", servers.join(", ")),
+            )
+            .why("each of them grants the same fence, and a client uses the one that answers first")
+            .remedy("name only one primary and its standbys in --store; of Citus, name the coordinator");
+    }
+}
+
+/// Reports a server that offers TLS which this program cannot use.
+async fn check_encryption(report: &mut Report, options: &PgConnectOptions) {
+    if matches!(options.get_ssl_mode(), PgSslMode::Allow)
+        && let Err(error @ sqlx::Error::Io(_)) =
+            PgConnection::connect_with(&options.clone().ssl_mode(PgSslMode::Prefer)).await
+    {
+        report
+            .add(Warning, "connections are not encrypted, because TLS fails")
+            .why("readers of the network can write with the tokens that they see")
+            .remedy(match error.into() {
+                DatabaseError::Unavailable(cause_and_remedy) => cause_and_remedy,
+                other => other.to_string(),
+            });
+    }
 }
 
 /// Checks whether a program under `fencegate run` reaches Postgres with its token. PgBouncer refuses PGOPTIONS, or drops them.

@@ -1,0 +1,83 @@
+//! Connecting with or without TLS as libpq does, and the remedies where only libpq can connect.
+//!
+//! With `sslmode=prefer`, the default, libpq tries again without TLS if the encrypted connection fails. With
+//! `allow` it does so in the other order. sqlx makes only the first attempt, and its TLS library accepts fewer
+//! certificates than OpenSSL.
+
+use std::io::ErrorKind;
+
+use sqlx::{
+    Connection, PgConnection,
+    postgres::{PgConnectOptions, PgSslMode},
+};
+
+/// SQLSTATE of a connection that `pg_hba.conf` does not allow.
+const NOT_AUTHORIZED: &str = "28000";
+
+/// A part of an error's message, and what to do about it. The TLS library's error types are not ours to name:
+/// the application chooses that library.
+const REMEDIES: &[(&str, &str)] = &[
+    (
+        "UnsupportedCertVersion",
+        "a certificate has X.509 version 1: replace it by one of version 3, which `openssl req -x509` makes",
+    ),
+    (
+        "CaUsedAsEndEntity",
+        "the server's certificate is that of an authority: give the server one with basicConstraints=CA:FALSE",
+    ),
+    (
+        "not valid for name",
+        "use a host name from the certificate's subjectAltName: its common name does not count",
+    ),
+    ("UnknownIssuer", "name the authority with sslrootcert=FILE"),
+    (
+        "HandshakeFailure",
+        "the server needs TLS 1.2 or newer, and a key of the kind RSA, P-256, P-384 or Ed25519",
+    ),
+    (
+        "requires a valid client certificate",
+        "name it with sslcert=FILE&sslkey=FILE",
+    ),
+];
+
+/// Connects, if necessary in the other way that the `sslmode` permits. Returns the options that worked, too.
+pub(super) async fn connect(
+    options: &PgConnectOptions,
+) -> Result<(PgConnection, PgConnectOptions), sqlx::Error> {
+    let error = match PgConnection::connect_with(options).await {
+        Ok(connection) => return Ok((connection, options.clone())),
+        Err(error) => error,
+    };
+    // To sqlx, `allow` means without TLS. Unlike `disable`, it permits the way back.
+    let other = match options.get_ssl_mode() {
+        PgSslMode::Prefer if depends_on_encryption(&error) => options.clone().ssl_mode(PgSslMode::Allow),
+        PgSslMode::Allow if depends_on_encryption(&error) => options.clone().ssl_mode(PgSslMode::Prefer),
+        _ => return Err(error),
+    };
+    match PgConnection::connect_with(&other).await {
+        Ok(connection) => Ok((connection, other)),
+        // Then the first error tells more: that of TLS, if the server demands it.
+        Err(second) if is_not_authorized(&second) => Err(error),
+        Err(second) => Err(second),
+    }
+}
+
+/// Returns whether a connection that failed with this error may succeed with TLS, or without it.
+pub(super) fn depends_on_encryption(error: &sqlx::Error) -> bool {
+    match error {
+        sqlx::Error::Io(error) => error.kind() == ErrorKind::InvalidData,
+        error => is_not_authorized(error),
+    }
+}
+
+fn is_not_authorized(error: &sqlx::Error) -> bool {
+    matches!(error, sqlx::Error::Database(error) if error.code().as_deref() == Some(NOT_AUTHORIZED))
+}
+
+/// Appends the remedy to the message of a failed connection, if there is one.
+pub(super) fn with_remedy(message: String) -> String {
+    match REMEDIES.iter().find(|(mark, _)| message.contains(mark)) {
+        Some((_, remedy)) => format!("{message}: {remedy}"),
+        None => message,
+    }
+}

@@ -1,0 +1,44 @@
+//! The identity of a database. Several databases may share a lock service, and have fences with the same name.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Hexadecimal digits that identify a Postgres database, on its primary and its standbys. The default is an
+/// unknown database: an SQLite file, or that of a lock from an earlier release.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct DatabaseId(String);
+
+impl DatabaseId {
+    /// Takes the digits that `Display` has printed.
+    pub fn new(digits: &str) -> Self {
+        Self(digits.to_owned())
+    }
+
+    /// Returns whether both databases are known, and are not the same.
+    pub fn differs_from(&self, other: &Self) -> bool {
+        !self.0.is_empty() && !other.0.is_empty() && self.0 != other.0
+    }
+
+    /// Queries the server. The database is unknown if a provider hides the system identifier.
+    #[cfg(feature = "postgres-base")]
+    pub(crate) async fn read(pool: &super::postgres::PrimaryPool) -> Result<Self, super::DatabaseError> {
+        use sqlx::Row;
+
+        use super::DatabaseError::{NotMigrated, NotPermitted, Refused};
+
+        let query = "select to_hex(s.system_identifier) || to_hex(d.oid::bigint)
+                       from pg_control_system() s, pg_database d where d.datname = current_database()";
+        match super::postgres::one(pool, || sqlx::query(query)).await {
+            Ok(row) => Ok(Self(row.try_get(0)?)),
+            Err(NotMigrated(_) | NotPermitted(_) | Refused(_)) => Ok(Self::default()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl fmt::Display for DatabaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}

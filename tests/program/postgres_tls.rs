@@ -1,0 +1,133 @@
+//! The program connects to a Postgres that psql connects to, or names the remedy.
+
+use std::{
+    fs::Permissions,
+    os::unix::fs::{PermissionsExt, chown},
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+use tempfile::TempDir;
+
+use crate::{
+    support::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT, postgres},
+    terminal::Terminal,
+};
+
+/// The field of a certificate that says X.509 version 3, in DER.
+const VERSION_3: [u8; 5] = [0xa0, 3, 2, 1, 2];
+
+/// Starts a server with a self-signed certificate, `server.crt` in the folder. `edit` may change its DER.
+async fn start(parameters: CertificateParams, edit: fn(&mut [u8])) -> (Postgres, TempDir) {
+    let (folder, key) = (postgres::folder(), KeyPair::generate().unwrap());
+    let mut der = parameters.self_signed(&key).unwrap().der().to_vec();
+    edit(&mut der);
+    let lines: Vec<_> = der.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
+    let pem = format!(
+        "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+        lines.join("\n")
+    );
+    let (certificate_file, key_file) = (folder.path().join("server.crt"), folder.path().join("server.key"));
+    std::fs::write(&certificate_file, pem).unwrap();
+    std::fs::write(&key_file, key.serialize_pem()).unwrap();
+    std::fs::set_permissions(&key_file, Permissions::from_mode(0o600)).unwrap();
+    chown(&key_file, postgres::other_user().map(|(user, _)| user), None).unwrap();
+    let server = Postgres::builder()
+        .durable()
+        .set("ssl_cert_file", certificate_file.display())
+        .set("ssl_key_file", key_file.display());
+    // Only now, because the test's own sessions cannot use every certificate.
+    let server = server.start().await;
+    let mut session = Session::open(&server.url()).await;
+    session.must("alter system set ssl = on").await;
+    session.must("select pg_reload_conf()").await;
+    let url = format!("{}?sslmode=require", server.url());
+    eventually(CONDITION_TIMEOUT, async || psql_connects(&url)).await;
+    (server, folder)
+}
+
+fn psql_connects(url: &str) -> bool {
+    let mut psql = postgres::command("psql");
+    // It looks for a client certificate there, and may run as another user.
+    let output = psql.env("HOME", "/").args([url, "-c", "select"]).output();
+    output.unwrap().status.success()
+}
+
+async fn allow_only(server: &mut Postgres, connection_type: &str) {
+    let rule = format!("{connection_type} all all 127.0.0.1/32 trust\n");
+    std::fs::write(server.data().join("pg_hba.conf"), rule).unwrap();
+    server.process().signal(rustix::process::Signal::HUP);
+    let refused = if connection_type == "hostssl" {
+        "disable"
+    } else {
+        "require"
+    };
+    let url = format!("{}?sslmode={refused}", server.url());
+    eventually(CONDITION_TIMEOUT, async || !psql_connects(&url)).await;
+}
+
+#[tokio::test]
+async fn certificate_of_version_1_is_passed_over_unless_tls_is_required() {
+    let (mut server, _folder) = start(CertificateParams::default(), |der| {
+        let version = der.windows(5).position(|field| field == VERSION_3).unwrap();
+        der[version + 4] = 0;
+    })
+    .await;
+    let (terminal, url) = (Terminal::new(), server.url());
+    let log = terminal.run(&format!("fencegate migrate --store {url} 2>&1"));
+    assert!(log.contains("connected without TLS"), "{log}");
+    let two_hosts = url.replace('@', "@127.0.0.1:1,");
+    terminal.run(&format!("fencegate run f --store {two_hosts} -- true"));
+    let report = terminal.fail(3, &format!("fencegate doctor --store {url} >&2"));
+    assert!(
+        report.contains("not encrypted") && report.contains("version 1"),
+        "{report}"
+    );
+
+    let error = terminal.fail(69, &format!("fencegate status --store '{url}?sslmode=require'"));
+    assert!(error.contains("X.509 version 1: replace it"), "{error}");
+    allow_only(&mut server, "hostssl").await;
+    let error = terminal.fail(69, &format!("fencegate status --store {url}"));
+    assert!(error.contains("X.509 version 1: replace it"), "{error}");
+}
+
+#[tokio::test]
+async fn prefer_and_allow_follow_the_rules_of_the_server() {
+    let (mut server, _folder) = start(CertificateParams::default(), |_| {}).await;
+    let (terminal, url) = (Terminal::new(), server.url());
+    let log = terminal.run(&format!("fencegate migrate --store {url} 2>&1"));
+    assert!(!log.contains("TLS"), "{log}");
+    for (connection_type, works, fails) in [
+        ("hostssl", "allow", "disable"),
+        ("hostnossl", "prefer", "require"),
+    ] {
+        allow_only(&mut server, connection_type).await;
+        terminal.run(&format!("fencegate status --store '{url}?sslmode={works}'"));
+        let error = terminal.run(&format!(
+            "! fencegate status --store '{url}?sslmode={fails}' 2>&1"
+        ));
+        assert!(error.contains("pg_hba.conf"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn certificates_that_only_openssl_verifies_get_a_remedy() {
+    let mut authority = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let mut common_name = CertificateParams::default();
+    common_name
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "127.0.0.1");
+    for (parameters, remedy) in [(authority, "CA:FALSE"), (common_name, "subjectAltName")] {
+        let (server, folder) = start(parameters, |_| {}).await;
+        let root = folder.path().join("server.crt");
+        let url = format!(
+            "{}?sslmode=verify-full&sslrootcert={}",
+            server.url(),
+            root.display()
+        );
+        assert!(psql_connects(&url));
+        let error = Terminal::new().fail(69, &format!("fencegate migrate --store '{url}'"));
+        assert!(error.contains(remedy), "{error}");
+    }
+}
