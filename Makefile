@@ -51,6 +51,18 @@ test-postgres-versions: ## Run the generated writes and orders on other versions
 		tools/with-version postgresql=$$version tools/test only core generated_ waiters::notifications:: || failed=1; \
 	done; exit $$failed
 
+# Debian has earlier ones.
+SERVICE_VERSIONS ?= etcd=3.6.17 zookeeper=3.9.4 redis-server=8 valkey-server=9
+test-service-versions: ## Run the tests of the lock services on their current versions (SERVICE_VERSIONS=etcd=3.5.25)
+	@tools/install-dependencies test go java
+	@failed=0; for version in $(SERVICE_VERSIONS); do \
+		echo "$$version"; \
+		case $$version in *-server=*) services="redis redlock" ;; *) services=$${version%=*} ;; esac; \
+		for target in core lock_services; do \
+			TEST_FEATURES=--all-features tools/with-version $$version tools/test only $$target $$services || failed=1; \
+		done; \
+	done; exit $$failed
+
 test-interop: ## Run the tests with other programs that take the same locks (installs those that are missing)
 	@tools/install-dependencies test
 	cargo test --all-features --test lock_services interop::
@@ -157,7 +169,8 @@ deny: ## Check the crates for advisories, licenses and sources
 	tools/with-version cargo-deny cargo deny --all-features check --config .config/deny.toml
 
 check: ## Run all tests and checks: those of continuous integration, then the long ones
-	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover .ci/run test-failover
+	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover \
+		.ci/run test-service-versions test-failover
 
 program:
 	@tools/install-dependencies build
