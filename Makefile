@@ -53,13 +53,14 @@ test-postgres-versions: ## Run the generated writes and orders on other versions
 
 # Debian has earlier ones.
 SERVICE_VERSIONS ?= etcd=3.6.17 zookeeper=3.9.4 redis-server=8 valkey-server=9
-test-service-versions: ## Run the tests of the lock services on their current versions (SERVICE_VERSIONS=etcd=3.5.25)
+test-service-versions: ## Run the tests of the lock services on their current versions
 	@tools/install-dependencies test go java
 	@failed=0; for version in $(SERVICE_VERSIONS); do \
 		echo "$$version"; \
 		case $$version in *-server=*) services="redis redlock" ;; *) services=$${version%=*} ;; esac; \
 		for target in core lock_services; do \
-			TEST_FEATURES=--all-features tools/with-version $$version tools/test only $$target $$services || failed=1; \
+			TEST_FEATURES=--all-features tools/with-version $$version \
+				tools/test only $$target $$services || failed=1; \
 		done; \
 	done; exit $$failed
 

@@ -1,4 +1,5 @@
-//! The identity of a database. Several databases may share a lock service, and have fences with the same name.
+//! The identity of a database. Several databases may share a lock service, and have fences with the same
+//! name.
 
 use std::fmt;
 

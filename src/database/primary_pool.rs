@@ -396,8 +396,8 @@ impl PrimaryPool {
         }
     }
 
-    /// Returns an address of each server that accepts writes now, if the URL names several. More than one is a
-    /// mistake: each of them would grant the same fence.
+    /// Returns an address of each server that accepts writes now, if the URL names several. More than one is
+    /// a mistake: each of them would grant the same fence.
     pub async fn writable_servers(&self) -> Vec<String> {
         let options = self.several_servers().map_or(&[][..], |servers| &servers.options);
         let checks = options
@@ -474,7 +474,8 @@ impl PrimaryPool {
         }
     }
 
-    /// Returns whether this pool may connect if TLS is turned on or off. The caller's own pool stays as it is.
+    /// Returns whether this pool may connect if TLS is turned on or off. The caller's own pool stays as it
+    /// is.
     fn may_fall_back(&self, error: &sqlx::Error) -> bool {
         self.servers.is_some() && encryption_fallback::depends_on_encryption(error)
     }

@@ -4,7 +4,8 @@
 //! that balances requests would keep sending some to a member that hangs, since its kernel still accepts connections.
 //!
 //! A connection that has gone silent is replaced. Behind a load balancer or a NAT, a new one may work at once.
-//! A connection that has failed is replaced, too: the client library would reconnect with the old certificates.
+//! A connection that has failed is replaced, too: the client library would reconnect with the old
+//! certificates.
 
 use std::{
     fmt, io,
@@ -348,7 +349,8 @@ fn is_connection_failure(error: &EtcdError) -> bool {
     }
 }
 
-/// Returns `true` if the member is a learner, as each new member is at first. Its code depends on the version.
+/// Returns `true` if the member is a learner, as each new member is at first. Its code depends on the
+/// version.
 fn is_of_learner(error: &EtcdError) -> bool {
     matches!(error, EtcdError::GRpcStatus(status) if status.message().contains("not supported for learner"))
 }

@@ -133,7 +133,8 @@ impl OpenConnection {
     /// The script may or may not run.
     pub(super) async fn run<T: FromRedisValue>(&self, script: &ScriptInvocation<'_>) -> RedisResult<T> {
         let answer = script.invoke_async(&mut self.redis.clone()).await;
-        // Also in a cluster: the client library would go on asking a master that hangs, and has been replaced.
+        // Also in a cluster: the client library would go on asking a master that hangs, and has been
+        // replaced.
         if let Err(error) = &answer {
             let is_elsewhere = is_of_replica(error) || error.redirect_node().is_some();
             if error.is_unrecoverable_error() || error.is_timeout() || is_elsewhere {

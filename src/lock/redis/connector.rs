@@ -31,7 +31,8 @@ const NEXT_SERVER_DELAY: Duration = Duration::from_millis(200);
 const MAX_QUEUED_REQUESTS: usize = 4096;
 
 const NOT_A_CLUSTER: &str = "several hosts in redis:// have to be servers of one Redis Cluster: write \
-    redlock://host,host,host for independent servers, or redis+sentinel://host,host/master-name for sentinels";
+    redlock://host,host,host for independent servers, or \
+    redis+sentinel://host,host/master-name for sentinels";
 
 /// Opens the connections to one [`RedisServer`].
 pub(super) struct Connector {

@@ -39,8 +39,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a server may be silent before the client tries another one.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Attempts to begin a session, and the time between them. During an election all servers refuse it. An attempt
-/// can also wait for a server that hangs, several times in a row.
+/// Attempts to begin a session, and the time between them. During an election all servers refuse it. An
+/// attempt can also wait for a server that hangs, several times in a row.
 const SESSION_ATTEMPTS: usize = 5;
 const SESSION_ATTEMPT_DELAY: Duration = Duration::from_secs(1);
 
@@ -153,7 +153,8 @@ pub(super) struct Session {
     parent_acls: Acls<'static>,
     /// Bytes of paths that may still be watched.
     free_watch_bytes: Arc<Semaphore>,
-    /// The runtime that serves the connection, and a task that ends with it. The task renews the certificates.
+    /// The runtime that serves the connection, and a task that ends with it. The task renews the
+    /// certificates.
     pub(super) runtime: Handle,
     runtime_probe: Arc<AbortOnDropHandle<()>>,
 }
@@ -293,7 +294,8 @@ impl Session {
     /// Creates the znode of a queue, and those above it. The server deletes each when it has been empty for a
     /// while.
     pub(super) async fn create_queue(&self, prefix: &str, queue: &str) -> Result<(), ZkError> {
-        // From the bottom up: the server refuses to create even an existing znode where the login has no rights.
+        // From the bottom up: the server refuses to create even an existing znode where the login has no
+        // rights.
         let mut missing = vec![queue];
         while let Some(&path) = missing.last() {
             let acls = match path.len() < prefix.len() {

@@ -113,7 +113,8 @@ async fn all_servers_of_a_cluster_get_the_certificates() {
     lock_on_both_masters(&cluster, &format!("rediss://{server}?{files}")).await;
 }
 
-/// The URL names the master that has the lock. With `is_redirected`, the client has used the other master, too.
+/// The URL names the master that has the lock. With `is_redirected`, the client has used the other master,
+/// too.
 async fn lock_outlives_its_master(is_redirected: bool, fail: fn(&mut Redis)) {
     let mut cluster = Cluster::start(1, Redis::builder).await;
     let [master, other, replica] = &mut cluster.servers[..] else {

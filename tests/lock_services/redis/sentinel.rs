@@ -99,7 +99,8 @@ async fn sentinel_and_master_get_their_logins_and_the_certificates() {
     let master = master.set("user", "app on >of-master ~* &* +@all").start().await;
     let lines = format!(
         "port 0\nbind 127.0.0.1\ntls-port {}\ntls-replication yes\ntls-ca-cert-file ca.pem\n\
-         tls-cert-file server.pem\ntls-key-file server.key\nrequirepass of-sentinel\nsentinel monitor main {} 1\n",
+         tls-cert-file server.pem\ntls-key-file server.key\nrequirepass of-sentinel\n\
+         sentinel monitor main {} 1\n",
         port.number(),
         master.secure_endpoint().replace(':', " "),
     );

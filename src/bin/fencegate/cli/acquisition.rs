@@ -189,8 +189,8 @@ impl Acquisition<'_> {
         std::future::pending().await
     }
 
-    /// Describes what keeps this process from the fence, after a silent wait. `is_outage`: the last attempt got no
-    /// answer from a server.
+    /// Describes what keeps this process from the fence, after a silent wait. `is_outage`: the last attempt
+    /// got no answer from a server.
     async fn find_holder(&self, is_outage: &AtomicBool) -> String {
         let (fence, begun, mut was_free) = (self.fence, Instant::now(), false);
         loop {
