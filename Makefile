@@ -73,6 +73,15 @@ test-failover: ## Fail over a Patroni cluster under load, and measure the outage
 	@$(BUILD)
 	@tests/failover/failover.py target/debug/fencegate $(CASES)
 
+# Debian 12 lacks these extensions, so they are not part of `make check`.
+EXTENSION_TEST := PYTHONPATH=clients:clients/behaviour $(PYTHON)
+CLIENTS ?= python
+test-citus: program $(VENV)/.ready ## Pause writers and kill workers of Citus (CLIENTS="python go")
+	@$(EXTENSION_TEST) tests/extensions/citus.py $(CLIENTS)
+
+test-timescaledb: $(VENV)/.ready ## Protect hypertables of an installed TimescaleDB
+	@$(EXTENSION_TEST) tests/extensions/timescaledb.py
+
 test-clients: test-python test-node test-java test-go test-behaviour ## Run the next five targets
 
 test-python: program ## Run the tests and linters of the client for Python

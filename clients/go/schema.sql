@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 19;
+    revision constant int := 20;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -562,7 +562,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 19$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 20$$;
 
 
 -- sql/leases/lease_end.sql
@@ -3088,7 +3088,7 @@ begin
                     problem := 'other transactions use it';
                 when sqlstate 'ZF003' then
                     problem := 'its schema is protected, so this needs the token of the schema''s fence';
-                when insufficient_privilege or undefined_column then
+                when insufficient_privilege or undefined_column or wrong_object_type then
                     problem := sqlerrm;
             end;
             exit when timeout <= '0';
@@ -3299,6 +3299,25 @@ as $$
 declare
     trigger record;
 begin
+    -- Nested, because each inner query needs its extension.
+    if exists (select from pg_extension e where e.extname = 'citus') then
+        if exists (select from pg_dist_partition p where p.logicalrelid = target and p.colocationid <> 0) then
+            raise exception '% cannot be protected: Citus allows no triggers on its workers', target
+                using errcode = 'wrong_object_type',
+                      hint = 'Guard its writers: with a client, the gateway, or fencegate.enter.';
+        end if;
+    end if;
+    if exists (select from pg_extension e where e.extname = 'timescaledb') then
+        if exists (select from timescaledb_information.hypertables h
+                    where format('%I.%I', h.hypertable_schema, h.hypertable_name) = target::text
+                      and (h.num_chunks > 0 or h.compression_enabled)) then
+            raise exception '% cannot be protected: TimescaleDB refuses the triggers once a hypertable has '
+                            'chunks or a columnstore', target
+                using errcode = 'wrong_object_type',
+                      hint = 'Protect a hypertable while it is empty. Or guard its writers: with a client, '
+                             'the gateway, or fencegate.enter.';
+        end if;
+    end if;
     for trigger in
         select t.tgrelid::regclass as relation, t.tgname as name
           from (select target union select p.relid from pg_partition_tree(target) p) part (relation)
@@ -3616,7 +3635,8 @@ begin
           from tree left join fencegate.own_triggers(tree.id) t on true
     loop
         if part.tgname is not null then
-            execute format('drop trigger %I on %s', part.tgname, part.name);
+            -- TimescaleDB drops the triggers of chunks together with those of their hypertable.
+            execute format('drop trigger if exists %I on %s', part.tgname, part.name);
         end if;
         perform fencegate.remember_protection(part.name, null, null, null, null);
     end loop;
@@ -3695,6 +3715,24 @@ end;
 $$;
 $file$;
 
+-- sql/tokens/begin_on_workers.sql
+execute $file$
+-- On Citus, makes this transaction's writes on the workers wait for its commit. Without a `begin`, as in a
+-- pipeline, Citus lets a worker commit a write by itself. A slow worker would do that even after a takeover
+-- has ended this session.
+--
+-- Citus has no setting for it, but it begins a distributed transaction for an intermediate result.
+create or replace function fencegate.begin_on_workers() returns void
+    language plpgsql volatile
+as $$
+begin
+    if exists (select from pg_extension e where e.extname = 'citus') then
+        perform create_intermediate_result('fencegate', 'select 1');
+    end if;
+end;
+$$;
+$file$;
+
 -- sql/tokens/enter.sql
 execute $file$
 -- Lets this transaction write under the fence. Returns true, or raises an error: until the commit no newer holder can write, or even
@@ -3715,6 +3753,9 @@ begin
                   hint = 'Send begin first or switch autocommit off. Or, if the table is not protected, use one statement: update ... where ... and fencegate.enter(...)';
     end if;
     if fencegate.admits(fence, fencegate.token_hash(token)) then
+        if current_setting('citus.version', true) is not null then
+            perform fencegate.begin_on_workers();
+        end if;
         return fencegate.add_token(token) is not null;
     end if;
     perform fencegate.require_fence_name(fence);
@@ -4042,6 +4083,9 @@ create or replace function fencegate.try_enter(fence text, token text) returns b
 as $$
 begin
     if fencegate.admits(fence, fencegate.token_hash(token)) then
+        if current_setting('citus.version', true) is not null then
+            perform fencegate.begin_on_workers();
+        end if;
         return fencegate.add_token(token) is not null;
     elsif fencegate.is_token_list(token) then
         return fencegate.try_enter(fence, fencegate.token_for(fence, token));

@@ -7,6 +7,25 @@ as $$
 declare
     trigger record;
 begin
+    -- Nested, because each inner query needs its extension.
+    if exists (select from pg_extension e where e.extname = 'citus') then
+        if exists (select from pg_dist_partition p where p.logicalrelid = target and p.colocationid <> 0) then
+            raise exception '% cannot be protected: Citus allows no triggers on its workers', target
+                using errcode = 'wrong_object_type',
+                      hint = 'Guard its writers: with a client, the gateway, or fencegate.enter.';
+        end if;
+    end if;
+    if exists (select from pg_extension e where e.extname = 'timescaledb') then
+        if exists (select from timescaledb_information.hypertables h
+                    where format('%I.%I', h.hypertable_schema, h.hypertable_name) = target::text
+                      and (h.num_chunks > 0 or h.compression_enabled)) then
+            raise exception '% cannot be protected: TimescaleDB refuses the triggers once a hypertable has '
+                            'chunks or a columnstore', target
+                using errcode = 'wrong_object_type',
+                      hint = 'Protect a hypertable while it is empty. Or guard its writers: with a client, '
+                             'the gateway, or fencegate.enter.';
+        end if;
+    end if;
     for trigger in
         select t.tgrelid::regclass as relation, t.tgname as name
           from (select target union select p.relid from pg_partition_tree(target) p) part (relation)

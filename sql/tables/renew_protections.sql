@@ -38,7 +38,7 @@ begin
                     problem := 'other transactions use it';
                 when sqlstate 'ZF003' then
                     problem := 'its schema is protected, so this needs the token of the schema''s fence';
-                when insufficient_privilege or undefined_column then
+                when insufficient_privilege or undefined_column or wrong_object_type then
                     problem := sqlerrm;
             end;
             exit when timeout <= '0';

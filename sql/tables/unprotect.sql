@@ -16,7 +16,8 @@ begin
           from tree left join fencegate.own_triggers(tree.id) t on true
     loop
         if part.tgname is not null then
-            execute format('drop trigger %I on %s', part.tgname, part.name);
+            -- TimescaleDB drops the triggers of chunks together with those of their hypertable.
+            execute format('drop trigger if exists %I on %s', part.tgname, part.name);
         end if;
         perform fencegate.remember_protection(part.name, null, null, null, null);
     end loop;

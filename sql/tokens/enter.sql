@@ -16,6 +16,9 @@ begin
                   hint = 'Send begin first or switch autocommit off. Or, if the table is not protected, use one statement: update ... where ... and fencegate.enter(...)';
     end if;
     if fencegate.admits(fence, fencegate.token_hash(token)) then
+        if current_setting('citus.version', true) is not null then
+            perform fencegate.begin_on_workers();
+        end if;
         return fencegate.add_token(token) is not null;
     end if;
     perform fencegate.require_fence_name(fence);

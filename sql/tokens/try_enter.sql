@@ -4,6 +4,9 @@ create or replace function fencegate.try_enter(fence text, token text) returns b
 as $$
 begin
     if fencegate.admits(fence, fencegate.token_hash(token)) then
+        if current_setting('citus.version', true) is not null then
+            perform fencegate.begin_on_workers();
+        end if;
         return fencegate.add_token(token) is not null;
     elsif fencegate.is_token_list(token) then
         return fencegate.try_enter(fence, fencegate.token_for(fence, token));
