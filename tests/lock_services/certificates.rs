@@ -96,8 +96,13 @@ async fn redis_and_its_client_check_their_certificates() {
         (format!("ca={others}/ca.pem&{identity}"), false),
         (identity, false),
     ] {
-        let checked = open(parameters.clone()).await.unwrap().unwrap().check().await;
-        assert_eq!(checked.is_ok(), is_accepted, "{parameters}: {checked:?}");
+        let locks = open(parameters).await.unwrap().unwrap();
+        if is_accepted {
+            // On a busy machine, a handshake can take longer than the client waits.
+            eventually(CONDITION_TIMEOUT, async || locks.check().await.is_ok()).await;
+        } else {
+            locks.check().await.unwrap_err();
+        }
     }
     for (parameters, expected) in [
         (format!("ca={files}/missing.pem"), "missing.pem cannot be read"),

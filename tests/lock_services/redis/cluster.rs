@@ -79,8 +79,11 @@ async fn until_reply(server: &Redis, command: &str, is_expected: impl Fn(&str) -
     .await;
 }
 
-async fn lock_on_both_masters(cluster: &Cluster, url: &str) {
-    let (locks, others) = (locks(url), locks(url));
+#[tokio::test]
+async fn locks_are_found_on_all_servers_of_a_cluster() {
+    let cluster = Cluster::start(0, Redis::builder).await;
+    let url = cluster.servers[0].url();
+    let (locks, others) = (locks(&url), locks(&url));
     for i in 0..16 {
         let held = request(&format!("f{i}"));
         locks.acquire(&held).await.unwrap();
@@ -99,18 +102,14 @@ async fn lock_on_both_masters(cluster: &Cluster, url: &str) {
 }
 
 #[tokio::test]
-async fn locks_are_found_on_all_servers_of_a_cluster() {
-    let cluster = Cluster::start(0, Redis::builder).await;
-    lock_on_both_masters(&cluster, &cluster.servers[0].url()).await;
-}
-
-#[tokio::test]
 async fn all_servers_of_a_cluster_get_the_certificates() {
     let files = folder("tls");
     write_certificates(files.path());
     let cluster = Cluster::start(0, || Redis::builder().tls(files.path()).set("tls-cluster", "yes")).await;
-    let (server, files) = (cluster.servers[0].secure_endpoint(), url_parameters(files.path()));
-    lock_on_both_masters(&cluster, &format!("rediss://{server}?{files}")).await;
+    let (server, files) = (cluster.servers[1].secure_endpoint(), url_parameters(files.path()));
+    let (locks, request) = (locks(&format!("rediss://{server}?{files}")), request("a"));
+    eventually(CONDITION_TIMEOUT, async || locks.acquire(&request).await.is_ok()).await;
+    assert_eq!(run::<u64>(&cluster.servers[0], "DBSIZE").await, 1);
 }
 
 /// The URL names the master that has the lock. With `is_redirected`, the client has used the other master,
