@@ -252,6 +252,19 @@ async fn broken_protections_are_found() {
     session.must("alter table entry rename ledger to book").await;
     let lost = "the column \"ledger\" of public.entry, which named the fence of each row, is gone";
     check(&terminal, "", DOWN_STATUS, [("down", lost)]);
+    session.must("alter table entry add ledger text").await;
+    check(&terminal, "", DOWN_STATUS, [("down", lost)]);
+
+    terminal.run("fencegate protect entry --column ledger");
+    session
+        .must("alter table entry detach partition entry_1; alter table entry_1 disable trigger user")
+        .await;
+    check(
+        &terminal,
+        "",
+        UNSAFE_STATUS,
+        [("unsafe", "entry_1 is not protected any more")],
+    );
 }
 
 #[tokio::test]

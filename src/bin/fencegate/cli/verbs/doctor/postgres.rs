@@ -47,8 +47,10 @@ const SETTINGS_QUERY: &str = "
 /// Tables to protect again, with the arguments of `fencegate protect`: their protection is broken, the column
 /// that names the fence is gone, or they have a new partition.
 const PROTECTIONS_QUERY: &str = "
-    select format('%I.%I', p.schema_name, p.table_name) as protected_table, b.problem,
-           case when c.oid is not null and not fencegate.is_fence_column(c.oid, p.fence_column) then p.fence_column end::text as lost_column,
+    select format('%I.%I', p.schema_name, p.table_name) as protected_table,
+           case when not renamed.is_watched then b.problem end,
+           case when renamed.is_watched or c.oid is not null and not fencegate.is_fence_column(c.oid, p.fence_column)
+                then p.fence_column end::text as lost_column,
            concat_ws(' ', '--fence ' || quote_literal(p.fence), '--column ' || quote_literal(p.fence_column),
                      case p.mode when 'report' then '--mode report' end,
                      case when cardinality(p.operations) < 3 then '--operations ' || array_to_string(p.operations, ',') end) as arguments
@@ -56,10 +58,19 @@ const PROTECTIONS_QUERY: &str = "
       left join fencegate.broken_protections() b on b.protected_table = format('%I.%I', p.schema_name, p.table_name)
            and b.problem not like '%renew_protections%'
       left join (pg_namespace n join pg_class c on c.relnamespace = n.oid) on (n.nspname, c.relname) = (p.schema_name, p.table_name)
+     cross join lateral (
+          select exists (select from fencegate.own_triggers(c.oid) t
+                          where fencegate.condition_column(c.oid, t.tgname) not in ('', p.fence_column))
+      ) renamed (is_watched)
      where b.problem is not null
         or c.oid is not null and p.fence is null and not fencegate.is_fence_column(c.oid, p.fence_column)
         or exists (select from pg_partition_tree(c.oid) part
-                    where not exists (select from fencegate.own_triggers(part.relid)))";
+                    where not exists (select from fencegate.own_triggers(part.relid)))
+    union all
+    -- Detached partitions, whose arguments are not stored.
+    select b.protected_table, b.problem, null, '...' from fencegate.broken_protections() b
+     where b.problem not like '%renew_protections%' and b.protected_table not in (
+         select format('%I.%I', p.schema_name, p.table_name) from fencegate.protected_table p)";
 
 /// Roles that can replace the triggers of protected tables.
 const TRIGGER_PRIVILEGES_QUERY: &str = "
@@ -365,7 +376,7 @@ async fn check_privileges(report: &mut Report, pool: &PrimaryPool) -> anyhow::Re
             (None, Some(column)) => report
                 .add(
                     Down,
-                    format!("the column \"{column}\" of {table}, which named the fence of each row, is gone or has another type"),
+                    format!("the column \"{column}\" of {table}, which named the fence of each row, is gone, replaced or has another type"),
                 )
                 .why("writes to the table can be refused, even with the token")
                 .remedy(format!("fencegate protect {table} --column ...")),
