@@ -354,7 +354,8 @@ async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
                     }
                 }
             }
-            session.begin(statements.random.pick(&ISOLATION_LEVELS)).await;
+            let isolation = *statements.random.pick(&ISOLATION_LEVELS);
+            session.begin(isolation).await;
             let on_twin = try_write(&mut session, &table, "twin", "", &statement).await;
             let written = try_write(&mut session, &table, "protected", &tokens.join(" "), &statement).await;
             session.must("rollback").await;
