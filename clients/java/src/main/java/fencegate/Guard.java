@@ -323,7 +323,11 @@ final class Guard {
     try {
       if (mayBeOpen && !connection.isClosed()) {
         tieJobsToTransaction(true);
-        if (refusal != null && connection.state() == FAILED && enter.seesTransactions()) {
+        // With autosave, a refusal leaves the transaction open.
+        boolean isLeftOver =
+            connection.state() == FAILED
+                || connection.state() == OPEN && connection.getAutoCommit();
+        if (refusal != null && isLeftOver && enter.seesTransactions()) {
           // A pool knows nothing of a transaction that began as text, and would pass it on.
           connection.rollBack(refusal);
         }
