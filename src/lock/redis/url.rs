@@ -38,7 +38,7 @@ pub struct RedisServer {
     pub target: RedisTarget,
 }
 
-/// How a [`RedisServer`] is found.
+/// How a Redis server is found.
 #[derive(Clone)]
 pub enum RedisTarget {
     /// One server, or some servers of a cluster.
