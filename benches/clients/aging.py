@@ -8,7 +8,7 @@ import time
 import psycopg
 from psycopg.abc import Query
 
-CYCLES, FENCES, SAMPLES = 10_000, 1_000_000, 50
+CYCLES, FENCES, SAMPLES = 5_000, 1_000_000, 50
 CYCLE = b"select fencegate.release('busy', fencegate.acquire('busy'))"
 FIRST_PAGE = b"""select * from fencegate.fences where held or reserved_until > fencegate.clock()
                   order by name limit 100"""
