@@ -10,8 +10,10 @@ async fn locks_share_a_session_and_expire_independently() {
     let (locks, other) = (ensemble.process().await, ensemble.process().await);
     let ttl = Duration::from_secs(2);
     let mut grants = Vec::new();
-    for i in 0..20 {
-        grants.push(
+    // The first two come last, so that they have not expired on a slow machine.
+    for i in (0..20).rev() {
+        grants.insert(
+            0,
             locks
                 .acquire_grant(&format!("f{i}").parse().unwrap(), once(ttl))
                 .await
