@@ -19,6 +19,29 @@ use crate::{
 /// The header with which the response to a release says whether the job has succeeded.
 pub(crate) const RUN_SUCCEEDED: &str = "run-succeeded";
 
+/// A lease, as its holder sees it.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = Lease))]
+pub struct LeaseResponse {
+    /// The fence to write under, to renew and to release. With `limit`, that of the slot.
+    pub fence: String,
+    /// Sent with every write, renewal and release. A credential.
+    #[cfg_attr(
+        feature = "gateway",
+        schema(example = "1042-9f86d081884c7d659a2feaa0c55ad015")
+    )]
+    pub token: String,
+    /// Number of the token. It rises with every lease of the fence.
+    #[cfg_attr(feature = "gateway", schema(example = "1042"))]
+    pub number: String,
+    /// The lock service may grant more than was requested.
+    #[cfg_attr(feature = "gateway", schema(example = "10s"))]
+    pub ttl: String,
+    pub expires_in_ms: u64,
+    #[cfg_attr(feature = "gateway", schema(example = "postgres"))]
+    pub lock_service: String,
+}
+
 /// A fence in a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema))]

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use reqwest::{Method, header::USER_AGENT};
-use serde::Deserialize;
 use serde_json::json;
 
 use super::{
@@ -15,8 +14,11 @@ use crate::{
     clock::Moment,
     error::Error,
     fence::{Outcome, RunRequest, ScheduledTime, ScheduledTimeError},
-    http_api::RUN_SUCCEEDED,
-    lease::{AcquireOptions, Lease, LeaseGrant, LeaseProvider, RunOptions, Skip, UNLIMITED_WAIT, context},
+    http_api::{LeaseResponse, RUN_SUCCEEDED},
+    lease::{
+        AcquireOptions, Lease, LeaseGrant, LeaseKind, LeaseProvider, RunOptions, Skip, UNLIMITED_WAIT,
+        context,
+    },
     lock::Term,
     name::{FenceName, NameError, RecordKey},
     store::{Record, Value, Version},
@@ -33,26 +35,6 @@ const MIN_PROXY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wait of the request that undoes an acquisition. The gateway may still execute the first request, because it has not
 /// noticed yet that the client has disconnected.
 const UNDO_WAIT: Duration = Duration::from_secs(1);
-
-#[derive(Deserialize)]
-struct LeaseAnswerBody {
-    fence: String,
-    token: String,
-    ttl: String,
-    expires_in_ms: u64,
-}
-
-/// What an acquisition asks for beside its options.
-#[derive(Clone, Copy)]
-enum LeaseKind {
-    Plain,
-    /// Reserves the fence for this time.
-    Once(Duration),
-    /// The run for a scheduled time.
-    OnceFor(RunRequest),
-    /// One of this many slots.
-    Slot(u32),
-}
 
 impl Client {
     /// Acquires a lease that renews itself, waiting for as long as it takes.
@@ -198,7 +180,7 @@ impl Client {
                 }
             }
         }
-        let grant = self.wait_for_grant(&fence, &options.labelled(), kind).await?;
+        let grant = self.acquire_grant_as(&fence, kind, &options.labelled()).await?;
         Ok(Lease::start(self.clone(), grant))
     }
 
@@ -216,10 +198,10 @@ impl Client {
         fence: &FenceName,
         options: &AcquireOptions,
     ) -> Result<LeaseGrant, ClientError> {
-        self.acquire_grant_once(fence, options, None).await
+        self.acquire_grant_as(fence, LeaseKind::Plain, options).await
     }
 
-    /// Like [`Client::acquire_grant`], and reserves the fence, as [`Client::acquire_once`] does.
+    /// Like [`Client::acquire_grant`], for a lease of any kind. [`ClientError::skip`] explains a skipped job.
     ///
     /// # Errors
     /// As [`Client::acquire_grant`].
@@ -227,58 +209,13 @@ impl Client {
     /// # Cancel safety
     /// As [`Client::acquire_grant`].
     #[doc(hidden)]
-    pub async fn acquire_grant_once(
+    pub async fn acquire_grant_as(
         &self,
         fence: &FenceName,
-        options: &AcquireOptions,
-        once: Option<Duration>,
-    ) -> Result<LeaseGrant, ClientError> {
-        self.wait_for_grant(fence, options, once.map_or(LeaseKind::Plain, LeaseKind::Once))
-            .await
-    }
-
-    /// Like [`Client::acquire_grant`], for a scheduled time. [`ClientError::skip`] explains a refusal.
-    ///
-    /// # Errors
-    /// As [`Client::acquire_grant`].
-    ///
-    /// # Cancel safety
-    /// As [`Client::acquire_grant`].
-    #[doc(hidden)]
-    pub async fn acquire_grant_once_for(
-        &self,
-        fence: &FenceName,
-        run: RunRequest,
-        options: &AcquireOptions,
-    ) -> Result<LeaseGrant, ClientError> {
-        self.wait_for_grant(fence, options, LeaseKind::OnceFor(run)).await
-    }
-
-    /// Like [`Client::acquire_grant`], for one of `limit` slots. The grant names the slot's fence.
-    ///
-    /// # Errors
-    /// As [`Client::acquire_grant`].
-    ///
-    /// # Cancel safety
-    /// As [`Client::acquire_grant`].
-    #[doc(hidden)]
-    pub async fn acquire_slot_grant(
-        &self,
-        name: &FenceName,
-        limit: u32,
-        options: &AcquireOptions,
-    ) -> Result<LeaseGrant, ClientError> {
-        self.wait_for_grant(name, options, LeaseKind::Slot(limit)).await
-    }
-
-    async fn wait_for_grant(
-        &self,
-        fence: &FenceName,
-        options: &AcquireOptions,
         kind: LeaseKind,
+        options: &AcquireOptions,
     ) -> Result<LeaseGrant, ClientError> {
         let nonce = options.nonce.clone().unwrap_or_else(Nonce::random);
-        let is_job = matches!(kind, LeaseKind::Once(_) | LeaseKind::OnceFor(_));
         let undo = options.nonce.is_none().then(|| {
             let (client, fence, options, nonce) =
                 (self.clone(), fence.clone(), options.clone(), nonce.clone());
@@ -289,7 +226,7 @@ impl Client {
                         .request_lease(&fence, &options, kind, &nonce, UNDO_WAIT)
                         .await
                     {
-                        Ok(grant) => client.release_as(&grant.fence, &grant.token, is_job).await,
+                        Ok(grant) => client.release_as(&grant.fence, &grant.token, kind.is_job()).await,
                         Err(error) if error.is_held() => Ok(()),
                         Err(error) => Err(error),
                     }
@@ -643,7 +580,7 @@ fn milliseconds(duration: Duration) -> String {
 }
 
 fn read_lease(sent: Moment, answer: &Answer) -> Result<LeaseGrant, ClientError> {
-    let body: LeaseAnswerBody = answer.json()?;
+    let body: LeaseResponse = answer.json()?;
     let invalid = |field: &str| ClientError::Unexpected(format!("the {field} of the lease cannot be read"));
     Ok(LeaseGrant {
         fence: body.fence.parse().map_err(|_| invalid("fence"))?,

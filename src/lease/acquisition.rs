@@ -24,7 +24,7 @@ use futures::StreamExt;
 use tracing::Instrument;
 
 use super::{
-    LeaseGrant, Locks,
+    LeaseGrant, LeaseKind, Locks,
     database_request::{DatabaseRequest, Response},
 };
 use crate::{
@@ -122,16 +122,13 @@ impl AcquireOptions {
 #[derive(Debug, Clone)]
 pub(super) struct Acquire {
     pub(super) options: AcquireOptions,
-    /// See [`Locks::acquire_once`]. Not among the options: a new field would break programs that name all of them.
-    pub(super) once: Option<Duration>,
-    /// See [`Locks::acquire_slot`].
-    pub(super) slots: Option<u32>,
+    pub(super) kind: LeaseKind,
 }
 
 impl Acquire {
     pub(super) fn check(&self) -> Result<(), Error> {
         self.options.check()?;
-        if let Some(once) = self.once.filter(|once| !ONCE_RANGE.contains(once)) {
+        if let Some(once) = self.kind.reservation().filter(|once| !ONCE_RANGE.contains(once)) {
             let once = humantime::format_duration(once);
             return Err(Error::Option(format!(
                 "a fence is reserved for 100ms to 365days, not {once}: pass another period for once"
@@ -141,41 +138,13 @@ impl Acquire {
     }
 }
 
-#[doc(hidden)]
 impl Locks {
-    /// Acquires a lease without automatic renewal.
-    ///
-    /// # Errors
-    /// As [`Locks::acquire_with`].
-    ///
-    /// # Cancel safety
-    /// As [`Locks::acquire`]. If the caller chose the nonce, the lease is not released, since the caller will request it again.
-    pub async fn acquire_grant(
+    /// Acquires the fence itself, and reserves it if that was requested.
+    pub(super) async fn acquire_fence(
         &self,
         fence: &FenceName,
-        options: AcquireOptions,
+        asked: &Acquire,
     ) -> Result<LeaseGrant, Error> {
-        self.acquire_grant_once(fence, options, None).await
-    }
-
-    /// Like [`Locks::acquire_grant`], and reserves the fence, as [`Locks::acquire_once`] does.
-    ///
-    /// # Errors
-    /// As [`Locks::acquire_with`].
-    ///
-    /// # Cancel safety
-    /// As [`Locks::acquire_grant`].
-    pub async fn acquire_grant_once(
-        &self,
-        fence: &FenceName,
-        options: AcquireOptions,
-        once: Option<Duration>,
-    ) -> Result<LeaseGrant, Error> {
-        let asked = Acquire {
-            options,
-            once,
-            slots: None,
-        };
         asked.check()?;
         let options = &asked.options;
         let span =
@@ -191,9 +160,9 @@ impl Locks {
             };
             // Boxed, because of many waiters only the first gets here. The others need no memory for it.
             match &self.service {
-                None => Box::pin(self.acquire_from_database(fence, &asked, give_up, place)).await,
+                None => Box::pin(self.acquire_from_database(fence, asked, give_up, place)).await,
                 Some(service) => {
-                    Box::pin(self.acquire_from_service(service, fence, &asked, give_up, &place)).await
+                    Box::pin(self.acquire_from_service(service, fence, asked, give_up, &place)).await
                 }
             }
         }
@@ -255,7 +224,7 @@ impl Locks {
                 }
             };
             // The pauses grow while the fence keeps its holder. Slots have no number that would show a change.
-            let mut pause = match asked.slots {
+            let mut pause = match asked.kind.slots() {
                 Some(_) if !advised.is_zero() => advised,
                 _ => advised.max(pauses.next().unwrap_or_default()),
             };
@@ -282,7 +251,7 @@ impl Locks {
         give_up: Moment,
         place: &QueuePlace,
     ) -> Result<LeaseGrant, Error> {
-        let (options, is_reserved) = (&asked.options, asked.once.is_some());
+        let (options, is_reserved) = (&asked.options, asked.kind.reservation().is_some());
         let mut restarts = 0;
         loop {
             // A new one for each attempt, so that late requests of an earlier attempt do not affect this one.
@@ -439,7 +408,7 @@ impl Locks {
                 nonce,
                 service: service.name(),
                 label: &lock_request.label,
-                once: asked.once,
+                once: asked.kind.reservation(),
                 ttl: Some(noted_ttl(term)),
             };
             if let Some(token) = self.fences.take(&request).await? {

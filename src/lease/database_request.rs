@@ -59,12 +59,12 @@ impl<'a> DatabaseRequest<'a> {
     ) -> Result<Self, Error> {
         let request = AcquireRequest {
             fence: fence.clone(),
-            slots: asked.slots,
+            slots: asked.kind.slots(),
             ttl: asked.options.ttl,
-            once: asked.once,
+            once: asked.kind.reservation(),
             label: asked.options.label.clone(),
             nonce: asked.options.nonce.clone().unwrap_or_else(Nonce::random),
-            over: match asked.slots {
+            over: match asked.kind.slots() {
                 None => locks.states.get(&*locks.fences, fence).await?.number,
                 Some(_) => 0,
             },

@@ -3,7 +3,8 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use super::{
-    AcquireOptions, Lease, Locks, RunOptions, Skip, SkipReason, StoredSuccess, locks::UNLIMITED_WAIT,
+    AcquireOptions, Lease, LeaseKind, Locks, RunOptions, Skip, SkipReason, StoredSuccess,
+    locks::UNLIMITED_WAIT,
 };
 use crate::{
     background_release::{self, UndoGuard},
@@ -123,7 +124,7 @@ impl Locks {
         E: From<Error>,
     {
         let fence = fence.try_into().map_err(|error| Error::Name(error.into()))?;
-        let acquire = |options| self.start_lease(fence.clone(), options, Some(period), None);
+        let acquire = |options| self.start_lease(fence.clone(), options, LeaseKind::Once(period));
         match self
             .acquire_for_job(
                 &fence,

@@ -120,7 +120,7 @@ impl Locks {
         asked: &Acquire,
     ) -> Result<Option<Lease>, Error> {
         for (fence, token) in context::outer_leases() {
-            let is_wanted = match asked.slots {
+            let is_wanted = match asked.kind.slots() {
                 Some(limit) => name.slots(limit)?.contains(&fence),
                 None => fence == *name,
             };
@@ -129,13 +129,13 @@ impl Locks {
             }
             asked.check()?;
             // A slot is shared once. Further tasks compete for the other slots.
-            let wait = asked.slots.map_or(asked.options.wait, |_| Duration::ZERO);
+            let wait = asked.kind.slots().map_or(asked.options.wait, |_| Duration::ZERO);
             match self.queues.first_place(&fence, Moment::now() + wait).await {
                 Some(place) => {
                     let keeper = Keeper::OuterRun(Mutex::new(Some(place)));
                     return Ok(Some(self.kept_by(keeper, fence, token, asked.options.ttl)));
                 }
-                None if asked.slots.is_none() => return Err(self.held(&fence).await),
+                None if asked.kind.slots().is_none() => return Err(self.held(&fence).await),
                 None => {}
             }
         }

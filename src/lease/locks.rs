@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
-    AcquireOptions, Lease,
+    AcquireOptions, Lease, LeaseKind,
     acquisition::{Acquire, noted_ttl},
     context,
     keeper::Keeper,
@@ -115,7 +115,7 @@ impl Locks {
         N::Error: Into<NameError>,
     {
         let fence = fence.try_into().map_err(Into::into)?;
-        self.start_lease(fence, options, None, None).await
+        self.start_lease(fence, options, LeaseKind::Plain).await
     }
 
     /// Acquires a lease that renews itself, for a job that several machines start and one shall run.
@@ -154,7 +154,7 @@ impl Locks {
         N::Error: Into<NameError>,
     {
         let fence = fence.try_into().map_err(Into::into)?;
-        self.start_lease(fence, options, Some(once), None).await
+        self.start_lease(fence, options, LeaseKind::Once(once)).await
     }
 
     /// Acquires a fence or one of its slots, or shares it with `fencegate run`.
@@ -162,16 +162,15 @@ impl Locks {
         &self,
         fence: FenceName,
         options: AcquireOptions,
-        once: Option<Duration>,
-        slots: Option<u32>,
+        kind: LeaseKind,
     ) -> Result<Lease, Error> {
         // A caller that chose the nonce may ask for its own lease again.
-        let own_tokens = match slots.is_none() && options.nonce.is_none() && !options.wait.is_zero() {
+        let own_tokens = match kind.slots().is_none() && options.nonce.is_none() && !options.wait.is_zero() {
             true => context::held_tokens(&fence),
             false => Vec::new(),
         };
         let options = options.labelled();
-        let asked = Acquire { options, once, slots };
+        let asked = Acquire { options, kind };
         self.call(move |locks| async move {
             for token in own_tokens {
                 if locks.is_current(&fence, &token).await? {
@@ -181,9 +180,9 @@ impl Locks {
             if let Some(shared) = locks.share_outer(&fence, &asked).await? {
                 return Ok(shared);
             }
-            let grant = match slots {
-                Some(limit) => locks.acquire_slot_grant(&fence, limit, asked.options).await?,
-                None => locks.acquire_grant_once(&fence, asked.options, once).await?,
+            let grant = match kind.slots() {
+                Some(limit) => locks.acquire_free_slot(&fence, limit, asked.options).await?,
+                None => locks.acquire_fence(&fence, &asked).await?,
             };
             Ok(Lease::start(locks, grant))
         })

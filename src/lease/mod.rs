@@ -8,6 +8,7 @@ mod external_lock;
 mod group;
 mod jobs;
 mod keeper;
+mod kind;
 mod label;
 mod locks;
 #[cfg(feature = "postgres-base")]
@@ -35,6 +36,7 @@ pub use acquisition::{AcquireOptions, DEFAULT_TTL};
 pub use completion::StoredSuccess;
 pub use group::LeaseGroup;
 pub use jobs::Run;
+pub use kind::LeaseKind;
 pub use label::default_label;
 #[cfg(feature = "client-base")]
 pub(crate) use locks::UNLIMITED_WAIT;

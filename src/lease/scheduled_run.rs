@@ -74,9 +74,7 @@ impl Locks {
                     )));
                 }
             }
-            let granted = locks
-                .acquire_grant_once_for(&fence, run, options.lease.labelled())
-                .await?;
+            let granted = locks.acquire_run(&fence, run, options.lease.labelled()).await?;
             Ok(granted.map(|grant| {
                 let lease = Lease::start(locks, grant);
                 lease.mark_as_scheduled_run();
@@ -98,15 +96,8 @@ impl Locks {
         Ok(())
     }
 
-    /// Like [`Locks::acquire_once_for`], without automatic renewal. A plain release stores the time.
-    ///
-    /// # Errors
-    /// As [`Locks::acquire_once_for`].
-    ///
-    /// # Cancel safety
-    /// As [`Locks::acquire_grant`].
-    #[doc(hidden)]
-    pub async fn acquire_grant_once_for(
+    /// Takes the three steps, and repeats them until the wait is over.
+    pub(super) async fn acquire_run(
         &self,
         fence: &FenceName,
         run: RunRequest,

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AcquireOptions, LeaseGrant, Locks};
+use super::Locks;
 use crate::{
     error::{Error, LockHolder},
     fence::{Ending, RunRequest, RunState, ScheduledTime},
@@ -112,25 +112,6 @@ impl Locks {
         let fence = fence.clone();
         self.call(move |locks| async move { locks.read_skip_reason(&fence, None).await })
             .await
-    }
-
-    /// Like [`Locks::acquire_grant_once`]. With `once`, it says why the fence is not free, if the schema can.
-    ///
-    /// # Errors
-    /// As [`Locks::acquire_grant_once`].
-    #[doc(hidden)]
-    pub async fn acquire_grant_or_skip(
-        &self,
-        fence: &FenceName,
-        options: AcquireOptions,
-        once: Option<Duration>,
-    ) -> Result<Result<LeaseGrant, Skip>, Error> {
-        match self.acquire_grant_once(fence, options, once).await {
-            Err(held @ Error::Held { .. }) if once.is_some() => {
-                self.read_skip_reason(fence, None).await.map(Err).or(Err(held))
-            }
-            granted => granted.map(Ok),
-        }
     }
 
     /// Returns why a scheduled time is not due, if it is not.

@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use super::{AcquireOptions, Lease, LeaseGrant, Locks, acquisition::Acquire};
+use super::{AcquireOptions, Lease, LeaseGrant, LeaseKind, Locks, acquisition::Acquire};
 use crate::{
     clock::Moment,
     database::DatabaseError,
@@ -59,18 +59,11 @@ impl Locks {
         N::Error: Into<NameError>,
     {
         let name = name.try_into().map_err(Into::into)?;
-        self.start_lease(name, options, None, Some(limit)).await
+        self.start_lease(name, options, LeaseKind::Slot(limit)).await
     }
 
-    /// Like [`Locks::acquire_slot`], without automatic renewal.
-    ///
-    /// # Errors
-    /// As [`Locks::acquire_slot`].
-    ///
-    /// # Cancel safety
-    /// As [`Locks::acquire_grant`].
-    #[doc(hidden)]
-    pub async fn acquire_slot_grant(
+    /// Acquires the first free slot. The grant names its fence.
+    pub(super) async fn acquire_free_slot(
         &self,
         name: &FenceName,
         limit: u32,
@@ -81,8 +74,7 @@ impl Locks {
         let acquired = if self.service.is_none() && self.fences.has_queue() {
             let asked = Acquire {
                 options,
-                once: None,
-                slots: Some(limit),
+                kind: LeaseKind::Slot(limit),
             };
             let place = self.queues.place(name);
             Box::pin(self.acquire_from_database(name, &asked, give_up, place)).await

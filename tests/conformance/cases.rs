@@ -11,7 +11,10 @@ use std::{
 
 use fencegate::{
     AcquireOptions, Error, Locks, Nonce,
-    internal::fence::{TakeCondition, TakeRequest},
+    internal::{
+        fence::{TakeCondition, TakeRequest},
+        lease::LeaseKind,
+    },
 };
 use futures::poll;
 use tokio::task::JoinSet;
@@ -354,13 +357,16 @@ pub async fn fences_with_any_name_are_independent(f: &TwoClients) {
 
 /// Machines whose clocks differ start the same short job, one after the other.
 pub async fn reserved_fence_is_acquired_once(f: &TwoClients) {
-    let an_hour = Some(LONG_TTL);
+    let an_hour = LeaseKind::Once(LONG_TTL);
     for fence in ["released", "expired"] {
         let mut machines = JoinSet::new();
         for locks in [&f.one, &f.other].repeat(4) {
             let (locks, options) = (locks.clone(), f.expiring());
             machines.spawn(async move {
-                let acquired = locks.acquire_grant_once(&name(fence), options, an_hour).await;
+                let acquired = locks
+                    .acquire_grant_as(&name(fence), an_hour, options)
+                    .await
+                    .unwrap();
                 if let Ok(lease) = &acquired
                     && fence == "released"
                 {
@@ -377,11 +383,14 @@ pub async fn reserved_fence_is_acquired_once(f: &TwoClients) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         for locks in [&f.one, &f.other] {
-            for once in [None, an_hour] {
+            for is_job in [false, true] {
                 let reserved = format!("{fence} is held by a reservation of worker-7, which ends in 59m");
                 // The error names the reservation only if the database tells it within a quarter of a second.
                 eventually(CONDITION_TIMEOUT, async || {
-                    let early = locks.acquire_grant_once(&name(fence), f.once(), once).await;
+                    let early = match is_job {
+                        true => locks.acquire_once(fence, LONG_TTL, f.once()).await,
+                        false => locks.acquire_with(fence, f.once()).await,
+                    };
                     let error = early.expect_err("the fence is reserved");
                     assert!(matches!(error, Error::Held { .. }), "{error}");
                     error.to_string().starts_with(&reserved)
@@ -397,9 +406,9 @@ pub async fn reserved_fence_is_acquired_once(f: &TwoClients) {
     let (once, started) = (Duration::from_secs(3), Instant::now());
     let first = f
         .one
-        .acquire_grant_once(&name("short"), f.once(), Some(once))
+        .acquire_grant_as(&name("short"), LeaseKind::Once(once), f.once())
         .await;
-    let first = first.unwrap();
+    let first = first.unwrap().unwrap();
     f.one.release(&first.fence, &first.token).await.unwrap();
     let next = acquire(&f.other, "short", f.waiting()).await;
     assert!(started.elapsed() >= once && next.token.number() > first.token.number());

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use fencegate::{AcquireOptions, Error, Nonce};
+use fencegate::{AcquireOptions, Error, Nonce, internal::lease::LeaseKind};
 use futures::future::join_all;
 
 use super::TwoClients;
@@ -17,12 +17,15 @@ pub async fn slots_admit_their_number_of_holders(f: &TwoClients) {
         nonce: Some(nonce.clone()),
         ..once()
     };
-    let grants = join_all(
-        nonces
-            .iter()
-            .map(|nonce| f.one.acquire_slot_grant(&export, 3, with_nonce(nonce))),
-    );
-    let grants: Vec<_> = grants.await.into_iter().map(Result::unwrap).collect();
+    let grants = join_all(nonces.iter().map(|nonce| {
+        f.one
+            .acquire_grant_as(&export, LeaseKind::Slot(3), with_nonce(nonce))
+    }));
+    let grants: Vec<_> = grants
+        .await
+        .into_iter()
+        .map(|grant| grant.unwrap().unwrap())
+        .collect();
     let slots: BTreeSet<_> = grants.iter().map(|grant| grant.fence.as_str()).collect();
     assert_eq!(
         slots,
@@ -58,7 +61,12 @@ pub async fn slots_admit_their_number_of_holders(f: &TwoClients) {
     // A repeated request gets its own slot, although one before it is free.
     next.release().await.unwrap();
     let options = with_nonce(&nonces[in_slot("export.slot-3")]);
-    let repeated = f.one.acquire_slot_grant(&export, 3, options).await.unwrap();
+    let repeated = f
+        .one
+        .acquire_grant_as(&export, LeaseKind::Slot(3), options)
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!((&repeated.fence, &repeated.token), (&third.fence, &third.token));
 
     let error = f.one.acquire_slot("export", 0, once()).await.unwrap_err();

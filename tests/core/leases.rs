@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fencegate::{AcquireOptions, Error, Locks, Nonce, connect};
+use fencegate::{AcquireOptions, Error, Locks, Nonce, connect, internal::lease::LeaseKind};
 
 use crate::support::{
     Backend, Postgres, Proxy, backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases,
@@ -227,7 +227,7 @@ async fn repeated_request_passes_its_own_reservation() {
     let own = Some(Nonce::random());
     let lost = proxy.cut_on_request(|chunk| chunk.windows(17).any(|part| part == b"fencegate.acquire"));
     let first = locks
-        .acquire_grant_once(&name("f"), options(own.clone()), Some(LONG_TTL))
+        .acquire_grant_as(&name("f"), LeaseKind::Once(LONG_TTL), options(own.clone()))
         .await;
     drop(lost);
     backend
@@ -235,16 +235,15 @@ async fn repeated_request_passes_its_own_reservation() {
         .await
         .until("select not held from fencegate.fences where name = 'f'")
         .await;
-    let another = locks
-        .acquire_grant_once(&name("f"), options(None), Some(LONG_TTL))
-        .await;
+    let another = locks.acquire_once("f", LONG_TTL, options(None)).await;
     assert!(
         matches!(another, Err(Error::Held { .. })),
         "{first:?} {another:?}"
     );
     let again = locks
-        .acquire_grant_once(&name("f"), options(own), Some(LONG_TTL))
+        .acquire_grant_as(&name("f"), LeaseKind::Once(LONG_TTL), options(own))
         .await
+        .unwrap()
         .expect("its own reservation keeps it out");
     backend.put("f", &again.token, "k", "x").await.unwrap();
 }

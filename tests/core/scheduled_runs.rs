@@ -5,7 +5,10 @@ mod records;
 
 use std::time::Duration;
 
-use fencegate::{AcquireOptions, Ending, Error, Lease, Locks, Outcome, Run, ScheduledTime, SkipReason};
+use fencegate::{
+    AcquireOptions, Ending, Error, Lease, Locks, Outcome, Run, ScheduledTime, SkipReason,
+    internal::lease::LeaseKind,
+};
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -128,9 +131,9 @@ async fn each_time_succeeds_once_among_rivals() {
 async fn run_is_not_overtaken_between_the_releases_of_its_etcd_lock_and_its_token() {
     let backend = Backend::postgres_and_etcd().await;
     let (locks, fence) = (&backend.locks, name("nightly"));
-    let granted = locks.acquire_grant_once_for(
+    let granted = locks.acquire_grant_as(
         &fence,
-        DAY.parse::<ScheduledTime>().unwrap().into(),
+        LeaseKind::OnceFor(DAY.parse::<ScheduledTime>().unwrap().into()),
         AcquireOptions::default(),
     );
     let grant = granted.await.unwrap().unwrap();
@@ -159,9 +162,9 @@ async fn each_time_succeeds_once(backend: &Backend) {
     };
     for tick in 1..=10 {
         let rival = async |_| {
-            let granted = locks.acquire_grant_once_for(
+            let granted = locks.acquire_grant_as(
                 &fence,
-                ScheduledTime::try_from(tick).unwrap().into(),
+                LeaseKind::OnceFor(ScheduledTime::try_from(tick).unwrap().into()),
                 options.clone(),
             );
             let Ok(grant) = granted.await.unwrap() else {

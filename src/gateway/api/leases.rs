@@ -10,7 +10,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer};
 use utoipa::{IntoParams, ToSchema};
 
 use super::fences::uncached;
@@ -24,8 +24,8 @@ use crate::{
         openapi::*,
         problem::{ApiError, types::*},
     },
-    http_api::{RUN_SUCCEEDED, milliseconds},
-    lease::{AcquireOptions, LeaseGrant, SkipReason},
+    http_api::{LeaseResponse, RUN_SUCCEEDED, milliseconds},
+    lease::{AcquireOptions, LeaseGrant, LeaseKind, SkipReason},
     name::FenceName,
     token::Nonce,
 };
@@ -64,6 +64,28 @@ pub(super) struct LeaseRequest {
     #[serde(default, deserialize_with = "nonce")]
     #[schema(value_type = Option<String>, pattern = "^[0-9a-f]{32}$")]
     nonce: Option<Nonce>,
+}
+
+impl LeaseRequest {
+    fn kind(&self) -> Result<LeaseKind, ApiError> {
+        let backfill = self.backfill.unwrap_or_default();
+        let run = self.once_for.map(|time| RunRequest { time, backfill });
+        let kinds = [
+            ("limit", self.limit.map(LeaseKind::Slot)),
+            ("once", self.once.as_ref().map(|once| LeaseKind::Once(once.0))),
+            ("once_for", run.map(LeaseKind::OnceFor)),
+        ];
+        let mut given = kinds.into_iter().filter_map(|(field, kind)| Some((field, kind?)));
+        match (given.next(), given.next()) {
+            (Some((one, _)), Some((other, _))) => Err(malformed_body(format!(
+                "{one} and {other} exclude each other: leave one of them out"
+            ))),
+            _ if backfill && run.is_none() => {
+                Err(malformed_body("backfill needs once_for: add the scheduled time"))
+            }
+            (only, _) => Ok(only.map_or(LeaseKind::Plain, |(_, kind)| kind)),
+        }
+    }
 }
 
 /// Options of a renewal. The lease keeps its TTL.
@@ -105,26 +127,6 @@ impl ReleaseQuery {
     }
 }
 
-/// A lease, as its holder sees it.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Lease)]
-struct LeaseResponse<'a> {
-    /// The fence to write under, to renew and to release. With `limit`, that of the slot.
-    fence: &'a str,
-    /// Sent with every write, renewal and release. A credential.
-    #[schema(example = "1042-9f86d081884c7d659a2feaa0c55ad015")]
-    token: String,
-    /// Number of the token. It rises with every lease of the fence.
-    #[schema(example = "1042")]
-    number: String,
-    /// The lock service may grant more than was requested.
-    #[schema(example = "10s")]
-    ttl: String,
-    expires_in_ms: u64,
-    #[schema(example = "postgres")]
-    lock_service: &'static str,
-}
-
 fn nonce<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Nonce>, D::Error> {
     let text = Option::<String>::deserialize(deserializer)?;
     text.map(|text| text.parse().map_err(serde::de::Error::custom))
@@ -155,7 +157,7 @@ fn limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::E
     params(parameters::Fence),
     request_body(content = Option<LeaseRequest>, description = "An empty body and `null` stand for an empty object."),
     responses(
-        (status = 201, description = "The lease is acquired, and older tokens of the fence are stale", body = LeaseResponse<'static>,
+        (status = 201, description = "The lease is acquired, and older tokens of the fence are stale", body = LeaseResponse,
          headers(("Fencing-Token" = String, description = "The token"))),
         (status = 307, description = "The client already has this lease from another gateway: repeat the request there",
          headers(("Location" = String, description = "The same request at that gateway"))),
@@ -170,29 +172,15 @@ pub(super) async fn acquire(
     headers: HeaderMap,
     OptionalJson(request): OptionalJson<LeaseRequest>,
 ) -> Result<Response, ApiError> {
-    let (limit, once_for) = (request.limit, request.once_for);
-    let kinds = [
-        ("limit", limit.is_some()),
-        ("once", request.once.is_some()),
-        ("once_for", once_for.is_some()),
-    ];
-    let mut given = kinds.iter().filter(|(_, is_given)| *is_given);
-    if let (Some((one, _)), Some((other, _))) = (given.next(), given.next()) {
-        let detail = format!("{one} and {other} exclude each other: leave one of them out");
-        return Err(malformed_body(detail));
-    }
-    let backfill = request.backfill.unwrap_or_default();
-    if backfill && once_for.is_none() {
-        return Err(malformed_body("backfill needs once_for: add the scheduled time"));
-    }
+    let kind = request.kind()?;
     let rejects_new_reasons = is_older_rust_client(&headers, &request);
-    if let Some(limit) = limit {
+    if let Some(limit) = kind.slots() {
         for slot in fence.slots(limit)? {
             client.require(&[Right::Lease], &slot)?;
         }
     }
     let config = &gateway.config;
-    let (defaults, once) = (AcquireOptions::default(), request.once.map(|once| once.0));
+    let defaults = AcquireOptions::default();
     let options = AcquireOptions {
         ttl: request.ttl.map_or(defaults.ttl, |ttl| ttl.0),
         wait: request.wait.map_or(defaults.wait, |wait| wait.0),
@@ -215,18 +203,7 @@ pub(super) async fn acquire(
     };
     let timeout = options.wait + config.lease_timeout;
     let (started, label) = (Instant::now(), options.label.clone());
-    let acquisition = async {
-        let locks = &gateway.locks;
-        match (limit, once_for) {
-            (Some(limit), _) => locks.acquire_slot_grant(&fence, limit, options).await.map(Ok),
-            (_, Some(time)) => {
-                locks
-                    .acquire_grant_once_for(&fence, RunRequest { time, backfill }, options)
-                    .await
-            }
-            _ => locks.acquire_grant_or_skip(&fence, options, once).await,
-        }
-    };
+    let acquisition = gateway.locks.acquire_grant_as(&fence, kind, options);
     let acquired = tokio::select! {
         biased;
         () = until_refused(&gateway, waiter.is_some()) => return Err(draining()),
@@ -293,7 +270,7 @@ pub(super) fn draining() -> ApiError {
     put, path = "/v1/fences/{fence}/lease", operation_id = "renewLease", tag = "leases",
     params(parameters::Fence, parameters::LeaseToken),
     request_body(content = Option<RenewalRequest>, description = "Nothing, `null` or an empty object."),
-    responses((status = 200, description = "The lease is renewed", body = LeaseResponse<'static>,
+    responses((status = 200, description = "The lease is renewed", body = LeaseResponse,
                headers(("Fencing-Token" = String, description = "The token"))),
               (status = 307, description = "Only the gateway that granted the lease can renew it: repeat the request there",
                headers(("Location" = String, description = "The same request at that gateway"))),
@@ -413,12 +390,12 @@ fn lease_response(gateway: &Gateway, grant: &LeaseGrant, status: StatusCode) -> 
     let mut header = HeaderValue::from_str(&token).expect("a token is ASCII text");
     header.set_sensitive(true);
     let body = LeaseResponse {
-        fence: grant.fence.as_str(),
+        fence: grant.fence.to_string(),
         token,
         number: grant.token.number().to_string(),
         ttl: humantime::format_duration(grant.term.ttl).to_string(),
         expires_in_ms: milliseconds(grant.term.deadline.remaining()),
-        lock_service: gateway.locks.service_name(),
+        lock_service: gateway.locks.service_name().into(),
     };
     (status, [(FENCING_TOKEN, header)], uncached(body)).into_response()
 }

@@ -5,7 +5,10 @@ use std::{cell::Cell, ops::Range, time::Duration};
 use fencegate::{
     AcquireOptions, Database, Ending, Error, FencedTransaction, Isolation, JobTransaction, Lease, Locks,
     Outcome, Run, RunOptions, ScheduledTime, SkipReason, SqliteFile,
-    internal::{fence::RunRequest, lease::LeaseGrant},
+    internal::{
+        fence::RunRequest,
+        lease::{LeaseGrant, LeaseKind},
+    },
 };
 use futures::{StreamExt, stream};
 use sqlx::PgPool;
@@ -22,7 +25,7 @@ async fn begin_unattended(locks: &Locks, time: &str) -> LeaseGrant {
         ttl: Duration::from_millis(100),
         ..AcquireOptions::default()
     };
-    let grant = locks.acquire_grant_once_for(&fence, time.into(), options);
+    let grant = locks.acquire_grant_as(&fence, LeaseKind::OnceFor(time.into()), options);
     grant.await.unwrap().unwrap()
 }
 
@@ -205,7 +208,10 @@ async fn bill(locks: &Locks, pool: &PgPool, time: i64, dies: bool) -> Result<(),
         time: time_of_run,
         backfill: true,
     };
-    let token = match locks.acquire_grant_once_for(&fence, run, options).await? {
+    let token = match locks
+        .acquire_grant_as(&fence, LeaseKind::OnceFor(run), options)
+        .await?
+    {
         Ok(grant) => grant.token,
         Err(skip) if skip.reason() == SkipReason::Done => return Ok(()),
         Err(_) => return Err(Error::Held { fence, holder: None }),

@@ -8,12 +8,15 @@ use std::{
 
 use fencegate::{
     AcquireOptions, DatabaseError, FenceName, Lease, Outcome,
-    internal::{lease::LeaseGrant, retry::pauses},
+    internal::{
+        lease::{LeaseGrant, LeaseKind},
+        retry::pauses,
+    },
 };
 
 use super::{
     args::values,
-    backend::{Backend, Schedule},
+    backend::Backend,
     error_messages::explain,
     exit_status::{ExitStatus, database_error},
     outer_leases::OuterLeases,
@@ -61,10 +64,8 @@ pub struct Acquisition<'a> {
     pub options: AcquireOptions,
     /// The end of the wait, for the holder and for servers.
     pub give_up: Option<Instant>,
-    /// The lease is for a job. Without `give_up` it does not wait for the holder.
-    pub schedule: Option<Schedule>,
-    /// Acquires one of this many slots, in place of the fence itself.
-    pub limit: Option<u32>,
+    /// Without `give_up`, a job does not wait for the holder.
+    pub kind: LeaseKind,
     /// Waits for servers however long they do not answer, as a candidate for leader does.
     pub outlasts_outages: bool,
     /// The leases of the runs around this one.
@@ -75,9 +76,9 @@ pub struct Acquisition<'a> {
 impl Acquisition<'_> {
     /// Acquires the fence or one of its slots, unless a run around this one holds it.
     pub async fn acquire(&self) -> anyhow::Result<Acquired> {
-        let fences = match self.limit {
-            Some(limit) => self.fence.slots(limit)?,
-            None => vec![self.fence.clone()],
+        let fences = match self.kind {
+            LeaseKind::Slot(limit) => self.fence.slots(limit)?,
+            _ => vec![self.fence.clone()],
         };
         for fence in fences {
             if let Some(token) = self.outer.token(&fence)
@@ -90,11 +91,11 @@ impl Acquisition<'_> {
         }
         let is_outage = AtomicBool::new(false);
         let attempt = || async {
-            let wait = match (self.schedule, self.give_up) {
-                (Some(_), None) => Duration::ZERO,
+            let wait = match self.give_up {
+                None if self.kind.is_job() => Duration::ZERO,
                 _ => self.remaining(),
             };
-            let acquired = self.attempt(self.schedule, wait).await;
+            let acquired = self.attempt(self.kind, wait).await;
             is_outage.store(
                 acquired.as_ref().is_err_and(|error| !is_conflict(error)),
                 Ordering::Relaxed,
@@ -115,21 +116,24 @@ impl Acquisition<'_> {
     /// Releases the fence if an attempt has acquired it that was dropped, or whose answer was lost.
     pub async fn abandon(&self) {
         let released = async {
-            let grant = self.attempt(None, Duration::ZERO).await?;
+            // A plain request returns a job's lease, too, and neither reserves the fence nor begins a run.
+            let kind = if self.kind.is_job() {
+                LeaseKind::Plain
+            } else {
+                self.kind
+            };
+            let grant = self.attempt(kind, Duration::ZERO).await?;
             self.backend.release_unused(&grant.fence, &grant.token).await
         };
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
     }
 
-    async fn attempt(&self, schedule: Option<Schedule>, wait: Duration) -> anyhow::Result<LeaseGrant> {
+    async fn attempt(&self, kind: LeaseKind, wait: Duration) -> anyhow::Result<LeaseGrant> {
         let options = AcquireOptions {
             wait,
             ..self.options.clone()
         };
-        match self.limit {
-            Some(limit) => self.backend.acquire_slot(self.fence, limit, options).await,
-            None => self.backend.acquire(self.fence, schedule, options).await,
-        }
+        self.backend.acquire(self.fence, kind, options).await
     }
 
     fn remaining(&self) -> Duration {
@@ -142,13 +146,13 @@ impl Acquisition<'_> {
         &self,
         request: impl Fn() -> F,
     ) -> anyhow::Result<T> {
-        let max_outage = match self.schedule {
-            Some(Schedule::Once(period)) => period.min(MAX_OUTAGE),
-            Some(Schedule::OnceFor(_)) => MAX_OUTAGE_OF_SCHEDULED_RUN,
-            None => MAX_OUTAGE,
+        let max_outage = match self.kind {
+            LeaseKind::Once(period) => period.min(MAX_OUTAGE),
+            LeaseKind::OnceFor(_) => MAX_OUTAGE_OF_SCHEDULED_RUN,
+            LeaseKind::Plain | LeaseKind::Slot(_) => MAX_OUTAGE,
         };
         // A job that runs regularly does not report each short outage: cron would mail that.
-        let silent_outage = if self.schedule.is_some() {
+        let silent_outage = if self.kind.is_job() {
             MAX_SILENT_OUTAGE
         } else {
             Duration::ZERO
@@ -186,12 +190,12 @@ impl Acquisition<'_> {
 
     /// Says once what this process waits for, if the wait takes long, and what it holds meanwhile. Never returns.
     async fn show_holder(&self, is_outage: &AtomicBool) -> Infallible {
-        let cause = match self.limit {
-            Some(limit) => {
+        let cause = match self.kind {
+            LeaseKind::Slot(limit) => {
                 tokio::time::sleep(SILENT_WAIT).await;
                 format!("which has no free slot (--limit {limit})")
             }
-            None => self.find_holder(is_outage).await,
+            _ => self.find_holder(is_outage).await,
         };
         let held = match self.outer.fences().as_str() {
             "" => String::new(),

@@ -4,15 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use fencegate::{
     AcquireOptions, Error, FenceName, Locks, Outcome, RecordKey, ScheduledTime, Token,
-    client::{
-        Client, ClientError, FenceInfo, FenceStatus, HistoryEntry, RecordEntry, RejectionInfo, WriteOptions,
-    },
+    client::{Client, FenceInfo, FenceStatus, HistoryEntry, RecordEntry, RejectionInfo, WriteOptions},
     internal::{
         fence::{
-            ProtectedTable, RunRequest,
+            ProtectedTable,
             rejections::{RejectionLog, RejectionSource},
         },
-        lease::{LeaseGrant, LeaseProvider},
+        lease::{LeaseGrant, LeaseKind, LeaseProvider},
         lock::Term,
         store::{Change, IdempotencyKey, Record, Store, StoreError, Transaction, Version, Write},
     },
@@ -26,15 +24,6 @@ const PAGE_SIZE: u32 = 1000;
 
 /// How long the database remembers the idempotency key of a write.
 const IDEMPOTENCY_TTL: Duration = Duration::from_secs(24 * 3600);
-
-/// What keeps a job from running again.
-#[derive(Debug, Clone, Copy)]
-pub enum Schedule {
-    /// One start in this period.
-    Once(Duration),
-    /// One success for this time.
-    OnceFor(RunRequest),
-}
 
 #[derive(Debug, Clone)]
 pub enum Backend {
@@ -71,42 +60,17 @@ impl Backend {
     pub async fn acquire(
         &self,
         fence: &FenceName,
-        schedule: Option<Schedule>,
-        options: AcquireOptions,
-    ) -> anyhow::Result<LeaseGrant> {
-        let once = match schedule {
-            Some(Schedule::Once(period)) => Some(period),
-            _ => None,
-        };
-        let explain = |error: ClientError| error.skip().map_or_else(|| error.into(), anyhow::Error::from);
-        match (self, schedule) {
-            (Self::Gateway(client), Some(Schedule::OnceFor(run))) => client
-                .acquire_grant_once_for(fence, run, &options)
-                .await
-                .map_err(explain),
-            (Self::Gateway(client), _) => client
-                .acquire_grant_once(fence, &options, once)
-                .await
-                .map_err(explain),
-            (Self::Servers { locks, .. }, Some(Schedule::OnceFor(run))) => Ok(self
-                .answer(locks.acquire_grant_once_for(fence, run, options))
-                .await??),
-            (Self::Servers { locks, .. }, _) => Ok(self
-                .answer(locks.acquire_grant_or_skip(fence, options, once))
-                .await??),
-        }
-    }
-
-    /// Acquires whichever of `limit` slots is free first. The grant names it.
-    pub async fn acquire_slot(
-        &self,
-        name: &FenceName,
-        limit: u32,
+        kind: LeaseKind,
         options: AcquireOptions,
     ) -> anyhow::Result<LeaseGrant> {
         match self {
-            Self::Gateway(client) => Ok(client.acquire_slot_grant(name, limit, &options).await?),
-            Self::Servers { locks, .. } => self.answer(locks.acquire_slot_grant(name, limit, options)).await,
+            Self::Gateway(client) => {
+                let granted = client.acquire_grant_as(fence, kind, &options).await;
+                granted.map_err(|error| error.skip().map_or_else(|| error.into(), anyhow::Error::from))
+            }
+            Self::Servers { locks, .. } => Ok(self
+                .answer(locks.acquire_grant_as(fence, kind, options))
+                .await??),
         }
     }
 

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use fencegate::{
     AcquireOptions, DEFAULT_TTL, FenceName, Token,
     client::{FenceStatus, HolderInfo},
+    internal::lease::LeaseKind,
 };
 use serde_json::{Value, json};
 
@@ -174,7 +175,7 @@ impl AcquireCommand {
             !backend.ends_leases_with_process(),
             "a lock in ZooKeeper ends with the process that acquired it: use `fencegate run`, or a gateway"
         );
-        let grant = backend.acquire(fence, None, options).await?;
+        let grant = backend.acquire(fence, LeaseKind::Plain, options).await?;
         let (token, ttl) = (&grant.token, grant.term.ttl);
         let text = self
             .output

@@ -11,7 +11,8 @@ use std::{
 use anyhow::{Context, bail};
 use clap::Args;
 use fencegate::{
-    AcquireOptions, DEFAULT_TTL, FenceName, Nonce, Skip, SkipReason, internal::fence::RunRequest,
+    AcquireOptions, DEFAULT_TTL, FenceName, Nonce, Skip, SkipReason,
+    internal::{fence::RunRequest, lease::LeaseKind},
 };
 use signal_hook::low_level::signal_name;
 use tokio::process::Command;
@@ -19,7 +20,7 @@ use tokio::process::Command;
 use crate::cli::{
     acquisition::{Acquired, Acquisition, MAX_OUTAGE_OF_SCHEDULED_RUN, RELEASE_TIMEOUT},
     args::{BackendArgs, WrittenTime, unread_database_hint, values},
-    backend::{Backend, Schedule},
+    backend::Backend,
     exit_status::{ExitStatus, Failure},
     host,
     outer_leases::{LEASES_VARIABLE, OuterLeases},
@@ -105,7 +106,7 @@ impl RunCommand {
         if let Some(warning) = self.once_for.as_ref().and_then(WrittenTime::warning) {
             note(&warning);
         }
-        if self.schedule().is_some() && self.backend.is_local_by_default()? {
+        if self.lease_kind().is_job() && self.backend.is_local_by_default()? {
             let flag = if self.once.is_some() {
                 "--once"
             } else {
@@ -148,8 +149,7 @@ impl RunCommand {
                 ..AcquireOptions::default()
             },
             give_up: self.wait.map(|wait| Instant::now() + wait),
-            schedule: self.schedule(),
-            limit: self.limit,
+            kind: self.lease_kind(),
             outlasts_outages: self.lead,
             outer: &leases,
             settings,
@@ -182,7 +182,7 @@ impl RunCommand {
                     .run_in_outer_lease(self.command(&fence, &leases)?)
                     .await?
             }
-            Err(error) if self.schedule().is_some() && ExitStatus::of(&error) == ExitStatus::Held => {
+            Err(error) if self.lease_kind().is_job() && ExitStatus::of(&error) == ExitStatus::Held => {
                 return self.skip(error).map(Some);
             }
             Err(error) => {
@@ -207,12 +207,15 @@ impl RunCommand {
         })
     }
 
-    fn schedule(&self) -> Option<Schedule> {
+    /// The flags exclude each other.
+    fn lease_kind(&self) -> LeaseKind {
         let run = self.once_for.as_ref().map(|written| RunRequest {
             time: written.time,
             backfill: self.backfill,
         });
-        self.once.map(Schedule::Once).or(run.map(Schedule::OnceFor))
+        let job = self.once.map(LeaseKind::Once).or(run.map(LeaseKind::OnceFor));
+        job.or(self.limit.map(LeaseKind::Slot))
+            .unwrap_or(LeaseKind::Plain)
     }
 
     /// Says why the command of a job was not started, and returns the exit status.

@@ -1,0 +1,89 @@
+//! The kinds of leases, and which protocol acquires each of them.
+
+use std::time::Duration;
+
+use super::{AcquireOptions, LeaseGrant, Locks, Skip, acquisition::Acquire};
+use crate::{error::Error, fence::RunRequest, name::FenceName};
+
+/// What an acquisition requests beside its options. It is not among the options, because a new field would
+/// break programs that name all of them.
+#[derive(Debug, Clone, Copy)]
+pub enum LeaseKind {
+    /// The fence, until the lease ends.
+    Plain,
+    /// The fence, reserved for this period: see [`Locks::acquire_once`].
+    Once(Duration),
+    /// The run for a scheduled time: see [`Locks::acquire_once_for`].
+    OnceFor(RunRequest),
+    /// One of this many slots: see [`Locks::acquire_slot`].
+    Slot(u32),
+}
+
+impl LeaseKind {
+    /// Returns whether the lease is for a job, which is skipped if the fence is not free.
+    pub fn is_job(self) -> bool {
+        matches!(self, Self::Once(_) | Self::OnceFor(_))
+    }
+
+    pub(crate) fn reservation(self) -> Option<Duration> {
+        match self {
+            Self::Once(period) => Some(period),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn slots(self) -> Option<u32> {
+        match self {
+            Self::Slot(limit) => Some(limit),
+            _ => None,
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Locks {
+    /// Acquires a plain lease without automatic renewal.
+    ///
+    /// # Errors
+    /// As [`Locks::acquire_with`].
+    ///
+    /// # Cancel safety
+    /// As [`Locks::acquire`]. If the caller chose the nonce, the lease is not released, because the caller
+    /// will request it again.
+    pub async fn acquire_grant(
+        &self,
+        fence: &FenceName,
+        options: AcquireOptions,
+    ) -> Result<LeaseGrant, Error> {
+        let kind = LeaseKind::Plain;
+        self.acquire_fence(fence, &Acquire { options, kind }).await
+    }
+
+    /// Acquires a lease of any kind without automatic renewal. A job that does not get its lease is skipped.
+    /// The plain release of a scheduled run stores its success.
+    ///
+    /// # Errors
+    /// As [`Locks::acquire_with`].
+    ///
+    /// # Cancel safety
+    /// As [`Locks::acquire_grant`].
+    pub async fn acquire_grant_as(
+        &self,
+        fence: &FenceName,
+        kind: LeaseKind,
+        options: AcquireOptions,
+    ) -> Result<Result<LeaseGrant, Skip>, Error> {
+        match kind {
+            LeaseKind::Plain => self.acquire_grant(fence, options).await.map(Ok),
+            LeaseKind::Once(_) => match self.acquire_fence(fence, &Acquire { options, kind }).await {
+                // An older schema cannot tell the reason.
+                Err(held @ Error::Held { .. }) => {
+                    self.read_skip_reason(fence, None).await.map(Err).or(Err(held))
+                }
+                granted => granted.map(Ok),
+            },
+            LeaseKind::OnceFor(run) => self.acquire_run(fence, run, options).await,
+            LeaseKind::Slot(limit) => self.acquire_free_slot(fence, limit, options).await.map(Ok),
+        }
+    }
+}
