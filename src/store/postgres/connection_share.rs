@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-use super::session::Session;
+use super::session::RequestSession;
 use crate::database::{DatabaseError, postgres::PrimaryPool};
 
 /// Requests that wait for a connection or for a lock, before more are refused.
@@ -30,7 +30,7 @@ pub(super) struct ConnectionShare {
     fences: KeyedSemaphore,
     tables: KeyedSemaphore,
     /// Sessions of earlier requests. Each permit takes at most one, so they are part of the share.
-    idle: Mutex<Vec<Session>>,
+    idle: Mutex<Vec<RequestSession>>,
 }
 
 /// The right to use one connection.
@@ -86,18 +86,18 @@ impl ConnectionShare {
 
 impl ConnectionPermit<'_> {
     /// Returns a living session: that of an earlier request, or a new one.
-    pub(super) async fn session(&self) -> Result<Session, DatabaseError> {
+    pub(super) async fn session(&self) -> Result<RequestSession, DatabaseError> {
         let idle = self.share.idle.lock().pop();
         if let Some(session) = idle
             && let Some(session) = session.if_alive().await
         {
             return Ok(session);
         }
-        Box::pin(Session::open(&self.share.pool)).await
+        Box::pin(RequestSession::open(&self.share.pool)).await
     }
 
     /// Leaves a session to the next request. Idle sessions take at most half of the pool.
-    pub(super) fn keep(self, session: Session) {
+    pub(super) fn keep(self, session: RequestSession) {
         let mut idle = self.share.idle.lock();
         if idle.len() < self.share.pool.options().get_max_connections() as usize / 2 {
             idle.push(session);

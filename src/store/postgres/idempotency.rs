@@ -2,7 +2,7 @@
 
 use sqlx::Row;
 
-use super::{session::Session, statement::literal};
+use super::{session::RequestSession, statement::literal};
 use crate::{
     database::{DatabaseError, postgres as database},
     store::{
@@ -19,7 +19,7 @@ const DELETE_BATCH_SIZE: u64 = 1000;
 /// # Errors
 /// [`StoreError::KeyInFlight`] if another transaction has inserted it and has not ended.
 pub(super) async fn insert_key(
-    session: &mut Session,
+    session: &mut RequestSession,
     transaction: &Transaction,
     key: &IdempotencyKey,
 ) -> Result<Option<TransactionOutcome>, StoreError> {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use sqlx::Row;
 
 use super::{
-    session::Session,
+    session::RequestSession,
     statement::{Parameters, classify_own, enter_fences},
 };
 use crate::{
@@ -33,7 +33,7 @@ pub(super) const RESET_SETTINGS: &str = "set local search_path = default; set lo
 
 /// Enters the fences of a transaction and writes its records. Returns one result for each write of a record.
 pub(super) async fn write(
-    session: &mut Session,
+    session: &mut RequestSession,
     transaction: &Transaction,
 ) -> Result<Vec<WriteResult>, StoreError> {
     let (mut records, now) = lock_records(session, transaction).await?;
@@ -48,7 +48,7 @@ pub(super) async fn write(
 /// The `insert` runs first, and takes all locks. `for update` then reads the newest version of each row, which
 /// may be newer than the statement's snapshot.
 async fn lock_records(
-    session: &mut Session,
+    session: &mut RequestSession,
     transaction: &Transaction,
 ) -> Result<(BTreeMap<RecordId, RecordState>, i64), StoreError> {
     let ids = transaction.records();
@@ -105,7 +105,7 @@ async fn lock_records(
 
 /// Writes the final state of each record. The rows are locked, so the order does not matter.
 async fn write_records(
-    session: &mut Session,
+    session: &mut RequestSession,
     transaction: &Transaction,
     records: &BTreeMap<RecordId, RecordState>,
 ) -> Result<(), StoreError> {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{
     connection_share::{ConnectionPermit, ConnectionShare},
     rows::{Catalog, Definitions, Served},
-    session::Session,
+    session::RequestSession,
     session_marker::CHECK_INTERVAL,
 };
 use crate::{
@@ -45,7 +45,7 @@ pub(super) trait Request: Sync {
     /// Runs all statements. A transaction that it leaves open is rolled back.
     async fn attempt(
         &self,
-        session: &mut Session,
+        session: &mut RequestSession,
         definitions: &Definitions,
     ) -> Result<Self::Output, StoreError>;
 }
@@ -86,13 +86,17 @@ impl Runner {
         loop {
             let definitions = timeout_at(deadline, self.catalog.cached(&served)).await;
             let definitions = definitions.map_err(|_| no_answer())??;
+            // If this attempt has most of the time for itself, earlier waits for a lock are not to blame.
+            let has_waited = was_locked && deadline.saturating_duration_since(Instant::now()) < timeout / 2;
             let error = match self.attempt(request, &served, &definitions, deadline).await {
                 Ok(output) => return Ok(output),
                 Err(error) => error,
             };
             match error.cause() {
                 // The time ran out during one more wait for the lock.
-                StoreError::TimedOut | StoreError::Database(DatabaseError::Overloaded) if was_locked => {
+                StoreError::TimedOut if has_waited => return Err(StoreError::Locked),
+                // Other requests that wait for the lock have kept the connections busy.
+                StoreError::Database(DatabaseError::Overloaded) if was_locked => {
                     return Err(StoreError::Locked);
                 }
                 StoreError::Locked => was_locked = true,
@@ -133,7 +137,9 @@ impl Runner {
         // Neither the statement nor the database is to blame if the queue has taken most of the time.
         let has_queued = queued.elapsed() > (deadline - queued) / 2;
         match self.attempt_with(permit, request, definitions, deadline).await {
-            Err(StoreError::TimedOut | StoreError::Database(DatabaseError::Unavailable(_))) if has_queued => {
+            Err(StoreError::TimedOut | StoreError::Database(DatabaseError::Unavailable(_)))
+                if has_queued && Instant::now() >= deadline =>
+            {
                 Err(DatabaseError::Overloaded.into())
             }
             result => result,
@@ -189,7 +195,7 @@ impl Runner {
     async fn supervise<R: Request>(
         &self,
         request: &R,
-        session: &mut Session,
+        session: &mut RequestSession,
         definitions: &Definitions,
         deadline: Instant,
     ) -> Option<Result<R::Output, StoreError>> {
@@ -206,7 +212,12 @@ impl Runner {
     }
 
     /// Terminates a session whose statement may still be running. Returns the true error.
-    async fn abandon(&self, session: Session, error: Option<StoreError>, deadline: Instant) -> StoreError {
+    async fn abandon(
+        &self,
+        session: RequestSession,
+        error: Option<StoreError>,
+        deadline: Instant,
+    ) -> StoreError {
         let (marker, may_have_committed) = (session.marker(), session.may_have_committed());
         drop(session);
         let is_late = Instant::now() >= deadline;

@@ -32,7 +32,7 @@ pub(super) struct TimeSettings {
     date_style: String,
 }
 
-pub(super) struct Session {
+pub(super) struct RequestSession {
     pool: PrimaryPool,
     /// `None` only while a ping has it.
     connection: Option<PoolConnection<Postgres>>,
@@ -63,17 +63,22 @@ enum ConnectionFailure {
     Broken,
 }
 
-impl Session {
+impl RequestSession {
     /// Takes a connection out of the pool. It is closed afterwards, because its settings are not the pool's.
     pub(super) async fn open(pool: &PrimaryPool) -> Result<Self, DatabaseError> {
         let opened = Instant::now();
         let mut connection = database::acquire(pool).await?;
         connection.close_on_drop();
+        let is_pooled = pool.is_pooled();
+        let marker = match is_pooled {
+            true => SessionMarker::random_lock(),
+            false => SessionMarker::of_process(&mut connection).await?,
+        };
         Ok(Self {
             pool: pool.clone(),
             connection: Some(connection),
-            marker: SessionMarker::random(),
-            is_pooled: pool.is_pooled(),
+            marker,
+            is_pooled,
             time_settings: None,
             is_set_up: false,
             state: TransactionState::Idle,
@@ -167,7 +172,7 @@ impl Session {
         let scope = if self.is_pooled { "local " } else { "" };
         let settings = SETTINGS.into_iter().chain(time);
         let settings = settings.map(|(name, value)| format!("set {scope}{name} = {value}; "));
-        settings.chain([self.marker.statement(self.is_pooled)]).collect()
+        settings.chain(self.marker.statement()).collect()
     }
 
     /// Runs statements without parameters that wait for nothing, such as `savepoint` and `set`.
@@ -262,7 +267,7 @@ impl Session {
 }
 
 /// sqlx closes connections in a task, so outside a Tokio runtime it would panic.
-impl Drop for Session {
+impl Drop for RequestSession {
     fn drop(&mut self) {
         if let Some(connection) = self.connection.take()
             && Handle::try_current().is_err()

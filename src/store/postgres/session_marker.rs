@@ -1,15 +1,14 @@
 //! Watches and stops a session's statement from another connection.
 //!
-//! The session holds an advisory lock with a random key. Unlike a process id, the key also identifies a
-//! transaction behind a pooler, and means nothing on another server after a failover. Postgres releases the
-//! lock only after a commit is visible. So when the lock is gone, the outcome no longer changes.
+//! Postgres removes a session's marker only after its commit is visible. So when the marker is gone, the
+//! outcome no longer changes. A marker means nothing on another server after a failover.
 
 use std::time::Duration;
 
-use sqlx::Row;
+use sqlx::{PgConnection, Row};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::database::postgres::{self as database, PrimaryPool};
+use crate::database::postgres::{self as database, PrimaryPool, STATEMENT_TIMEOUT};
 
 /// How often a running statement is checked for a connection that died without a sign.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,14 +24,23 @@ const SIGNAL_PAUSE: Duration = Duration::from_millis(50);
 const QUERY: &str = "
     select coalesce(a.state like 'idle%' and a.state_change < clock_timestamp() - interval '4 s', false) as is_idle,
            case when a.wait_event = 'SyncRep' then false
-                when $3 = 'cancel' then pg_cancel_backend(l.pid)
-                when $3 = 'terminate' then pg_terminate_backend(l.pid) end
-      from pg_locks l left join pg_stat_activity a on a.pid = l.pid
-     where l.locktype = 'advisory' and l.classid = $1::oid and l.objid = $2::oid and l.objsubid = 2";
+                when $1 = 'cancel' then pg_cancel_backend(a.pid)
+                when $1 = 'terminate' then pg_terminate_backend(a.pid) end
+      from pg_stat_activity a
+     where a.pid = $2 and extract(epoch from a.backend_start)::float8 is not distinct from $3
+        or a.pid in (select l.pid from pg_locks l
+                      where l.locktype = 'advisory' and l.classid = $4::oid and l.objid = $5::oid
+                        and l.objsubid = 2)";
 
-/// The key of a session's advisory lock.
+/// Identifies a session on its server. A trigger cannot remove either kind, whereas `pg_advisory_unlock_all`
+/// would release a session-level lock.
 #[derive(Clone, Copy)]
-pub(super) struct SessionMarker(i32, i32);
+pub(super) enum SessionMarker {
+    /// The server's process, and when it started. Postgres may hide that time from the role.
+    Process { pid: i32, started: Option<f64> },
+    /// The key of a transaction-level advisory lock. Behind a pooler, each transaction may get another process.
+    Lock(i32, i32),
+}
 
 #[derive(PartialEq, Eq)]
 enum SessionState {
@@ -43,19 +51,32 @@ enum SessionState {
 }
 
 impl SessionMarker {
-    pub(super) fn random() -> Self {
-        // These bits of a UUID are random, and a shift by 33 leaves a positive number.
-        let half = || (uuid::Uuid::new_v4().as_u64_pair().0 >> 33) as i32;
-        Self(half(), half())
+    pub(super) async fn of_process(connection: &mut PgConnection) -> Result<Self, sqlx::Error> {
+        let query = sqlx::raw_sql(
+            "select pid, extract(epoch from backend_start)::float8 as started
+               from pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())",
+        );
+        let row = database::within(STATEMENT_TIMEOUT, query.fetch_one(connection)).await?;
+        Ok(Self::Process {
+            pid: row.try_get("pid")?,
+            started: row.try_get("started")?,
+        })
     }
 
-    /// Returns the statement that marks a session, or only its transaction.
-    pub(super) fn statement(self, is_local: bool) -> String {
-        let scope = if is_local { "xact_" } else { "" };
-        format!(
-            "select pg_catalog.pg_advisory_{scope}lock_shared({}, {})",
-            self.0, self.1
-        )
+    pub(super) fn random_lock() -> Self {
+        // These bits of a UUID are random, and a shift by 33 leaves a positive number.
+        let half = || (uuid::Uuid::new_v4().as_u64_pair().0 >> 33) as i32;
+        Self::Lock(half(), half())
+    }
+
+    /// Returns the statement that marks a transaction, if it needs one.
+    pub(super) fn statement(self) -> Option<String> {
+        match self {
+            Self::Process { .. } => None,
+            Self::Lock(high, low) => Some(format!(
+                "select pg_catalog.pg_advisory_xact_lock_shared({high}, {low})"
+            )),
+        }
     }
 
     /// Returns when the client should stop waiting for the session: it is lost, or its statement has not
@@ -93,7 +114,18 @@ impl SessionMarker {
 
     /// Returns `None` if the database cannot tell.
     async fn signal(self, pool: &PrimaryPool, signal: &'static str) -> Option<SessionState> {
-        let query = || sqlx::query(QUERY).bind(self.0).bind(self.1).bind(signal);
+        let (pid, started, high, low) = match self {
+            Self::Process { pid, started } => (Some(pid), started, None, None),
+            Self::Lock(high, low) => (None, None, Some(high), Some(low)),
+        };
+        let query = || {
+            sqlx::query(QUERY)
+                .bind(signal)
+                .bind(pid)
+                .bind(started)
+                .bind(high)
+                .bind(low)
+        };
         Some(match database::optional(pool, query).await.ok()? {
             Some(row) if row.try_get("is_idle").ok()? => SessionState::Idle,
             Some(_) => SessionState::Running,

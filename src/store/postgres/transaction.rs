@@ -10,7 +10,7 @@ use super::{
     idempotency, records,
     rows::{self, Definitions, RowWriter, Served},
     runner::Request,
-    session::Session,
+    session::RequestSession,
     statement::literal,
 };
 use crate::{
@@ -54,7 +54,7 @@ impl Request for TransactionRequest<'_> {
 
     async fn attempt(
         &self,
-        session: &mut Session,
+        session: &mut RequestSession,
         definitions: &Definitions,
     ) -> Result<TransactionOutcome, StoreError> {
         let error = match self.execute(session, definitions).await {
@@ -83,7 +83,7 @@ impl Request for TransactionRequest<'_> {
 impl TransactionRequest<'_> {
     async fn execute(
         &self,
-        session: &mut Session,
+        session: &mut RequestSession,
         definitions: &Definitions,
     ) -> Result<TransactionOutcome, StoreError> {
         let transaction = self.transaction;
@@ -139,7 +139,7 @@ impl TransactionRequest<'_> {
     /// Commits. The same round trip reads the rows that triggers may have changed, and stores the answer.
     async fn commit(
         &self,
-        session: &mut Session,
+        session: &mut RequestSession,
         written: &mut [WriteResult],
         rereads: &[rows::Reread],
     ) -> Result<(), StoreError> {

@@ -72,6 +72,40 @@ async fn slow_write_is_cancelled_at_the_write_timeout(triggers: &str) {
 }
 
 #[tokio::test]
+async fn slow_write_is_not_blamed_on_a_lock_that_it_waited_for_briefly() {
+    let locked_once = "
+        create sequence attempts;
+        create function locked_once() returns trigger language plpgsql as $$ begin
+            if nextval('attempts') = 1 then perform pg_advisory_xact_lock(1); end if;
+            return new;
+        end $$;
+        create trigger locked_once before update on invoice for each row execute function locked_once();";
+    let mut config = Config::default();
+    config.write_timeout = Duration::from_secs(6);
+    let mut served = ServedTables::start_with(&[INVOICES, SLOW_TRIGGER, locked_once], TABLES, config).await;
+    let token = served.client.acquire("billing").await;
+    served.sql.must("select pg_advisory_lock(1)").await;
+    set_note(&served, &token, "600")
+        .await
+        .problem(503, "statement-cancelled");
+    assert_eq!(served.sql.text("select last_value from attempts").await, "2");
+    assert_eq!(served.rows("invoice").await, "(7,f,first)");
+}
+
+#[tokio::test]
+async fn trigger_that_releases_all_advisory_locks_is_cancelled_too() {
+    let cleanup = "
+        create function cleanup() returns trigger language plpgsql as $$
+            begin perform pg_advisory_unlock_all(); return new; end $$;
+        create trigger cleanup before update on invoice for each row execute function cleanup();";
+    let mut served = ServedTables::start_with(&[INVOICES, SLOW_TRIGGER, cleanup], TABLES, impatient()).await;
+    let token = served.client.acquire("billing").await;
+    let response = set_note(&served, &token, "600").await;
+    assert_eq!(served.sql.text(ACTIVE_WRITES).await, "0");
+    response.problem(503, "statement-cancelled");
+}
+
+#[tokio::test]
 async fn write_may_take_as_long_as_the_write_timeout_allows() {
     let mut served = ServedTables::invoices(SLOW_TRIGGER).await;
     let token = served.client.acquire("billing").await;

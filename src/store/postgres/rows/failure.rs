@@ -11,7 +11,7 @@ use crate::{
     store::{
         RowError, RowKey, StoreError, Violation,
         postgres::{
-            session::Session,
+            session::RequestSession,
             statement::{Rejection, Statement, classify_own},
         },
     },
@@ -113,7 +113,7 @@ fn of_rejection(rejection: Rejection, subject: Vec<String>) -> Option<RowError> 
 
 /// Like [`classify`], and names the column of a value that does not fit, which Postgres does not.
 pub(super) async fn explain<'a>(
-    session: &mut Session,
+    session: &mut RequestSession,
     scope: Scope<'a>,
     values: Vec<&ColumnValue<'a>>,
     error: sqlx::Error,
@@ -126,7 +126,7 @@ pub(super) async fn explain<'a>(
 
 /// Rolls the failed transaction back, and looks for the conversion that fails with the same error.
 pub(super) async fn explain_by(
-    session: &mut Session,
+    session: &mut RequestSession,
     noun: &str,
     conversions: Vec<(&str, Statement)>,
     error: sqlx::Error,

@@ -21,7 +21,7 @@ pub(super) use self::{
     read::{ListRequest, ReadRequest},
 };
 use super::{
-    session::Session,
+    session::RequestSession,
     statement::{Parameters, enter_fences},
 };
 use crate::store::{RowKey, StoreError, Transaction};
@@ -31,7 +31,7 @@ pub(super) const FIRE_DEFERRED_TRIGGERS: &str = "set constraints all immediate";
 
 /// Writes the rows of one transaction, or calls its function. After an error the caller rolls back.
 pub(super) struct RowWriter<'a> {
-    session: &'a mut Session,
+    session: &'a mut RequestSession,
     definitions: &'a Definitions,
     transaction: &'a Transaction,
     /// Whether the open transaction has entered its fences.
@@ -51,7 +51,7 @@ pub(super) struct Reread {
 
 impl<'a> RowWriter<'a> {
     pub(super) fn new(
-        session: &'a mut Session,
+        session: &'a mut RequestSession,
         definitions: &'a Definitions,
         transaction: &'a Transaction,
         has_entered: bool,

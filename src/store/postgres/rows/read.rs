@@ -15,7 +15,7 @@ use crate::{
         JsonRow, RowError, RowKey, RowPage, RowQuery, StoreError, Table, Version, Violation,
         postgres::{
             runner::Request,
-            session::Session,
+            session::RequestSession,
             statement::{Statement, all_of},
         },
         rows::Predicate,
@@ -48,7 +48,7 @@ impl Request for ReadRequest<'_> {
 
     async fn attempt(
         &self,
-        session: &mut Session,
+        session: &mut RequestSession,
         definitions: &Definitions,
     ) -> Result<Option<JsonRow>, StoreError> {
         let scope = Scope::new(definitions.table(self.table), self.fence)?;
@@ -112,7 +112,11 @@ impl Request for ListRequest<'_> {
         vec![Served::Table(self.table)]
     }
 
-    async fn attempt(&self, session: &mut Session, definitions: &Definitions) -> Result<RowPage, StoreError> {
+    async fn attempt(
+        &self,
+        session: &mut RequestSession,
+        definitions: &Definitions,
+    ) -> Result<RowPage, StoreError> {
         let scope = Scope::new(definitions.table(self.table), self.fence)?;
         let (statement, values) = self.statement(scope)?;
         session.begin_if_pooled().await?;
