@@ -84,10 +84,8 @@ const jobEndings = {
   },
   nest: (own, _value, time) => locks.onceFor(own.name, time, () => undefined),
   complete: (own, value) => writeUnder(own, value, { completes: true }),
-  async 'complete-rollback'(own, value) {
-    await writeUnder(own, value, { completes: true, end: 'rollback' })
-    throw new WorkFailed()
-  },
+  'complete-forget': (own, value) => writeUnder(own, value, { completes: true, end: 'rollback' }),
+  'complete-rollback': (...job) => jobEndings['complete-forget'](...job).then(() => jobEndings.fail(...job)),
   'complete-fail': (...job) => jobEndings.complete(...job).then(() => jobEndings.fail(...job)),
   'complete-wait': (...job) => jobEndings.complete(...job).then(() => jobEndings.wait(...job)),
   // process.exit would send a release.

@@ -159,7 +159,7 @@ def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, 
         lease = own
         write(f"-{value}")
         if ending.startswith("complete"):
-            complete(value, commits=ending != "complete-rollback")
+            complete(value, commits=ending not in ("complete-rollback", "complete-forget"))
         match ending:
             case "return":
                 write(value)

@@ -46,6 +46,7 @@ GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
                                complete-fail, complete-wait: the same, and goes on as `fail` or `wait`
                                complete-exit: the same, and ends the process at once, without a release
                                complete-rollback: rolls that transaction back, and ends with an error
+                               complete-forget: rolls that transaction back, and returns
     lead TTL FENCE [WORK]    campaigns in the background: `started`. The work waits for the loss of the lease,
                              or it
                                writes: does `write 1` every 100 ms, and ends with the first error

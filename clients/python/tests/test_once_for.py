@@ -179,6 +179,50 @@ def test_complete_needs_a_transaction_and_a_scheduled_time(fence: str, sql: Sql)
             lease.complete(connection)
 
 
+def test_only_a_completion_that_commits_is_a_success_beside_a_reader(fence: str, sql: Sql) -> None:
+    locks = Client(URL)
+
+    def run(*endings: str) -> None:
+        with psycopg.connect(URL) as connection:
+
+            def work(lease: Lease) -> None:
+                for ending in endings:
+                    lease.complete(connection)
+                    connection.execute(ending)
+                lease.enter(connection)
+
+            assert locks.once_for(fence, DAY, work, wait=60)
+
+    with pytest.raises(RuntimeError, match="that transaction did not commit"):
+        run("rollback")
+    run("rollback", "commit")
+    eventually(lambda: sql(OUTCOMES, fence) == ["failed", "released"])
+
+
+def test_async_completion_that_is_not_committed_is_no_success(fence: str, sql: Sql) -> None:
+    async def work(lease: Lease) -> None:
+        connection = await psycopg.AsyncConnection.connect(URL)
+        await lease.complete(connection)
+        await connection.close()
+
+    with pytest.raises(RuntimeError, match="that transaction did not commit"):
+        asyncio.run(Client(URL).once_for(fence, DAY, work))
+    assert sql(OUTCOMES, fence) == ["failed"]
+
+
+def test_completion_that_no_server_confirms_is_an_error(fence: str) -> None:
+    network = Network()
+
+    def work(lease: Lease) -> None:
+        with psycopg.connect(URL) as connection:
+            lease.complete(connection)
+            connection.rollback()
+        network.refuse()
+
+    with pytest.raises(fencegate.Error, match="no server confirmed the commit"):
+        Client(network.url).once_for(fence, DAY, work, ttl=3)
+
+
 def test_run_under_a_broken_lease_is_no_success(fence: str, sql: Sql) -> None:
     locks = Client(f"{URL}?application_name={fence}")
 

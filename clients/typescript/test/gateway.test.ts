@@ -151,6 +151,18 @@ for (const service of ['etcd', 'zookeeper']) {
       assert.equal((await pool.query('select from written where n = 7')).rowCount, 0)
     })
 
+    test('a job that reads after its completion has run, before the gateway gets its release', async () => {
+      const connection = await pool.connect()
+      const { ran } = await locks.onceFor(fence(), 0, async (lease) => {
+        await connection.query('begin')
+        await lease.complete(connection)
+        await connection.query('commit')
+        await connection.query('begin; table written')
+      })
+      await connection.query('commit').finally(() => connection.release())
+      assert.equal(ran, true)
+    })
+
     test('a leader comes back after Postgres was out of its reach', async (t) => {
       const proxy = await startProxy(t, servers.DATABASE_URL)
       const remote = new pg.Pool({ connectionString: proxy.url })

@@ -91,6 +91,42 @@ test('complete needs an open transaction', async () => {
   assert.equal((await locks.onceFor(name, 0, () => undefined)).ran, true)
 })
 
+test('only a completion that commits is a success, also beside a transaction that reads', async () => {
+  const name = fence()
+  const run = async (...endings: string[]) => {
+    const connection = await pool.connect()
+    const job = locks.onceFor(name, 0, { wait: 60_000 }, async (lease) => {
+      for (const ending of endings) {
+        await connection.query('begin')
+        await lease.complete(connection)
+        await connection.query(ending)
+      }
+      await connection.query('begin; table invoice')
+    })
+    return job.finally(() => connection.query('commit').finally(() => connection.release()))
+  }
+  await assert.rejects(run('rollback'), /^TypeError: .*that transaction did not commit/)
+  assert.equal((await run('rollback', 'commit')).ran, true)
+  await until(async () => (await outcomes(name)).join() === 'failed,released')
+})
+
+test('the caller of a completed job waits through an outage, and is told if the outcome is unknown', async (t) => {
+  const proxy = await startProxy(t, url)
+  const client = new Client(new pg.Pool({ connectionString: proxy.url }))
+  t.after(() => client.close())
+  const run = (fault: () => void) =>
+    client.onceFor(fence(), 0, { ttl: 600_000 }, async (lease) => {
+      await drizzle(pool).transaction((tx) => lease.complete(tx))
+      fault()
+    })
+  const patient = run(() => proxy.cut(true))
+  await until(() => proxy.refused() >= 5)
+  proxy.cut(false)
+  assert.equal((await patient).ran, true)
+  const unconfirmed = run(() => proxy.cutAfter('has_succeeded'))
+  await assert.rejects(unconfirmed, /no server confirmed the commit/)
+})
+
 test('a run whose lease a failover has broken is no success', async () => {
   const name = fence()
   const failOver = "update fencegate.current_token set server_run = 'earlier', timeline = '0' where name = $1"

@@ -178,7 +178,7 @@ class Lock(Block):
             raise lease._loss()
 
     def _finish_scheduled_run(self, lease: Lease, grant: OwnGrant) -> None:
-        """Raises LeaseLost unless the success is stored, by `Lease.complete` or by the release."""
+        """Raises an error unless the success is stored, by `Lease.complete` or by the release."""
         is_unbroken = not lease._was_interrupted()
         try:
             super()._finish(lease, None)
@@ -190,6 +190,8 @@ class Lock(Block):
         has_succeeded = grant.has_succeeded()
         if not (has_succeeded or is_unbroken):
             raise lease._loss()
+        if lease._depends_on_completion() and not has_succeeded:
+            raise _completion_error(lease.name, is_known=has_succeeded is not None)
         if has_succeeded is False and is_settled:
             text = f'the lock "{lease.name}" ended before a success was stored: run the job again'
             raise LeaseLost(text, fences=self._names)
@@ -219,6 +221,13 @@ class Lock(Block):
             )
 
         return lock
+
+
+def _completion_error(name: str, *, is_known: bool) -> Exception:
+    called = f'job "{name}" called complete, but'
+    if is_known:
+        return OpenTransaction(f"{called} that transaction did not commit: commit it before the work returns")
+    return NoAnswer(f"{called} no server confirmed the commit: retry the job, which is skipped if done")
 
 
 class Taken(Block):

@@ -55,7 +55,7 @@ class LeaseLost(Error):
 
 
 class OpenTransaction(Error, RuntimeError):
-    """A lock cannot be released yet: a transaction has written under it, and is still open."""
+    """A transaction has written under a lock, or has called `complete`, and has not committed."""
 
 
 class NoAnswer(Error, ConnectionError):

@@ -39,6 +39,7 @@ class Lease:
         self._process = os.getpid()
         self._was_seen_lost = False
         self._has_refused_write = False
+        self._has_called_complete = False
         # The connections on which a transaction has entered the fences.
         self._connections: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
         grant.keep_for(self)
@@ -123,8 +124,9 @@ class Lease:
         """Stores the success of this run of `once_for` in the open transaction of `connection`.
 
         Call it in the job's last transaction. If that commits, the scheduled time is done, even if the
-        process dies before the release. `connection` is as for `enter`.
+        process dies before the release. If it does not commit, the run fails. `connection` is as for `enter`.
         """
+        self._has_called_complete = True
         if hasattr(connection, "run_sync"):
             return connection.run_sync(self.complete)
         if entering := self._enter(connection):
@@ -182,6 +184,8 @@ class Lease:
             return True
         connections = (reference() for reference in self._connections.keyrefs())
         may_be_in_use = any(is_in_transaction(known) for known in connections if known is not None)
+        # Only the transaction with `complete` may store the success. Once stored, it outweighs this failure.
+        failed = failed or self._has_called_complete
         return self._grant.release(failed=failed, unused=unused, may_be_in_use=may_be_in_use)
 
     def _release_later(self, *, failed: bool) -> None:
@@ -213,6 +217,10 @@ class Lease:
     def _was_refused(self) -> bool:
         """Whether the database has refused a write before the release. The work may have ignored that."""
         return self._has_refused_write
+
+    def _depends_on_completion(self) -> bool:
+        """Whether the work has called `complete`, so that the release stores no success."""
+        return self._has_called_complete
 
     def _renew_after_restart(self) -> bool:
         """Returns whether a refused token may be admitted now."""

@@ -38,21 +38,33 @@ export async function runOrSkip<T>(job: Job, run: (lease: Lease) => Promise<T>):
   return { ran: false, ...(reason && { reason }) }
 }
 
-/** Runs the work for a scheduled time. Throws LeaseLost if it returns, and no success is stored. */
+/** Runs the work for a scheduled time. Throws an error if it returns, and no success is stored. */
 export async function holdScheduledRun<T>(lease: Lease, work: Work<T>): Promise<T> {
   let returned: { value: T } | undefined
   try {
-    return await hold(lease, async () => {
+    const value = await hold(lease, async () => {
       returned = { value: await work(lease) }
       // Work that was told to stop has failed, so the caller has to know that it needs another try.
       lease.signal.throwIfAborted()
       return returned.value
     })
+    if (lease.hasCalledComplete) await verifyCompletion(lease)
+    return value
   } catch (error) {
     // After `lease.complete`, it does not matter how the lease ends.
     if (returned && error instanceof LeaseLost && (await lease.hasSucceeded())) return returned.value
     throw error
   }
+}
+
+/** Throws unless the transaction in which the work has called `complete` is known to have committed. */
+async function verifyCompletion(lease: Lease): Promise<void> {
+  const hasSucceeded = await lease.hasSucceeded()
+  if (hasSucceeded) return
+  const called = `job "${lease.name}" called complete, but`
+  throw hasSucceeded === false
+    ? new TypeError(`${called} that transaction did not commit: commit it before the work returns`)
+    : new Error(`${called} no server confirmed the commit: retry the job, which is skipped if done`)
 }
 
 async function acquireThroughOutage(job: Job): Promise<Lease | JobSkipped> {

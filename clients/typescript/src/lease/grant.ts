@@ -4,6 +4,8 @@ import type { Fence } from './token.ts'
 /** How a lease ends, for the history. */
 export interface Ending {
   failed?: boolean
+  /** With `failed`: the work has returned after `complete`, so its caller waits to learn the outcome. */
+  isAwaited?: boolean
   /** The work never began, so `once` reserves nothing. */
   unused?: boolean
 }

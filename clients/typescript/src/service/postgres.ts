@@ -151,6 +151,17 @@ export class PostgresLeases implements LeaseProvider {
     return true
   }
 
+  /** Returns whether the success of a scheduled run is stored. An older schema does not tell. */
+  async hasSucceeded(fences: readonly Fence[]): Promise<boolean | undefined> {
+    try {
+      const query = forEach(fences, 'fencegate.has_succeeded(fence, token)')
+      return (await this.#connections.queryWithRetry(query)).row[0] === 'yes'
+    } catch (error) {
+      if (!isOldSchema(error)) throw error
+      return undefined
+    }
+  }
+
   async isCurrent(fence: Fence): Promise<boolean> {
     try {
       await this.check(fence)
@@ -223,15 +234,7 @@ export class PostgresLeases implements LeaseProvider {
 
   /** The release of a run's success answers whether that success is stored, also when it is repeated. */
   #scheduled(grant: Grant): Grant {
-    const hasSucceeded = async () => {
-      try {
-        const query = forEach(grant.fences, 'fencegate.has_succeeded(fence, token)')
-        return (await this.#connections.queryWithRetry(query)).row[0] === 'yes'
-      } catch (error) {
-        if (!isOldSchema(error)) throw error
-        return undefined
-      }
-    }
+    const hasSucceeded = () => this.hasSucceeded(grant.fences)
     const release = async (ending: Ending) => {
       const wasHeld = await grant.release(ending)
       return ending.failed || ending.unused ? wasHeld : ((await hasSucceeded()) ?? wasHeld)

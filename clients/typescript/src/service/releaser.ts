@@ -36,7 +36,7 @@ export class Releaser {
           })
           .finally(() => this.#sending.delete(sending))
         this.#sending.add(sending)
-        if (ending.failed || patience === 0) return released
+        if ((ending.failed && !ending.isAwaited) || patience === 0) return released
         return released.catch(async (error: unknown) => {
           const answer = await within(patience, repeated, ignore)
           if (answer === undefined) throw error
