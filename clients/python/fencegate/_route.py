@@ -9,8 +9,9 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
 from ._client.blocks import Adopted
-from ._lease.errors import Error, LeaseLost, refusal_reason
+from ._lease.errors import Error, LeaseLost
 from ._lease.lease import Lease
+from ._lease.refusal_reasons import REASONS, STALE, refusal_reason
 from ._lease.token import Token, is_token
 from ._threads import wait_in_thread
 
@@ -21,8 +22,7 @@ _PROBLEMS = {
     "token-required": (428, "A fencing token is required"),
     "token-malformed": (400, "The fencing token is malformed"),
     "name-malformed": (400, "The name is malformed"),
-    "token-not-renewed": (409, "The lease was not renewed since the database restarted"),
-    "token-stale": (412, "The fencing token is stale"),
+    **{reason.problem: (reason.status, reason.title) for reason in REASONS},
 }
 _NAME = re.compile(r"[^/\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
 MAX_NAME_BYTES = 200
@@ -93,8 +93,5 @@ def _answering(block: Adopted) -> Iterator[None]:
         fields = {"fence": block.name}
         if " " not in block._token:
             fields["presented"] = str(block._token.number)
-        if refusal_reason(error) == "not-renewed":
-            detail = "was not renewed since the database server was restarted: renew it, then try again"
-            raise Refusal("token-not-renewed", f"the lease of {block.name} {detail}", **fields) from error
-        detail = f"the token of {block.name} is stale: acquire the fence again"
-        raise Refusal("token-stale", detail, **fields) from error
+        reason = refusal_reason(error) or STALE
+        raise Refusal(reason.problem, reason.detail.format(fence=block.name), **fields) from error

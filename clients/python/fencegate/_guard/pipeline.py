@@ -13,7 +13,7 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from .._drivers import plain_cursor, unwrap
-from .._lease.errors import refusal_reason
+from .._lease.refusal_reasons import refusal_reason
 from .guard import MARK, Session, Tokens
 
 _ENTER = f"""

@@ -8,8 +8,6 @@ from typing import Literal
 
 logger = logging.getLogger("fencegate")
 
-# The reasons for which Postgres refuses a token, by SQLSTATE.
-REFUSALS = {"ZF001": "stale", "ZF002": "not-renewed"}
 _DRIVERS = {"psycopg", "psycopg2", "asyncpg"}
 
 SkipReason = Literal["done", "superseded", "running", "failed"]
@@ -74,11 +72,6 @@ def sqlstate(error: BaseException | None) -> str | None:
             return str(state)
         error = getattr(error, "orig", None) or error.__cause__
     return None
-
-
-def refusal_reason(error: BaseException | None) -> str | None:
-    """Returns `stale` or `not-renewed` if the error is the refusal of a token."""
-    return REFUSALS.get(sqlstate(error) or "")
 
 
 def message(error: BaseException) -> str:

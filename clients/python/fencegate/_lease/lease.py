@@ -19,8 +19,9 @@ from .._drivers import is_in_transaction
 from .._threads import clock, wait_in_thread
 from .context import held, holding
 from .enter import AsyncConnection, call, driver_connection
-from .errors import LeaseLost, message, refusal_reason
+from .errors import LeaseLost, message
 from .grant import Grant, State, Store
+from .refusal_reasons import refusal_reason
 from .token import Token
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -244,9 +245,9 @@ class Lease:
             if reason is None:
                 raise
             if store := self._store():
-                store.report_refusal(fence, reason, self.tokens[fence].number)
+                store.report_refusal(fence, reason.name, self.tokens[fence].number)
             self._has_refused_write |= not self._was_given_back()
-            if reason == "stale":
+            if reason.is_final:
                 self._grant.lose()
             remedy = f". {_AFTER_THE_BLOCK}" if self._was_given_back() else ""
             raise LeaseLost(message(error) + remedy, fences=(fence,)) from error

@@ -11,8 +11,9 @@ from .._connection.connection import REQUEST_TIMEOUT, Connection, Parameters, Ro
 from .._connection.pool import Pool, needs_new_session, open_connection
 from .._drivers import Secret, array
 from .._lease.enter import for_each
-from .._lease.errors import Error, OldSchema, Skipped, lost_answer, refusal_reason, sqlstate
+from .._lease.errors import Error, OldSchema, Skipped, lost_answer, sqlstate
 from .._lease.grant import Store
+from .._lease.refusal_reasons import RefusalReason, refusal_reason
 from .._threads import PerProcess, clock
 from .refusals import Refusals
 
@@ -108,8 +109,8 @@ class Database:
         """Raises the driver's error unless the database admits the token now."""
         self.ask(_VERIFY, {"fences": array([fence]), "tokens": array([token])})
 
-    def refusal(self, fence: str, token: str) -> str | None:
-        """Returns why the database refuses the token now: `stale` or `not-renewed`."""
+    def refusal(self, fence: str, token: str) -> RefusalReason | None:
+        """Returns why the database refuses the token now."""
         try:
             self.verify(fence, token)
         except Exception as error:

@@ -17,6 +17,7 @@ from .._connection.http import Answer, Transport, parse_address, tls_context
 from .._drivers import Secret
 from .._lease.errors import BadTime, Error, LockHeld, NoAnswer, Skipped, logger
 from .._lease.grant import State
+from .._lease.refusal_reasons import REASONS
 from .._lease.token import Token, is_token
 from .._threads import PerProcess, clock
 from .acquisition import Acquisition
@@ -31,7 +32,7 @@ ANSWER_TIMEOUT = 30.0
 FIRST_PAUSE, MAX_PAUSE = 0.05, 1.0
 
 _HELD = ("lock-held", "lock-external")
-_OVER = ("lease-lost", "token-stale")
+_OVER = ("lease-lost", *(reason.problem for reason in REASONS if reason.is_final))
 
 
 class Gateway(LockService):

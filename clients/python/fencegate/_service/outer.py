@@ -27,9 +27,14 @@ def outer_tokens(database: Database, fences: Sequence[str], *, is_slot: bool) ->
     parts = os.environ.get(LEASES_VARIABLE, "").split("/")
     found: dict[str, str] = {}
     for fence, token in zip(parts[::2], map(Token, parts[1::2]), strict=False):
-        if fence in fences and is_token(token) and database.refusal(fence, token) != "stale":
+        if fence in fences and is_token(token) and _is_current(database, fence, token):
             found = {fence: token} if is_slot else {**found, fence: token}
     return found
+
+
+def _is_current(database: Database, fence: str, token: str) -> bool:
+    reason = database.refusal(fence, token)
+    return reason is None or not reason.is_final
 
 
 class OuterGrant(AdoptedGrant):
@@ -58,7 +63,7 @@ class OuterGrant(AdoptedGrant):
     def renew_after_restart(self) -> bool:
         end = clock() + OUTER_RENEWAL_TIMEOUT
         for fence, token in self._tokens.items():
-            while self.store.refusal(fence, token) == "not-renewed" and clock() < end:
+            while (reason := self.store.refusal(fence, token)) and not reason.is_final and clock() < end:
                 time.sleep(0.1)
         return self._rest is None or self._rest.renew_after_restart()
 

@@ -10,6 +10,7 @@ import { sqlstate, warn } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
 import type { Fence } from '../lease/token.ts'
 import type { OpenTransaction } from '../lease/transactions.ts'
+import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Submission } from './submission.ts'
 import { endsTransaction, type Answer, type Call, type Wire } from './wire.ts'
 
@@ -129,7 +130,7 @@ export class Guard {
     const state = sqlstate(outcome.error) ?? ''
     if (!canRepeat(statement, outcome)) return outcome
     if (outcome.refused && statement.isQuery && state.startsWith('ZF')) {
-      if (state === 'ZF001') outcome.refused.lose(outcome.error)
+      if (refusalReason(outcome.error)?.isFinal) outcome.refused.lose(outcome.error)
       return this.#readOnlyIfRefused(statement, leases)
     }
     if (outcome.refused || !NEEDS_OWN_TRANSACTIONS.includes(state)) return outcome
@@ -210,7 +211,7 @@ export class Guard {
     for (;;) {
       const outcome = await attempt()
       const { refused, error } = outcome
-      if (!refused || renewed.has(refused) || sqlstate(error) !== 'ZF002') return outcome
+      if (!refused || renewed.has(refused) || refusalReason(error)?.isFinal !== false) return outcome
       if (this.#wire.status !== 'I' || !canRepeat(statement, outcome)) return outcome
       renewed.add(refused)
       await refused.renew()

@@ -4,6 +4,7 @@ import { GatewayError, type Gateways, type Request, type Response } from '../con
 import { now } from '../lease/clock.ts'
 import { ignore, LockHeld, warn } from '../lease/errors.ts'
 import type { Ending, Grant } from '../lease/grant.ts'
+import { REFUSAL_REASONS } from '../lease/refusal-reasons.ts'
 import { isToken, type Fence } from '../lease/token.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
 import type { Waiter } from './waiter.ts'
@@ -17,7 +18,8 @@ const ABANDON_WAIT = 1000
 /** Between the requests for a fence whose holder has a lock that the gateway cannot wait for. */
 const EXTERNAL_PAUSE = 500
 
-const LEASE_IS_OVER = ['lease-lost', 'token-stale']
+const LEASE_IS_OVER = ['lease-lost', ...refusalProblems({ isFinal: true })]
+const LEASE_NEEDS_RENEWAL = refusalProblems({ isFinal: false })
 
 interface Release extends Ending {
   /** After a success, the gateway has to store the scheduled time before it frees the external lock. */
@@ -64,7 +66,7 @@ export class GatewayLeases implements LeaseProvider {
       await this.#gateways.repeat(() => ({ ...request, lane: 'acquire' }))
     } catch (error) {
       if (isProblem(error, LEASE_IS_OVER)) return false
-      if (!isProblem(error, ['token-not-renewed'])) throw error
+      if (!isProblem(error, LEASE_NEEDS_RENEWAL)) throw error
     }
     return true
   }
@@ -215,6 +217,10 @@ function nonceFor(name: string, nonce: string): string {
 
 function pathOf(name: string): string {
   return `/v1/fences/${encodeURIComponent(name)}`
+}
+
+function refusalProblems({ isFinal }: { isFinal: boolean }): string[] {
+  return REFUSAL_REASONS.filter((reason) => reason.isFinal === isFinal).map(({ problem }) => problem.name)
 }
 
 function isProblem(error: unknown, problems: readonly string[]): error is GatewayError {

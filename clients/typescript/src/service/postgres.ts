@@ -6,6 +6,7 @@ import { arrayOf } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { ignore, isLostAnswer, LockHeld, OpenTransactionError, sqlstate, warn } from '../lease/errors.ts'
 import type { Ending, Grant } from '../lease/grant.ts'
+import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Fence } from '../lease/token.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
 import { RenewalBatches } from './renewal-batches.ts'
@@ -144,7 +145,7 @@ export class PostgresLeases implements LeaseProvider {
     try {
       await this.#connections.queryWithRetry(forEach(fences, 'fencegate.complete(fence, token)'))
     } catch (error) {
-      if (sqlstate(error) === 'ZF001' || sqlstate(error) === 'ZF002') return false
+      if (refusalReason(error)) return false
       if (!isOldSchema(error)) throw error
       warn(`the job "${fences[0]?.name}" has succeeded only once its open transaction ends: ${String(error)}`)
     }
@@ -165,12 +166,12 @@ export class PostgresLeases implements LeaseProvider {
   async isCurrent(fence: Fence): Promise<boolean> {
     try {
       await this.check(fence)
+      return true
     } catch (error) {
-      if (sqlstate(error) === 'ZF001') return false
-      // ZF002: it is current, and writes again after its next renewal.
-      if (sqlstate(error) !== 'ZF002') throw error
+      const reason = refusalReason(error)
+      if (!reason) throw error
+      return !reason.isFinal
     }
-    return true
   }
 
   async close(): Promise<void> {
