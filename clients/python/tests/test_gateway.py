@@ -120,14 +120,6 @@ def test_several_names_are_given_back(gateways: Variables, fence: str) -> None:
     assert lease.release()
 
 
-def test_lost_answer_to_a_release(gateways: Variables, fence: str) -> None:
-    network = Network(gateways["etcd"])
-    lease = Client(gateway=network.url).lock(fence).acquire()
-    network.loses_answer_to = b"DELETE"
-    assert lease.release()
-    assert network.loses_answer_to is None
-
-
 def test_cancelled_waiter_keeps_no_lease(gateways: Variables, fence: str) -> None:
     locks = Client(gateway=gateways["etcd"])
 

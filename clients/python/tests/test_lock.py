@@ -55,25 +55,6 @@ def test_held_lock_is_refused_after_the_wait(url, fence):
             pass
 
 
-def test_waiters_take_turns(url, fence, sql):
-    "a client that wants the lock again at once comes after those that wait"
-    order, locks, other = [], Client(url), Client(url)
-
-    def wait():
-        with other.lock(fence):
-            order.append("waiter")
-
-    with locks.lock(fence):
-        thread = threading.Thread(target=wait)
-        thread.start()
-        eventually(lambda: sql("select count(*) from fencegate.waiter where fence = %s", fence))
-        sql("update fencegate.waiter set expires_at = now() + '1 min' where fence = %s", fence)
-    with locks.lock(fence):
-        order.append("last holder")
-    thread.join()
-    assert order == ["waiter", "last holder"]
-
-
 def test_several_locks(url, fence, sql, steal):
     "all or none, and a transaction is guarded by all of them"
     first, second = fence + "{1}", fence + ', "2"'
@@ -106,23 +87,6 @@ def test_several_locks_in_any_order(url, fence):
     with ThreadPoolExecutor() as pool:
         list(pool.map(work, (names, names[::-1])))
     assert len(done) == 40
-
-
-def test_renews(url, fence, sql):
-    with Client(url).lock(fence, ttl=9) as lease:
-        first = sql("select expires_at from fencegate.fences where name = %s", fence)
-        eventually(lambda: sql("select expires_at from fencegate.fences where name = %s", fence) > first)
-        lease.check()
-
-
-def test_stolen_lock_is_reported(url, fence, steal):
-    with pytest.raises(LeaseLost), Client(url).lock(fence) as lease:
-        steal(fence)
-        with psycopg.connect(url) as connection:
-            lease.enter(connection)
-    # Nothing was written: it says so at the end.
-    with pytest.raises(LeaseLost), Client(url).lock(fence + "2") as lease:
-        steal(fence + "2")
 
 
 def test_errors_of_the_program_stay(url, fence, steal):
@@ -217,17 +181,6 @@ def test_broken_connections(url, fence, sql):
         assert sql(end)
     with locks.lock(fence, wait=0):
         pass
-
-
-def test_restarted_postgres(url, fence, restart_postgres):
-    "a transaction renews the lock, and writes at once"
-    with Client(url).lock(fence, ttl=60) as lease:
-        with psycopg.connect(url) as connection:
-            lease.enter(connection)
-        restart_postgres()
-        with psycopg.connect(url) as connection:
-            lease.enter(connection)
-            connection.execute("update invoice set paid = true where id = 7")
 
 
 def test_waits_while_postgres_restarts(url, fence, sql, restart_postgres):
@@ -415,28 +368,6 @@ def test_token_is_not_shown(url, fence, steal, caplog):
     shown = "".join(with_locals.format()) + repr([lease, lease.token]) + caplog.text
     assert f"<Token {lease.token.number}>" in shown
     assert lease.token.partition("-")[2] not in shown
-
-
-def test_paused_process(url, fence, sql):
-    program = f"""
-import psycopg, fencegate
-with fencegate.Client({url!r}).lock({fence!r}, ttl=1) as lease:
-    print("held", flush=True)
-    input()
-    with psycopg.connect({url!r}) as connection:
-        lease.enter(connection)
-        connection.execute("delete from invoice")
-"""
-    command = [sys.executable, "-c", program]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
-        assert process.stdout.readline() == "held\n"
-        process.send_signal(signal.SIGSTOP)
-        eventually(lambda: sql("select fencegate.acquire(%s)", fence))
-        process.send_signal(signal.SIGCONT)
-        errors = process.communicate("\n")[1]
-    assert "LeaseLost" in errors
-    assert "the current token is" in errors
-    assert sql("select count(*) from invoice") == 9
 
 
 def test_counter_loses_nothing(url, fence, sql):

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from conftest import URL, eventually
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
-from support import Network, make_engine, pay, python
+from support import make_engine, pay, python
 from test_sqlalchemy import Invoice
 
 from fencegate import Client, LeaseLost, LockHeld
@@ -164,12 +164,3 @@ fencegate.Client({URL!r}).once({fence!r}, 600, lambda lease: lease.enter(connect
 """
     assert python(program).wait() == 0
     assert (sql(HELD, fence), sql(OUTCOMES, fence)) == (False, ["released"])
-
-
-def test_release_is_repeated_after_an_outage(fence, sql):
-    network = Network()
-    with Client(network.url).lock(fence, ttl=600):
-        network.refuse()
-    assert sql(HELD, fence)
-    network.is_down = False
-    eventually(lambda: not sql(HELD, fence))

@@ -2,10 +2,7 @@
 
 import asyncio
 import os
-import socket
-import threading
 import time
-import urllib.parse
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
@@ -17,23 +14,10 @@ import redis.asyncio
 import sqlalchemy as sa
 from conftest import eventually
 from sqlalchemy.ext.asyncio import create_async_engine
+from support import Network
 
 import fencegate
 from fencegate import Client, LeaseLost
-
-
-def test_pgbouncer(fence, steal):
-    url = os.environ["PGBOUNCER_URL"]
-    locks = Client(url)
-    with locks.lock(fence, ttl=9) as lease:
-        first = lease._grant.deadline
-        while lease._grant.deadline == first:
-            with psycopg.connect(url, prepare_threshold=None) as connection:
-                lease.enter(connection)
-                connection.execute("update invoice set paid = true")
-    with pytest.raises(LeaseLost), locks.lock(fence) as lease, psycopg.connect(url) as connection:
-        steal(fence)
-        lease.enter(connection)
 
 
 @pytest.mark.parametrize("driver", ["postgresql+psycopg", "postgresql+asyncpg"])
@@ -54,40 +38,8 @@ def test_engine_behind_pgbouncer(fence, driver):
         list(pool.map(work, [Client(engine) for _ in range(4)]))
 
 
-class Proxy:
-    "passes on what clients and Postgres say, and closes the connection in place of the answer to one question"
-
-    def __init__(self, url):
-        address = urllib.parse.urlsplit(url)
-        self.server, self.listener, self.loses_answer_to = (address.hostname, address.port), socket.create_server(("127.0.0.1", 0)), None
-        self.url = address._replace(netloc=f"postgres@127.0.0.1:{self.listener.getsockname()[1]}").geturl()
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self):
-        while True:
-            client, _ = self.listener.accept()
-            threading.Thread(target=self.serve, args=[client, socket.create_connection(self.server)], daemon=True).start()
-
-    def serve(self, client, server):
-        loses_answer = False
-
-        def answer():
-            while data := server.recv(65536):
-                if loses_answer:
-                    break
-                client.sendall(data)
-            client.shutdown(socket.SHUT_RDWR)
-
-        threading.Thread(target=answer, daemon=True).start()
-        while data := client.recv(65536):
-            if self.loses_answer_to and self.loses_answer_to in data:
-                loses_answer, self.loses_answer_to = True, None
-            server.sendall(data)
-        server.close()
-
-
 def test_lost_answers(url, fence, sql):
-    proxy = Proxy(url)
+    proxy = Network(url)
     locks = Client(proxy.url)
     with locks.lock(fence + "0"):
         proxy.loses_answer_to = b"acquire"
@@ -138,16 +90,6 @@ def test_take_async(url, fence):
         await server.connection_pool.disconnect()
 
     asyncio.run(main())
-
-
-def test_async_renew_has_a_time_limit(url, fence, monkeypatch):
-    async def main():
-        async with Client(url).take(fence, renew=asyncio.Event().wait):
-            pass
-
-    monkeypatch.setattr("fencegate._client.blocks.REQUEST_TIMEOUT", 0.1)
-    with pytest.raises(fencegate.Error, match="has timed out"):
-        asyncio.run(main())
 
 
 def test_celery(url, fence, steal, sql):

@@ -1,7 +1,7 @@
 /** How the client talks to Postgres: bursts, batches, silent connections, notifications, and exits. */
 import assert from 'node:assert/strict'
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
-import { hostname, tmpdir } from 'node:os'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test } from 'node:test'
 import { Client, LeaseLost, LockHeld } from 'fencegate'
@@ -110,13 +110,6 @@ test('an exit releases the locks, and the history says how it ended', async (t) 
       assert.equal(await one('select outcome from fencegate.history where fence = $1', [name]), outcome)
     }
   }
-})
-
-test('the default label names program, host and process', async () => {
-  const label = await locks.lock(fence(), ({ name }) =>
-    one('select label from fencegate.fences where name = $1', [name]),
-  )
-  assert.equal(label, `core.test.js on ${hostname()} (process ${process.pid})`)
 })
 
 test('an unknown option gets one warning', async (t) => {

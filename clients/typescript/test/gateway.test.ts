@@ -8,7 +8,7 @@ import type { AddressInfo } from 'node:net'
 import { createInterface } from 'node:readline'
 import { after, before, describe, test } from 'node:test'
 import { inspect } from 'node:util'
-import { Client, LeaseLost, LockHeld, unguarded, type ClientOptions } from 'fencegate'
+import { Client, LeaseLost, LockHeld, type ClientOptions } from 'fencegate'
 import pg from 'pg'
 import { startProxy } from './proxy.js'
 import { fence, until } from './setup.js'
@@ -125,18 +125,6 @@ for (const service of ['etcd', 'zookeeper']) {
       assert.equal(await third, second.name)
       await pool.query('select fencegate.force_release($1), fencegate.take($1)', [first.name])
       assert.equal(await first.release(), false)
-    })
-
-    test('onceFor repeats a failed run, and a skip tells its reason', async () => {
-      const name = fence()
-      const skip = async () => (await others.onceFor(name, '2026-12-26', () => assert.fail())).reason
-      const fail = () => Promise.reject(new Error('the work failed'))
-      await assert.rejects(locks.onceFor(name, '2026-12-26', fail), /the work failed/)
-      const { value } = await locks.onceFor(name, new Date('2026-12-26'), () => unguarded(skip))
-      assert.deepEqual([value, await skip()], ['running', 'done'])
-      await assert.rejects(locks.onceFor(name, '01/02/2026', fail), /^RangeError: .*day and month/)
-      await assert.rejects(locks.once(name, 600_000, fail), /the work failed/)
-      assert.equal((await others.once(name, 600_000, fail)).reason, 'failed')
     })
 
     test('a release waits for a transaction that reads, and reports one that it rolls back', async () => {

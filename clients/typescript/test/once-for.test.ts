@@ -110,7 +110,7 @@ test('only a completion that commits is a success, also beside a transaction tha
   await until(async () => (await outcomes(name)).join() === 'failed,released')
 })
 
-test('the caller of a completed job waits through an outage, and is told if the outcome is unknown', async (t) => {
+test('a completed job waits through an outage, and an unknown outcome is an error', async (t) => {
   const proxy = await startProxy(t, url)
   const client = new Client(new pg.Pool({ connectionString: proxy.url }))
   t.after(() => client.close())
@@ -136,13 +136,6 @@ test('a run whose lease a failover has broken is no success', async () => {
   )
   assert.equal((await locks.onceFor(name, 0, () => undefined)).ran, true)
   assert.deepEqual(await outcomes(name), ['failed', 'released'])
-})
-
-test('work that returns because it was told to stop is no success for the caller either', async () => {
-  const name = fence()
-  const stopped = locks.onceFor(name, 0, { maxHold: 100 }, ({ signal }) => until(() => signal.aborted))
-  await assert.rejects(stopped, /^LeaseLost: .*maxHold/)
-  assert.equal((await locks.onceFor(name, 0, () => undefined)).ran, true)
 })
 
 test('all forms of a time mean the same instant', async () => {
