@@ -12,7 +12,8 @@ var (
 	ErrNoLease = lease.ErrNoLease
 	// ErrUnguardable means that the guard could not keep all writes of a statement under the lease.
 	ErrUnguardable = lease.ErrUnguardable
-	// ErrUncommitted means that the work returned while a transaction that has written was still open.
+	// ErrUncommitted means that the work returned while a transaction that has written was still open, or
+	// without committing the transaction with [Lease.Complete].
 	ErrUncommitted = lease.ErrUncommitted
 	// ErrOutcomeUnknown means that a statement in autocommit may have been committed or not.
 	ErrOutcomeUnknown = lease.ErrOutcomeUnknown

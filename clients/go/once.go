@@ -35,8 +35,8 @@ const (
 // since 1970, or a text such as "2026-12-26" or "2026-12-26 03:00+01". It is never compared with a clock.
 //
 // OnceFor waits up to 30 seconds for a database that is out of reach, and for a run elsewhere only with
-// [Wait]. A run during which ctx ends has failed, even if the work returns nil, unless [Lease.Complete] has
-// stored its success. If ctx already has the lock, the error is [ErrLockHeld].
+// [WaitForRun]. A run during which ctx ends has failed, even if the work returns nil, unless [Lease.Complete]
+// has stored its success. If ctx already has the lock, the error is [ErrLockHeld].
 func (c *Client) OnceFor(
 	ctx context.Context, name string, scheduled any, work Work, options ...Option,
 ) (Result, error) {
@@ -82,12 +82,9 @@ func (c *Client) Once(
 func (c *Client) runJob(
 	ctx context.Context, name string, work Work, options []Option, schedule Option,
 ) (Result, error) {
-	settings, err := newSettings([]string{name}, append([]Option{schedule, Wait(0)}, options...))
+	settings, err := newSettings([]string{name}, append([]Option{schedule}, options...))
 	if err := errors.Join(err, require(settings.Limit == 0, "a job takes no limit")); err != nil {
 		return "", err
-	}
-	if settings.ScheduledFor == nil {
-		settings.Wait = 0
 	}
 	held, skip, err := c.service.AcquireJob(ctx, settings)
 	if err != nil {
@@ -100,7 +97,7 @@ func (c *Client) runJob(
 		workErr = work(leased)
 		return cmp.Or(workErr, ctx.Err())
 	})
-	if workErr == nil && settings.ScheduledFor != nil {
+	if workErr == nil && (settings.ScheduledFor != nil || held.IsCompleteCalled()) {
 		err = c.service.ConfirmRun(ctx, held, err)
 	}
 	return Ran, err

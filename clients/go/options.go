@@ -32,12 +32,20 @@ func TTL(ttl time.Duration) Option {
 }
 
 // Wait limits the wait for another holder, after which the error is [ErrLockHeld]. Zero does not wait.
-//
-// [Client.OnceFor] waits only with this option. It then runs the work if the run elsewhere fails.
+// Jobs ignore this option: see [WaitForRun].
 func Wait(wait time.Duration) Option {
 	return func(s *settings) error {
 		s.Wait = max(wait, 0)
 		return nil
+	}
+}
+
+// WaitForRun has [Client.OnceFor] wait this long for a run elsewhere, and run the work if that run fails. If
+// the wait ends first, the error is [ErrLockHeld]. With zero, the default, the job is skipped at once.
+func WaitForRun(wait time.Duration) Option {
+	return func(s *settings) error {
+		s.WaitForRun = max(wait, 0)
+		return require(s.ScheduledFor != nil, "WaitForRun is for OnceFor")
 	}
 }
 

@@ -79,12 +79,45 @@ func TestSupersededTimeIsAWarning(t *testing.T) {
 }
 
 func TestContextEndsTheWaitForARunElsewhere(t *testing.T) {
-	f, wait := parallel(t), fencegate.Wait(time.Hour)
+	f, wait := parallel(t), fencegate.WaitForRun(time.Hour)
 	must(admin.Exec("select fencegate.acquire($1, '1 hour')", f.name))
-	equal(t, must(f.locks.OncePer(t.Context(), f.name, time.Hour, nothing, wait)), fencegate.RunningElsewhere)
+	_, err := f.locks.OncePer(t.Context(), f.name, time.Hour, nothing, wait)
+	equal(t, strings.Contains(fmt.Sprint(err), "WaitForRun is for OnceFor"), true)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	expect(t, only(f.locks.OnceFor(ctx, f.name, day, nothing, wait)), context.DeadlineExceeded)
+}
+
+func TestJobsIgnoreTheWaitOfALock(t *testing.T) {
+	f, wait := parallel(t), fencegate.Wait(time.Second)
+	must(admin.Exec("select fencegate.acquire($1, '1 hour')", f.name))
+	equal(t, must(f.locks.OnceFor(t.Context(), f.name, day, nothing, wait)), fencegate.RunningElsewhere)
+	equal(t, must(f.locks.OncePer(t.Context(), f.name, time.Hour, nothing, wait)), fencegate.RunningElsewhere)
+}
+
+// An open reader delays the release, so the client has to decide before that.
+func TestOnlyACommitStoresTheSuccessAfterComplete(t *testing.T) {
+	for _, c := range []struct{ retries, leavesReader bool }{{}, {false, true}, {true, false}, {true, true}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			f := parallel(t)
+			_, err := f.locks.OnceFor(t.Context(), f.name, day, func(ctx context.Context) error {
+				tx := must(f.db.BeginTx(ctx, nil))
+				expect(t, errors.Join(fencegate.FromContext(ctx).Complete(ctx, tx), tx.Rollback()), nil)
+				if c.retries {
+					tx = must(f.db.BeginTx(ctx, nil))
+					expect(t, errors.Join(fencegate.FromContext(ctx).Complete(ctx, tx), tx.Commit()), nil)
+				}
+				if c.leavesReader {
+					reader := must(f.db.BeginTx(context.WithoutCancel(ctx), nil))
+					t.Cleanup(func() { _ = reader.Rollback() })
+					must(reader.Exec("select 1"))
+				}
+				return nil
+			})
+			expect(t, err, map[bool]error{false: fencegate.ErrUncommitted}[c.retries])
+			equal(t, ask[bool]("select fencegate.done_for($1) is not null", f.name), c.retries)
+		})
+	}
 }
 
 // As after a failover, the first request of the release finds its connection closed.

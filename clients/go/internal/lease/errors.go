@@ -15,7 +15,7 @@ var (
 	ErrNoLease  = errors.New(
 		"fencegate: the statement's context has no lease: pass the context of the work, or Unguarded(ctx)")
 	ErrUnguardable    = errors.New("fencegate: the statement cannot be guarded")
-	ErrUncommitted    = errors.New("fencegate: a transaction was left open")
+	ErrUncommitted    = errors.New("fencegate: a transaction was not committed")
 	ErrOutcomeUnknown = errors.New(
 		"fencegate: the connection broke during the commit, so its outcome is unknown")
 	ErrNoAnswer       = errors.New("fencegate: no answer from the database")

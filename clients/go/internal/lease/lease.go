@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -81,6 +82,8 @@ type Lease struct {
 	expiry       *time.Timer
 	transactions map[any]Transaction
 	lastOutage   error
+
+	isCompleteCalled atomic.Bool
 }
 
 // New returns a held lease without a deadline.
@@ -163,6 +166,7 @@ func (l *Lease) Refused(token Token, err error) error {
 
 // Complete has `send` store the success of a scheduled run in a transaction of the application.
 func (l *Lease) Complete(send func(sql, fence, token string) error) error {
+	l.isCompleteCalled.Store(true)
 	sql, args := l.tokens.Call("complete")
 	err := send(sql, args[0], args[1])
 	if errors.Is(err, ErrLost) { // The guard has refused it.
@@ -170,6 +174,10 @@ func (l *Lease) Complete(send func(sql, fence, token string) error) error {
 	}
 	return l.Refused(l.tokens[0], err)
 }
+
+// IsCompleteCalled reports whether the work has called Complete. If so, only that transaction may store the
+// success.
+func (l *Lease) IsCompleteCalled() bool { return l.isCompleteCalled.Load() }
 
 // Finish ends the lease because its work has returned. It returns the error of an earlier loss.
 func (l *Lease) Finish() error {

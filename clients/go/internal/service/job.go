@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,12 +25,12 @@ const (
 type Skip struct{ Reason, Detail string }
 
 // AcquireJob returns the lease for a request with Once or ScheduledFor, or else why the job is skipped. With
-// a Wait, it polls while the job is running elsewhere.
+// WaitForRun, it polls while the job is running elsewhere.
 func (s *Service) AcquireJob(ctx context.Context, request *Request) (*lease.Lease, Skip, error) {
 	if err := s.refuseSelfWait(ctx, request); err != nil {
 		return nil, Skip{}, err
 	}
-	waiting, cancel := request.limitWait(ctx)
+	waiting, cancel := context.WithTimeout(ctx, request.WaitForRun)
 	defer cancel()
 	single := *request
 	single.Wait = 0
@@ -40,7 +41,7 @@ func (s *Service) AcquireJob(ctx context.Context, request *Request) (*lease.Leas
 			return granted, Skip{}, err
 		}
 		skip := s.querySkip(ctx, request)
-		if request.Wait == 0 || skip.Reason != "running" && skip.Reason != "" {
+		if request.WaitForRun == 0 || skip.Reason != "running" && skip.Reason != "" {
 			return nil, skip, nil
 		}
 		if Sleep(waiting, pause, nil); errors.Is(ctx.Err(), context.Canceled) {
@@ -105,7 +106,8 @@ func (s *Service) querySkip(ctx context.Context, request *Request) Skip {
 
 // ConfirmRun returns the error of a scheduled run whose work has returned nil. `problem` is what went wrong
 // with its lease, if anything. The database has the last word: Complete may have stored the success before a
-// loss, and a release that was repeated may have found the lease broken.
+// loss, its transaction may have been rolled back, and a release that was repeated may have found the lease
+// broken.
 func (s *Service) ConfirmRun(ctx context.Context, l *lease.Lease, problem error) error {
 	if problem == nil {
 		s.awaitRelease(ctx, l)
@@ -114,6 +116,8 @@ func (s *Service) ConfirmRun(ctx context.Context, l *lease.Lease, problem error)
 	switch byOutage, byReaders := s.releaser.delay(l); {
 	case byOutage:
 		return problem
+	case l.IsCompleteCalled():
+		return s.confirmCompletion(ctx, l, problem)
 	case byReaders:
 		// The lease may expire before these transactions end, and the run would be repeated.
 		if _, err := s.call(ctx, "complete", l); err != nil {
@@ -129,6 +133,17 @@ func (s *Service) ConfirmRun(ctx context.Context, l *lease.Lease, problem error)
 		return problem
 	}
 	return fmt.Errorf("%w: the lock %q ended before the success was stored", lease.ErrLost, l.Name())
+}
+
+// confirmCompletion returns nil only if the transaction with Complete has committed.
+func (s *Service) confirmCompletion(ctx context.Context, l *lease.Lease, problem error) error {
+	isStored, err := s.call(ctx, "has_succeeded", l)
+	if isStored {
+		return nil
+	}
+	return cmp.Or(problem, err, fmt.Errorf(
+		"%w: job %q called Complete, but that transaction did not commit: commit it before the work returns",
+		lease.ErrUncommitted, l.Name()))
 }
 
 // awaitRelease waits while an outage puts off the release of a job. The process may exit next, and without

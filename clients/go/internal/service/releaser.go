@@ -86,6 +86,10 @@ func (r *releaser) release(l *lease.Lease, outcome lease.Outcome) error {
 	r.service.renewer.remove(l)
 	// After a success, RequireCommitted has found that open transactions have only read.
 	hasReaders := outcome == lease.Succeeded && len(l.OpenTransactions()) > 0
+	if l.IsCompleteCalled() {
+		// Postgres records a success in place of this failure if the completion has committed.
+		outcome = lease.Failed
+	}
 	var leftOpen error
 	err := r.sendTwice(l, outcome, false)
 	if lease.SQLState(err) == objectInUse {

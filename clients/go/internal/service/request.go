@@ -24,6 +24,8 @@ type Request struct {
 	ScheduledFor *string
 	// Backfill runs that time even if a later one has succeeded.
 	Backfill bool
+	// WaitForRun is how long that time waits for a run elsewhere. Jobs ignore Wait.
+	WaitForRun time.Duration
 	// Limit is the number of slots of a semaphore, or zero.
 	Limit int
 	Label string

@@ -40,7 +40,7 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 		case "max_hold":
 			options = append(options, fencegate.MaxHold(milliseconds(value)))
 		case "wait":
-			options = append(options, fencegate.Wait(milliseconds(value)))
+			options = append(options, fencegate.WaitForRun(milliseconds(value)))
 		case "backfill":
 			options = append(options, fencegate.Backfill())
 		}
@@ -53,12 +53,13 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 			return err
 		}
 		if strings.HasPrefix(ending, "complete") {
-			if err := a.complete(ctx, value, ending != "complete-rollback"); err != nil {
+			commits := ending != "complete-rollback" && ending != "complete-forget"
+			if err := a.complete(ctx, value, commits); err != nil {
 				return err
 			}
 		}
 		switch ending {
-		case "complete":
+		case "complete", "complete-forget":
 			return nil
 		case "fail", "complete-fail", "complete-rollback":
 			return errWorkFailed

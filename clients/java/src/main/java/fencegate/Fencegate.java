@@ -92,7 +92,7 @@ public final class Fencegate implements AutoCloseable {
   /**
    * Runs the job unless the lock is held, or a run for this scheduled time or a later one has
    * succeeded. So a run that failed can be repeated. It waits up to 30 seconds for a database that
-   * is out of reach, and for a run elsewhere only with {@link LockOptions#withWait}.
+   * is out of reach, and for a run elsewhere only with {@link LockOptions#withWaitForRun}.
    *
    * @param scheduled an {@code Instant}, a time with a zone or an offset, a {@code LocalDate} or a
    *     {@code YearMonth}. It is never compared with a clock
@@ -106,9 +106,7 @@ public final class Fencegate implements AutoCloseable {
   /** Like {@link #onceFor(String, Temporal, Job)}. */
   public <E extends Exception> JobResult onceFor(
       String name, Temporal scheduled, LockOptions options, Job<E> job) throws E {
-    boolean isInstant = scheduled.isSupported(ChronoField.INSTANT_SECONDS);
-    return onceFor(
-        name, (isInstant ? Instant.from(scheduled) : scheduled).toString(), options, job);
+    return onceFor(name, toText(scheduled), options, job);
   }
 
   /**
@@ -126,6 +124,26 @@ public final class Fencegate implements AutoCloseable {
       String name, String scheduled, LockOptions options, Job<E> job) throws E {
     Acquisition.Terms terms = options.terms(null, Objects.requireNonNull(scheduled, "scheduled"));
     return new Once(service, name, terms, options.waitForRun()).run(Fencegate::begin, job);
+  }
+
+  /**
+   * Returns whether a run for a later time has succeeded, and none for this time is known to have.
+   * {@code onceFor} returns {@link JobResult#SKIPPED} for such a time, and {@link
+   * LockOptions#withBackfill} catches up on it.
+   */
+  public boolean isSuperseded(String name, Temporal scheduled) {
+    return isSuperseded(name, toText(scheduled));
+  }
+
+  /** Like {@link #isSuperseded(String, Temporal)}. */
+  public boolean isSuperseded(String name, String scheduled) {
+    service.requireOpen();
+    return Once.isSuperseded(service, name, Objects.requireNonNull(scheduled, "scheduled"));
+  }
+
+  private static String toText(Temporal scheduled) {
+    boolean isInstant = scheduled.isSupported(ChronoField.INSTANT_SECONDS);
+    return (isInstant ? Instant.from(scheduled) : scheduled).toString();
   }
 
   /**

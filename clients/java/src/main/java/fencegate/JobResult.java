@@ -1,12 +1,13 @@
 package fencegate;
 
 /** Whether a job ran here, or why it was skipped. */
+// Do not add a constant: that breaks the exhaustive switches of applications.
 public enum JobResult {
   /** The job ran here. If it has left a transaction open, its success depends on the commit. */
   RAN,
   /**
    * The job ran here and threw nothing, but has not succeeded: its lease was broken, it was
-   * interrupted, or its writes were rolled back.
+   * interrupted, or its writes or its call of {@link Lease#complete} were not committed.
    */
   RAN_AND_FAILED,
   /** A run has succeeded: in the period, or for this very scheduled time. */
@@ -15,19 +16,16 @@ public enum JobResult {
   RUNNING_ELSEWHERE,
   /** The run that has used the period of {@link Fencegate#oncePer} did not succeed. */
   LAST_RUN_FAILED,
-  /** The database gave no reason, for example because its schema is older. */
-  SKIPPED,
   /**
-   * A run for a later time has succeeded, and none for this time is known to have. {@link
-   * LockOptions#withBackfill} catches up on it.
+   * The job was skipped for another reason, which the log has as a warning. Either its time {@link
+   * Fencegate#isSuperseded is superseded}, or the database gave no reason.
    */
-  SUPERSEDED;
+  SKIPPED;
 
   /** Takes a reason of {@code fencegate.skip_reason}. */
   static JobResult ofSkipReason(String reason) {
     return switch (reason) {
       case "done" -> ALREADY_DONE;
-      case "superseded" -> SUPERSEDED;
       case "running" -> RUNNING_ELSEWHERE;
       case "failed" -> LAST_RUN_FAILED;
       default -> SKIPPED;

@@ -42,6 +42,11 @@ final class Jobs {
         lease.grants().forEach(grant -> grant.removeTransaction(job, false));
       }
     }
+    return resultOf(lease);
+  }
+
+  /** Returns how the job of a closed lease has ended, as far as that is known yet. */
+  static JobResult resultOf(Lease lease) {
     if (lease.grants().stream().noneMatch(Jobs::hasFailed)) {
       return JobResult.RAN;
     }

@@ -138,17 +138,18 @@ public final class Lease implements AutoCloseable {
   /**
    * Stores the success of a job of {@code onceFor} in the connection's open transaction, which has
    * to be the job's last one. If it commits, the scheduled time is done, even if the process dies
-   * before the release. If it is rolled back, so is the success.
+   * before the release. If it does not commit, the job has failed, even if it returns normally.
    *
    * @throws IllegalStateException if the connection is in autocommit
    */
   public void complete(Connection connection) throws SQLException {
+    Grant grant = grants.get(0);
+    grant.outcome.markCompleteCalled();
     if (connection.getAutoCommit()
         && connection.unwrap(BaseConnection.class).getTransactionState() == TransactionState.IDLE) {
       throw new IllegalStateException(
           "complete belongs inside the job's last transaction, but the connection is in autocommit");
     }
-    Grant grant = grants.get(0);
     try (PreparedStatement statement = connection.prepareStatement(COMPLETE)) {
       statement.setString(1, grant.token.fence());
       statement.setString(2, grant.token.text());
@@ -167,6 +168,7 @@ public final class Lease implements AutoCloseable {
    * @throws IllegalStateException if there is none, or if it uses several data sources
    */
   public void complete() {
+    grants.get(0).outcome.markCompleteCalled();
     List<Connection> connections = SpringTransaction.connections();
     if (connections.size() != 1) {
       throw new IllegalStateException(

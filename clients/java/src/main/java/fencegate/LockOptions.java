@@ -13,13 +13,11 @@ public final class LockOptions {
   private static final Duration MAX_TTL = Duration.ofDays(1);
   private static final int MAX_LIMIT = 1000;
   private static final LockOptions DEFAULTS =
-      new LockOptions(Duration.ofSeconds(30), null, FOREVER, null, 0, false, false);
+      new LockOptions(
+          Duration.ofSeconds(30), FOREVER, FOREVER, null, 0, false, false, Duration.ZERO);
 
   private final Duration ttl;
-
-  /** Null by default: a lock then waits without a limit, and a job does not wait. */
   private final Duration wait;
-
   private final Duration maxHold;
   private final String label;
 
@@ -28,6 +26,7 @@ public final class LockOptions {
 
   private final boolean guardsAllThreads;
   private final boolean backfills;
+  private final Duration waitForRun;
 
   private LockOptions(
       Duration ttl,
@@ -36,7 +35,8 @@ public final class LockOptions {
       String label,
       int limit,
       boolean guardsAllThreads,
-      boolean backfills) {
+      boolean backfills,
+      Duration waitForRun) {
     this.ttl = ttl;
     this.wait = wait;
     this.maxHold = maxHold;
@@ -44,6 +44,7 @@ public final class LockOptions {
     this.limit = limit;
     this.guardsAllThreads = guardsAllThreads;
     this.backfills = backfills;
+    this.waitForRun = waitForRun;
   }
 
   /** One holder, a ttl of 30 seconds, and no limit on waiting or holding. */
@@ -56,24 +57,22 @@ public final class LockOptions {
     require(
         ttl.compareTo(MIN_TTL) >= 0 && ttl.compareTo(MAX_TTL) <= 0,
         "ttl is from 100 ms to one day, not " + ttl);
-    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads, backfills);
+    return new LockOptions(
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
   }
 
-  /**
-   * For how long the caller waits for the lock. With zero it asks once.
-   *
-   * <p>{@code onceFor} waits this long for a run elsewhere, and runs the job if that run fails. If
-   * the wait ends first, or is interrupted, it throws {@link LockHeldException}.
-   */
+  /** For how long the caller waits for the lock. With zero it asks once. Jobs ignore it. */
   public LockOptions withWait(Duration wait) {
     require(!wait.isNegative(), "wait is zero or more, not " + wait);
-    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads, backfills);
+    return new LockOptions(
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
   }
 
   /** After this time the lease is not renewed any more, so a job that hangs frees the lock. */
   public LockOptions withMaxHold(Duration maxHold) {
     require(maxHold.compareTo(Duration.ZERO) > 0, "maxHold is more than zero, not " + maxHold);
-    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads, backfills);
+    return new LockOptions(
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
   }
 
   /** What other clients see of the holder. The default names program, host and process. */
@@ -85,13 +84,15 @@ public final class LockOptions {
         Objects.requireNonNull(label, "label"),
         limit,
         guardsAllThreads,
-        backfills);
+        backfills,
+        waitForRun);
   }
 
   /** Lets this many clients hold the lock. Each gets a slot, which is a fence of its own. */
   public LockOptions withLimit(int limit) {
     require(limit >= 1 && limit <= MAX_LIMIT, "limit is from 1 to " + MAX_LIMIT + ", not " + limit);
-    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads, backfills);
+    return new LockOptions(
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
   }
 
   /**
@@ -100,20 +101,31 @@ public final class LockOptions {
    * again.
    */
   public LockOptions withAllThreads() {
-    return new LockOptions(ttl, wait, maxHold, label, limit, true, backfills);
+    return new LockOptions(ttl, wait, maxHold, label, limit, true, backfills, waitForRun);
   }
 
   /** Has {@code onceFor} run a time that has not succeeded even if a later one has. */
   public LockOptions withBackfill() {
-    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads, true);
+    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads, true, waitForRun);
+  }
+
+  /**
+   * Has {@code onceFor} wait this long for a run elsewhere, and run the job if that run fails. If
+   * the wait ends first, or is interrupted, it throws {@link LockHeldException}. With zero, the
+   * default, it skips the job at once.
+   */
+  public LockOptions withWaitForRun(Duration waitForRun) {
+    require(!waitForRun.isNegative(), "waitForRun is zero or more, not " + waitForRun);
+    return new LockOptions(
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
   }
 
   Duration waitForRun() {
-    return Objects.requireNonNullElse(wait, Duration.ZERO);
+    return waitForRun;
   }
 
   LockOptions forOneThread() {
-    return new LockOptions(ttl, wait, maxHold, label, limit, false, backfills);
+    return new LockOptions(ttl, wait, maxHold, label, limit, false, backfills, waitForRun);
   }
 
   boolean guardsAllThreads() {
@@ -128,9 +140,10 @@ public final class LockOptions {
   Acquisition.Terms terms(Duration once, String scheduledFor) {
     require(!guardsAllThreads, "withAllThreads is for lead: pass other leases on with lease.wrap");
     require(!backfills || scheduledFor != null, "withBackfill is for onceFor");
+    require(waitForRun.isZero() || scheduledFor != null, "withWaitForRun is for onceFor");
     return new Acquisition.Terms(
         ttl,
-        Objects.requireNonNullElse(wait, FOREVER),
+        wait,
         maxHold,
         label == null ? DefaultLabel.TEXT : label,
         limit,

@@ -22,7 +22,12 @@ final class Once {
   private static final String SKIP_REASON_FOR =
       "select reason, detail from fencegate.skip_reason(?, fencegate.scheduled_time(?)%s)";
 
-  private record Skip(JobResult result, String detail) {}
+  /** A row of {@code fencegate.skip_reason}. The reason is empty if the database gave none. */
+  private record Skip(String reason, String detail) {
+    boolean mayBeRunning() {
+      return reason.equals("running") || reason.isEmpty();
+    }
+  }
 
   private final Postgres service;
   private final String name;
@@ -39,6 +44,11 @@ final class Once {
     this.acquisition = new Acquisition(service, List.of(name), terms);
   }
 
+  static boolean isSuperseded(Postgres service, String name, String scheduled) {
+    return "superseded"
+        .equals(service.pool.query(SKIP_REASON_FOR.formatted(""), name, scheduled)[0]);
+  }
+
   <E extends Exception> JobResult run(Function<List<Grant>, Lease> begin, Job<E> job) throws E {
     requireNotOwnLock();
     Deadline end = Deadline.after(wait);
@@ -50,13 +60,12 @@ final class Once {
         JobResult result = Jobs.run(lease, job);
         if (result == JobResult.RAN && terms.scheduledFor() != null) {
           storeSuccess(granted.get().get(0));
+          return Jobs.resultOf(lease);
         }
         return result;
       }
       Skip skip = querySkip();
-      boolean mayBeRunning =
-          skip.result == JobResult.RUNNING_ELSEWHERE || skip.result == JobResult.SKIPPED;
-      if (wait.isZero() || !mayBeRunning) {
+      if (wait.isZero() || !skip.mayBeRunning()) {
         return report(skip);
       }
       if (isLast || !sleep(Deadline.min(pause, end.remaining()))) {
@@ -98,7 +107,11 @@ final class Once {
   private void storeSuccess(Grant grant) {
     if (grant.isKeptOnlyByReaders()) {
       try {
-        service.pool.query(Lease.COMPLETE, name, grant.token.text());
+        if (grant.outcome.isCompleteCalled()) {
+          service.confirmSuccess(grant.token, grant.outcome);
+        } else {
+          service.pool.query(Lease.COMPLETE, name, grant.token.text());
+        }
       } catch (FencegateException e) {
         if (Errors.hasState(e, Errors.STALE)) {
           throw grant.reportLoss();
@@ -127,16 +140,16 @@ final class Once {
               : service.pool.query(
                   SKIP_REASON_FOR.formatted(terms.backfillArgument()), name, terms.scheduledFor());
     } catch (FencegateException e) {
-      return new Skip(JobResult.SKIPPED, name + ", for an unknown reason: " + e.getMessage());
+      return new Skip("", name + ", for an unknown reason: " + e.getMessage());
     }
-    return new Skip(JobResult.ofSkipReason((String) row[0]), (String) row[1]);
+    return new Skip((String) row[0], (String) row[1]);
   }
 
   private static JobResult report(Skip skip) {
-    boolean isRoutine =
-        skip.result == JobResult.ALREADY_DONE || skip.result == JobResult.RUNNING_ELSEWHERE;
+    JobResult result = JobResult.ofSkipReason(skip.reason);
+    boolean isRoutine = result == JobResult.ALREADY_DONE || result == JobResult.RUNNING_ELSEWHERE;
     Errors.LOG.log(isRoutine ? Level.INFO : Level.WARNING, "job skipped: " + skip.detail);
-    return skip.result;
+    return result;
   }
 
   /** Returns false after an interrupt, which stays set. */

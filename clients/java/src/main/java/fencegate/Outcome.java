@@ -17,6 +17,7 @@ final class Outcome {
   private final AtomicReference<Result> result = new AtomicReference<>(Result.SUCCEEDED);
   private volatile boolean isJob;
   private volatile boolean isScheduled;
+  private volatile boolean isCompleteCalled;
   private volatile boolean isSuccessStored;
 
   void markJob() {
@@ -39,6 +40,11 @@ final class Outcome {
 
   void markSucceeded() {
     result.compareAndSet(Result.UNRECORDED, Result.SUCCEEDED);
+  }
+
+  /** From now on, only the transaction with {@link Lease#complete} can store the success. */
+  void markCompleteCalled() {
+    isCompleteCalled = true;
   }
 
   /** Notes that the database has the success of the scheduled run, however its lease has ended. */
@@ -65,6 +71,15 @@ final class Outcome {
 
   boolean hasFailed() {
     return result.get() == Result.FAILED;
+  }
+
+  boolean isCompleteCalled() {
+    return isCompleteCalled;
+  }
+
+  /** Postgres records a success in place of this failure if the completion has committed. */
+  boolean isReleasedAsFailed() {
+    return hasFailed() || isCompleteCalled;
   }
 
   boolean isUnrecorded() {

@@ -172,7 +172,7 @@ final class Postgres implements LeaseService {
               token.text(),
               endsWriters,
               outcome.isUnrecorded(),
-              outcome.hasFailed(),
+              outcome.isReleasedAsFailed(),
               outcome.isJob(),
               token.fence(),
               Pool.IS_REPEATED);
@@ -183,11 +183,10 @@ final class Postgres implements LeaseService {
       throw e;
     }
     Long newest = (Long) row[0];
-    if (outcome.isScheduled() && (newest != null || outcome.hasFailed()) && hasSucceeded(token)) {
-      outcome.markSuccessStored();
-      return Release.DONE;
+    if (newest != null || outcome.isReleasedAsFailed()) {
+      confirmSuccess(token, outcome);
     }
-    if (newest == null) {
+    if (newest == null || outcome.isSuccessStored()) {
       return Release.DONE;
     }
     if (newest != token.number()) {
@@ -195,6 +194,20 @@ final class Postgres implements LeaseService {
     }
     // The first of two requests may have released the fence.
     return (Boolean) row[1] && !wasBroken(token, outcome) ? Release.DONE : Release.BROKEN;
+  }
+
+  /** Notes a success that the database has. A job that has called {@code complete} needs one. */
+  void confirmSuccess(Token token, Outcome outcome) {
+    if (outcome.isScheduled() && hasSucceeded(token)) {
+      outcome.markSuccessStored();
+    } else if (outcome.isCompleteCalled() && !outcome.hasFailed()) {
+      outcome.markFailed();
+      Errors.LOG.log(
+          System.Logger.Level.WARNING,
+          ("job \"%s\" called complete, but that transaction did not commit:"
+                  + " commit it before the work returns")
+              .formatted(token.fence()));
+    }
   }
 
   /** Whether {@code complete}, or a release whose response was lost, has stored the success. */
@@ -211,7 +224,7 @@ final class Postgres implements LeaseService {
   }
 
   private boolean wasBroken(Token token, Outcome outcome) {
-    String reported = outcome.hasFailed() ? "failed" : "released";
+    String reported = outcome.isReleasedAsFailed() ? "failed" : "released";
     return (Boolean) pool.query(WAS_BROKEN, token.fence(), token.number(), reported)[0];
   }
 

@@ -20,6 +20,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** What {@code onceFor} and {@code oncePer} do beyond the behaviour table. */
@@ -125,16 +126,75 @@ class OnceTest {
   @Test
   void supersededTimeIsAWarning() {
     LOCKS.onceFor(fence, "2026-12-02", NOTHING);
+    var options = LockOptions.defaults().withWaitForRun(Duration.ofSeconds(1));
     List<String> warnings =
-        warningsOf(() -> assertEquals(SUPERSEDED, LOCKS.onceFor(fence, DAY, NOTHING)));
+        warningsOf(() -> assertEquals(SKIPPED, LOCKS.onceFor(fence, DAY, options, NOTHING)));
     assertTrue(warnings.toString().contains("backfill"), warnings.toString());
+    assertTrue(LOCKS.isSuperseded(fence, LocalDate.parse(DAY)));
+    assertFalse(LOCKS.isSuperseded(fence, "2026-12-02") || LOCKS.isSuperseded(fence, "2026-12-03"));
+  }
+
+  /** This switch does not compile if {@link JobResult} gains or loses a constant. */
+  @Test
+  void exhaustiveSwitchOverTheReleasedResultsWorks() {
+    for (JobResult result : JobResult.values()) {
+      int releasedOrdinal =
+          switch (result) {
+            case RAN -> 0;
+            case RAN_AND_FAILED -> 1;
+            case ALREADY_DONE -> 2;
+            case RUNNING_ELSEWHERE -> 3;
+            case LAST_RUN_FAILED -> 4;
+            case SKIPPED -> 5;
+          };
+      assertEquals(releasedOrdinal, result.ordinal());
+    }
+  }
+
+  @Test
+  void jobsIgnoreTheWaitOfALock() throws Exception {
+    steal(fence);
+    var shared = LockOptions.defaults().withWait(Duration.ofSeconds(1));
+    assertEquals(RUNNING_ELSEWHERE, LOCKS.onceFor(fence, DAY, shared, NOTHING));
+    assertEquals(RUNNING_ELSEWHERE, LOCKS.oncePer(fence, PERIOD, shared, NOTHING));
+  }
+
+  /** An open reader delays the release, so the client has to decide before that. */
+  @ParameterizedTest
+  @CsvSource({"false, false", "false, true", "true, false", "true, true"})
+  void onlyACommitStoresTheSuccessAfterComplete(boolean retries, boolean leavesReader)
+      throws Exception {
+    try (var pool = pool(URL, 1);
+        Connection connection = LOCKS.guard(pool).getConnection()) {
+      Job<SQLException> job =
+          lease -> {
+            connection.setAutoCommit(false);
+            lease.complete(connection);
+            connection.rollback();
+            if (retries) {
+              lease.complete(connection);
+              connection.commit();
+            }
+            if (leavesReader) {
+              execute(connection, "select 1");
+            }
+          };
+      JobResult expected = retries ? RAN : RAN_AND_FAILED;
+      List<String> warnings =
+          warningsOf(() -> assertEquals(expected, LOCKS.onceFor(fence, DAY, job)));
+      assertEquals(!retries, warnings.toString().contains("commit it before the work returns"));
+      connection.commit();
+    }
+    assertEquals(List.of(retries ? "released" : "failed"), history(fence));
+    assertEquals(retries ? ALREADY_DONE : RAN, LOCKS.onceFor(fence, DAY, NOTHING));
   }
 
   @Test
   void interruptEndsTheWaitForARunElsewhere() throws Exception {
     steal(fence);
-    var options = LockOptions.defaults().withWait(PERIOD);
-    assertEquals(RUNNING_ELSEWHERE, LOCKS.oncePer(fence, PERIOD, options, NOTHING));
+    var options = LockOptions.defaults().withWaitForRun(PERIOD);
+    assertThrows(
+        IllegalArgumentException.class, () -> LOCKS.oncePer(fence, PERIOD, options, NOTHING));
     Thread.currentThread().interrupt();
     assertThrows(LockHeldException.class, () -> LOCKS.onceFor(fence, DAY, options, NOTHING));
     assertTrue(Thread.interrupted());

@@ -203,7 +203,7 @@ public final class Main {
       options =
           switch (pair[0]) {
             case "max_hold" -> options.withMaxHold(time(pair[1]));
-            case "wait" -> options.withWait(time(pair[1]));
+            case "wait" -> options.withWaitForRun(time(pair[1]));
             case "backfill" -> options.withBackfill();
             default -> throw new IllegalArgumentException("unknown option " + word);
           };
@@ -211,18 +211,22 @@ public final class Main {
     String scheduled = words.get(2);
     Job<Exception> job = own -> runJob(own, scheduled, words.get(4), words.get(5));
     JobResult result = locks.onceFor(words.get(3), scheduled, options, job);
+    if (result == JobResult.SKIPPED && locks.isSuperseded(words.get(3), scheduled)) {
+      why = "superseded";
+      return "skipped";
+    }
     // The job has been told of its loss, so the client reports it as a result.
-    return result == JobResult.RAN_AND_FAILED && lease.isLost() ? "LeaseLost" : describe(result);
+    return result == JobResult.RAN_AND_FAILED && !lease.release() ? "LeaseLost" : describe(result);
   }
 
   private void runJob(Lease own, String scheduled, String value, String ending) throws Exception {
     lease = own;
     write(own, "-" + value);
     if (ending.startsWith("complete")) {
-      complete(own, value, !ending.equals("complete-rollback"));
+      complete(own, value, !List.of("complete-rollback", "complete-forget").contains(ending));
     }
     switch (ending) {
-      case "complete" -> {}
+      case "complete", "complete-forget" -> {}
       case "fail", "complete-fail", "complete-rollback" ->
           throw new UnsupportedOperationException();
       case "exit" -> System.exit(0);
@@ -277,7 +281,6 @@ public final class Main {
         switch (result) {
           case RAN, RAN_AND_FAILED -> why;
           case ALREADY_DONE -> "done";
-          case SUPERSEDED -> "superseded";
           case RUNNING_ELSEWHERE -> "running";
           case LAST_RUN_FAILED -> "failed";
           case SKIPPED -> "unknown";
