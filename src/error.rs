@@ -42,6 +42,13 @@ pub enum Error {
     /// The lease is over: it expired, was released, or another client holds the fence.
     #[error("the lease is over: acquire the fence again, which gives a new token")]
     LeaseLost,
+    /// A job called [`Lease::complete`](crate::Lease::complete), and the database does not have that commit.
+    /// The run has failed, and its time is still due.
+    #[error(
+        "job \"{0}\" called complete, but that transaction did not commit, or a failover has lost it: commit it \
+         before the work returns, and run the job again"
+    )]
+    NotCompleted(FenceName),
     /// The token may not write. Nothing was changed.
     #[error(transparent)]
     Refused(Box<Refusal>),

@@ -266,6 +266,7 @@ impl Adapter {
                 lease.complete(&mut transaction).await?;
                 match ending {
                     "complete-rollback" => transaction.rollback().await?,
+                    "complete-forget" => return Ok(transaction.rollback().await?),
                     _ => transaction.commit().await?,
                 }
             }

@@ -1,6 +1,6 @@
 //! The success of a scheduled run: how it is stored, and how the holder learns whether it was.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, atomic::Ordering};
 
 use super::{Lease, LeaseProvider, Locks};
 use crate::{
@@ -26,7 +26,7 @@ impl StoredSuccess {
 impl<P: LeaseProvider> Lease<P> {
     /// Stores the success of a scheduled run in the job's last transaction, so that its effect happens exactly
     /// once. If the transaction commits, the time is done, even if the process dies before its release. If it
-    /// is rolled back, or lost in a failover, so is the success.
+    /// is rolled back, or lost in a failover, so is the success: after this call, the release stores none.
     ///
     /// ```no_run
     /// # async fn example(locks: fencegate::Locks, pool: sqlx::PgPool) -> Result<(), fencegate::Error> {
@@ -48,6 +48,7 @@ impl<P: LeaseProvider> Lease<P> {
     /// # Cancel safety
     /// The transaction has to be rolled back.
     pub async fn complete(&self, transaction: &mut impl JobTransaction) -> Result<(), Error> {
+        self.renewed.has_called_complete.store(true, Ordering::Relaxed);
         transaction.complete_run(self.fence(), self.token()).await
     }
 

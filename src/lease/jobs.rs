@@ -54,7 +54,8 @@ impl Locks {
     /// [`Locks::once_for_with`] has options.
     ///
     /// # Errors
-    /// That of the work; [`Error::LeaseLost`]; otherwise as [`Locks::acquire_once_for`].
+    /// That of the work; [`Error::LeaseLost`]; [`Error::NotCompleted`]; otherwise as
+    /// [`Locks::acquire_once_for`].
     ///
     /// # Cancel safety
     /// Yes: the lease is released in the background, and the run counts as failed.
@@ -242,6 +243,7 @@ impl Lease {
     /// # Errors
     /// That of the work. [`Error::LeaseLost`] if the lease was lost: then the work is dropped. The same error
     /// if the success of a scheduled run was not stored, for example after a failover.
+    /// [`Error::NotCompleted`] if the work called [`Lease::complete`], and the database lacks that commit.
     ///
     /// # Cancel safety
     /// Yes: the lease is released in the background, and the run counts as failed.
@@ -277,8 +279,11 @@ impl Lease {
         // The database has the last word: a completed run has succeeded although its lease is lost.
         match is_stored() {
             Some(true) => result,
-            Some(false) if result.is_ok() => Err(Error::LeaseLost.into()),
             _ if is_lost => Err(Error::LeaseLost.into()),
+            Some(false) if result.is_ok() => match renewed.has_called_complete.load(Ordering::Relaxed) {
+                true => Err(Error::NotCompleted(renewed.fence.clone()).into()),
+                false => Err(Error::LeaseLost.into()),
+            },
             _ => result,
         }
     }

@@ -42,9 +42,9 @@ async fn check_complete<D: Database>(
         let mut transaction = lease.begin(database).await?;
         lease.complete(&mut transaction).await.map(|()| transaction)
     };
-    let rolled_back = begin(locks, DAY).await;
-    drop(complete(&rolled_back).await.unwrap());
-    rolled_back.finish(Outcome::FAILED).await.unwrap();
+    let forget_commit = async |lease: &Lease| complete(lease).await.map(drop);
+    let forgotten = locks.once_for("nightly", DAY, forget_commit).await;
+    assert!(matches!(forgotten, Err(Error::NotCompleted(_))), "{forgotten:?}");
 
     let failed_later = begin(locks, DAY).await;
     commit(complete(&failed_later).await.unwrap()).await;
@@ -69,6 +69,8 @@ async fn check_complete<D: Database>(
 
     // Its lease is lost before its work returns.
     let work = async |lease: &Lease| {
+        // Only the second attempt commits.
+        forget_commit(lease).await?;
         commit(complete(lease).await?).await;
         locks.force_release(&fence).await
     };
