@@ -167,7 +167,7 @@ async fn retry_waits_for_a_running_job_and_repeats_only_a_failure_also_with_etcd
 }
 
 #[test]
-fn date_in_digits_runs_with_a_warning() {
+fn date_in_digits_or_mistyped_year_runs_with_a_warning() {
     let mut terminal = Terminal::new();
     terminal.set("FENCEGATE_STORE", "sqlite:jobs.db");
     let run = |time| {
@@ -179,6 +179,11 @@ fn date_in_digits_runs_with_a_warning() {
     let output = run("31122026");
     assert!(
         output.contains("read as seconds since 1970") && output.ends_with("ran\n"),
+        "{output}"
+    );
+    let output = run("2206-12-26");
+    assert!(
+        output.contains("far in the future") && output.ends_with("ran\n"),
         "{output}"
     );
 }

@@ -1,8 +1,14 @@
 //! The scheduled time of `fencegate run`, as the user wrote it.
 
-use std::str::FromStr;
+use std::{
+    str::FromStr,
+    time::{Duration, SystemTime},
+};
 
 use fencegate::{ScheduledTime, ScheduledTimeError};
+
+/// A time that is further ahead is probably a mistyped year. A job may well run for next month.
+const MAX_PLAUSIBLE_LEAD: Duration = Duration::from_secs(180 * 24 * 3600);
 
 #[derive(Debug, Clone)]
 pub struct WrittenTime {
@@ -22,10 +28,17 @@ impl FromStr for WrittenTime {
 }
 
 impl WrittenTime {
-    /// Returns a warning if the text was read as seconds, but looks like a date. It is no error, because jobs
-    /// may also number their runs.
+    /// Returns a warning if the time is far in the future, or was read as seconds but looks like a date.
+    /// Neither is an error, because jobs may also number their runs.
     pub fn warning(&self) -> Option<String> {
         let Self { time, text } = self;
+        let horizon = ScheduledTime::try_from(SystemTime::now() + MAX_PLAUSIBLE_LEAD);
+        if !text.starts_with('@') && horizon.is_ok_and(|horizon| *time > horizon) {
+            return Some(format!(
+                "--once-for {text} is far in the future, and its success will supersede every run until then. \
+                 If that is a mistake, undo it with `fencegate lease release NAME --force`"
+            ));
+        }
         looks_like_date(text).then(|| {
             format!(
                 "--once-for {text} is read as seconds since 1970, which is {time}. If it is a date, write it as \
