@@ -47,18 +47,19 @@ macro_rules! settings {
 settings! {
     /// The clients and their rights. Without authentication, every client may do everything.
     authentication: Option<Authentication> = None;
-    /// The URL at which clients reach exactly this gateway. Other gateways redirect to it the renewals of
-    /// leases that only this one can renew, such as those from ZooKeeper.
+    /// The URL of this particular gateway, not of the load balancer. With ZooKeeper, other gateways redirect
+    /// renewals of this gateway's leases to this URL.
     advertise: Option<GatewayUrl> = None;
     /// The gateway's certificate. TLS keeps credentials, tokens and records secret on the network.
     tls: Option<Tls> = None;
-    /// Allows other addresses than loopback without TLS, for example behind a proxy that terminates TLS.
+    /// Allow listening on a non-loopback address without TLS, for example behind a proxy that terminates TLS.
     allow_plaintext: bool = false;
-    /// Allows other addresses than loopback without authentication.
+    /// Allow listening on a non-loopback address without authentication.
     allow_unauthenticated: bool = false;
-    /// Serves `/metrics` without authentication. Otherwise every authenticated client may read it.
+    /// Serve `/metrics` without authentication. By default, any authenticated client may read the metrics.
     open_metrics: bool = false;
-    /// Allows force releases without authentication. With authentication they need the right `admin`.
+    /// Allow forced releases on a gateway without authentication. With authentication, a client needs the
+    /// `admin` right instead.
     allow_force_release: bool = false;
     /// The tables whose rows are served.
     tables: Vec<Arc<Table>> = Vec::new();
@@ -71,10 +72,11 @@ settings! {
     max_transaction: usize = 4 * MIB;
     /// Maximum length of any other JSON body, in bytes.
     max_json: usize = 16 * KIB;
-    /// Maximum memory for the bodies of all requests and responses in progress, in bytes. Those up to 16 KiB
-    /// do not count.
+    /// Maximum memory for the bodies of all requests and responses in progress, in bytes. Bodies of up to 16
+    /// KiB are not counted.
     max_bodies: usize = 24 * MIB;
-    /// Maximum number of client connections. Each needs up to 25 KiB. The limit of open files may allow fewer.
+    /// Maximum number of client connections. Each needs up to 25 KiB of memory. The process's limit on open
+    /// files may lower this maximum.
     max_connections: usize = 4_000;
     /// Maximum length of the headers of a request, in bytes; at least 8 KiB.
     max_head: u32 = 64 * 1024;
@@ -83,41 +85,42 @@ settings! {
 
     /// Timeout for the headers of the first request on a connection.
     first_head_timeout: Duration = 10 * SECOND;
-    /// Timeout for the headers of each further request, and so for idle connections. A balancer has to close
-    /// them earlier, or it sends requests into closed ones: Google's does so after ten minutes.
+    /// Timeout for the headers of each later request on a connection, which is also the idle timeout. A load
+    /// balancer must close idle connections sooner, or it may send a request on a closed one. Google's load
+    /// balancer closes them after ten minutes.
     head_timeout: Duration = 620 * SECOND;
     /// Timeout for the body of a request.
     body_timeout: Duration = 30 * SECOND;
     /// Timeout for a client that stops reading its response. The gateway then closes the connection.
     stall_timeout: Duration = 30 * SECOND;
 
-    /// How long the answer to a request with an `Idempotency-Key` is stored.
+    /// How long the response to a request with an `Idempotency-Key` is stored.
     idempotency_keep: Duration = 24 * 3600 * SECOND;
-    /// How long a free fence stays in the database after it was last acquired. Its old tokens are refused
-    /// afterwards, too.
+    /// How long after its last acquisition a free fence is deleted. Its old tokens are still refused after
+    /// that.
     fence_keep: Duration = 30 * 24 * 3600 * SECOND;
-    /// Maximum wait that a lease request may ask for.
+    /// Longest `wait` that a lease request may specify.
     max_wait: Duration = 300 * SECOND;
     /// Maximum number of lease requests that wait at the same time.
     max_waiting: usize = 5_000;
     /// Maximum number of clients that listen to `/v1/events` at the same time.
     max_listeners: usize = 1_000;
-    /// Maximum number of access log lines a second for successful requests. Beyond it, one request in a
-    /// hundred is logged. Errors always are.
+    /// Maximum number of successful requests that are logged each second. Above this rate, one in a hundred
+    /// is logged. Errors are always logged.
     log_lines: u32 = 100;
 
-    /// Timeout of a lease request, beyond the wait that it asks for.
+    /// Timeout for a lease request, in addition to its `wait`.
     lease_timeout: Duration = 10 * SECOND;
     /// Timeout for reads from the database.
     read_timeout: Duration = 10 * SECOND;
-    /// How long a write may take, including its waits for locks. The gateway then cancels it, and tells the
-    /// client whether it was committed.
+    /// Timeout for a write, including its waits for locks. The gateway then tries to cancel the write, and
+    /// reports whether it committed or its outcome is unknown.
     write_timeout: Duration = 30 * SECOND;
     /// Timeout of the health checks of the database and of the lock service.
     probe_timeout: Duration = 2 * SECOND;
 
-    /// How long the gateway goes on serving after the shutdown signal, while `/readyz` returns 503 so that
-    /// load balancers notice. It closes each connection after its response meanwhile.
+    /// How long the gateway keeps serving after the shutdown signal. During this time, `/readyz` returns 503
+    /// so that load balancers notice, and each HTTP/1 connection is closed after its response.
     drain_notice: Duration = Duration::ZERO;
     /// Time for requests in progress to finish after `drain_notice`.
     drain_timeout: Duration = 25 * SECOND;

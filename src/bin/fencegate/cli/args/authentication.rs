@@ -48,7 +48,7 @@ pub struct AuthenticationArgs {
         hide_short_help = true
     )]
     jwt_rights_claim: String,
-    /// Tolerated difference between this clock and that of the JWT issuer
+    /// Tolerated clock skew between the gateway and the JWT issuer
     #[arg(long, value_name = "DURATION", env, default_value = "30s",
           value_parser = values::duration, hide_short_help = true)]
     jwt_leeway: Duration,
@@ -61,7 +61,7 @@ pub struct AuthenticationArgs {
     /// Certificates of the authorities that sign client certificates, in PEM
     #[arg(long, value_name = "FILE", env, hide_short_help = true)]
     tls_client_ca: Option<PathBuf>,
-    /// Require a client certificate on every connection, also with an API key or a JWT
+    /// Require a client certificate on every connection, even if the client has an API key or a JWT
     #[arg(long, env, hide_short_help = true)]
     tls_require_client_certificate: bool,
     #[arg(long, env, hide_short_help = true, help = Config::help("allow_plaintext"))]

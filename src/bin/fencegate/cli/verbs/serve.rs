@@ -38,7 +38,7 @@ pub struct ServeCommand {
     listen: SocketAddr,
     #[arg(long, value_name = "URL", env, hide_short_help = true, help = Config::help("advertise"))]
     advertise: Option<String>,
-    /// Create or update the database's tables and functions first
+    /// Create or upgrade fencegate's schema before starting
     #[arg(long, env)]
     migrate: bool,
     /// Serve the rows of this table in Postgres; repeat it for more tables
