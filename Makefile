@@ -254,7 +254,7 @@ bench: ## Measure the speed of leases and fenced writes beside peers, in 20 minu
 
 bench-clients: clients ## Measure only the clients' rows, in six minutes
 	@tools/install-dependencies build clients valgrind go
-	@cargo build --quiet --profile dist --bin fencegate --example turns
+	@cargo build --quiet --profile dist --bin fencegate --example turns --example round_trips
 	@tools/test-java build
 	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate $(PYTHON) benches/clients/main.py
 

@@ -14,12 +14,13 @@ import os
 import statistics
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from subprocess import PIPE, Popen
 from typing import IO, cast
 
 import psycopg
 
-from servers import ROOT
+from servers import ROOT, fencegate
 from trip_counter import TripCounter
 
 COLUMNS = [
@@ -31,11 +32,14 @@ COLUMNS = [
 ]
 # For each language, the command of its worker, from the root of the repository, and its drivers.
 WORKERS: dict[str, tuple[list[str], list[str]]] = {
+    "Rust": ([str(Path(fencegate()).parent / "examples/round_trips")], ["pool", "guard"]),
     "Python": ([sys.executable, "benches/clients/round_trips_worker.py"], ["psycopg", "psycopg2", "asyncpg"]),
     "Node.js": (["node", "benches/clients/round-trips.mjs"], ["pg"]),
     "Java": (["java", "@clients/java/target/round-trips"], ["pgjdbc"]),
     "Go": (["go", "-C", "clients/go/tests", "run", "./roundtrips"], ["pgx", "database/sql", "lib/pq"]),
 }
+# The fenced pool of Rust does not work behind a pooler.
+DIRECT_ONLY = {"pool"}
 ORDERS = ("statement", "transaction")
 # Drivers prepare a statement after its first executions.
 WARM_UP, TIMES = 10, 21
@@ -71,5 +75,9 @@ def rows(urls: dict[str, str]) -> Iterator[str]:
     for language, (command, drivers) in WORKERS.items():
         for driver in drivers:
             direct = further_trips([*command, driver], urls["DATABASE_URL"], is_pooled=False)
-            pooled = further_trips([*command, driver], urls["PGBOUNCER_URL"], is_pooled=True)
-            yield f"| {language}, {driver} | {' | '.join(map(str, direct + pooled))} |"
+            pooled = (
+                ["not supported"] * len(ORDERS)
+                if driver in DIRECT_ONLY
+                else further_trips([*command, driver], urls["PGBOUNCER_URL"], is_pooled=True)
+            )
+            yield f"| {language}, {driver} | {' | '.join(map(str, [*direct, *pooled]))} |"
