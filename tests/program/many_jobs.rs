@@ -1,6 +1,6 @@
 //! Many `fencegate run` at once, on a server with few connections. `make test` has less time than a real night: the numbers are small.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::{
     support::{Backend, Postgres, Process, Session, eventually, eventually::CONDITION_TIMEOUT},
@@ -55,12 +55,13 @@ async fn waiting_and_running_jobs_leave_connections_to_others() {
     }
     let begun = || std::fs::read_to_string(terminal.file("begun")).map_or(0, |text| text.lines().count());
     eventually(CONDITION_TIMEOUT, async || begun() == 16).await;
-    // The holders connect again for their renewals, all at about the same time.
-    let mut psql = terminal.command("psql -X $DATABASE_URL -c 'select 1'");
-    eventually(CONDITION_TIMEOUT, async || {
-        connections(&mut session).await <= 12 && psql.output().unwrap().status.success()
-    })
-    .await;
+    eventually(CONDITION_TIMEOUT, async || connections(&mut session).await <= 10).await;
+    // Each holder renews its lease in this time, and each waiter polls.
+    let observed = Instant::now();
+    while observed.elapsed() < Duration::from_secs(11) {
+        terminal.run("psql -X $DATABASE_URL -c 'select 1'");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 #[tokio::test]

@@ -402,6 +402,10 @@ impl Backend {
 impl LeaseProvider for Backend {
     type Error = anyhow::Error;
 
+    fn spreads_renewals(&self) -> bool {
+        self.is_short_of_connections()
+    }
+
     async fn renew_lease(&self, fence: &FenceName, token: &Token, ttl: Duration) -> anyhow::Result<Term> {
         Ok(match self {
             Self::Gateway(client) => client.renew_lease(fence, token, ttl).await?,
