@@ -8,8 +8,10 @@ The CLI formats the views by itself, because it also reads SQLite and gateways. 
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
+import shlex
 import subprocess
 import sys
 import unittest
@@ -25,6 +27,19 @@ CLI = [
 ]
 PYTHON = [sys.executable, "-m", "fencegate"]
 NODE = ["node", "../dist/program.js"]
+
+# Command lines, each with the other spellings that all three programs accept for it.
+SPELLINGS = {
+    "status": ["status URL"],
+    "status free": ["status free --store URL", "status --database URL free"],
+    "history nightly --limit 2": ["history nightly --limit=2 --database URL"],
+    "history unknown --expect 90m": [
+        f"history unknown --expect '{period}'"
+        for period in ("90min", "1hour 30minutes", "1h30m", "5400sec", "5400", "1.5h")
+    ],
+    "history unknown --expect 14d": ["history unknown --expect 14days", "history unknown --expect 2weeks"],
+    "history nightly --expect 12months": ["history nightly --expect 1y"],
+}
 
 # A span that changes while the test runs has "2h" in it. `run` drops the minutes and seconds after that.
 EVENTS = r"""
@@ -146,17 +161,27 @@ class Reports(unittest.TestCase):
             self.assertEqual(run(program, *history, url=url), run(CLI, *history))
 
     def test_spellings(self) -> None:
-        for period in ("90min", "1hour 30minutes", "1h30m", "5400sec", "1.5h", "2days", "1week", "6months"):
-            self.same("history", "unknown", "--expect", period)
+        for usual, others in SPELLINGS.items():
+            expected = self.same(*shlex.split(usual))
+            for other, program in itertools.product(others, (CLI, PYTHON, NODE)):
+                arguments = [URL if word == "URL" else word for word in shlex.split(other)]
+                output = run(program, *arguments, url="" if URL in arguments else URL)
+                self.assertEqual(output, expected, (program, other))
 
-    def test_spellings_of_python_and_node(self) -> None:
-        expected = run(PYTHON, "status", "free").lines
-        self.assertEqual((expected[2].split()[:3], expected[-2]), (["free", "1", "(free)"], "none"))
-        for program in (PYTHON, NODE):
-            for option in ("--store", "--database"):
-                self.assertEqual(run(program, "status", "free", option, URL, url="").lines, expected)
-            lines = run(program, "status", URL, "--limit", "1", url="").lines
-            self.assertEqual(lines[3], "(the first 1: the view fencegate.fences has all)")
+    def test_spellings_of_migrate(self) -> None:
+        for program, words in itertools.product((CLI, PYTHON, NODE), ([], ["--store"], ["--database"])):
+            output = run(program, "migrate", *words, URL, url="")
+            self.assertEqual(output.status, 0, (program, words, output.errors))
+
+    def test_status_of_one_fence(self) -> None:
+        lines = self.same("status", "free").lines
+        self.assertEqual((lines[2].split()[:3], lines[-2]), (["free", "1", "(free)"], "none"))
+        self.assertIn("worker", self.same("status", "billing").lines[-2])
+        self.assertEqual(self.same("status", "unknown").lines[1], "none")
+
+    def test_limit_of_status(self) -> None:
+        for program in (CLI, PYTHON, NODE):
+            self.assertRegex(run(program, "status", "--limit", "1").lines[3], r"^\(the first 1: .* has all\)")
 
     def test_database_without_the_reports_has_to_be_migrated(self) -> None:
         psql = Psql()

@@ -19,7 +19,7 @@ fn error_names_the_mistake_and_what_to_write() {
         ("run a psql -c x", 2, "write -- before the command"),
         ("protect invoice billing", 2, "--fence billing"),
         ("lock billing", 2, "fencegate run billing"),
-        ("status postgres://me:hunter2@a/b", 2, "or with --store"),
+        ("uninstall postgres://me:hunter2@a/b", 2, "or with --store"),
         ("run a --ttl ten -- true", 2, "a duration looks like 10s"),
         ("lease acquire a --ttl=-1s", 2, "--ttl"),
         ("lease acquire a --ttl=1ms", 1, "a lease lasts from 100ms to 24h"),

@@ -20,6 +20,13 @@ pub struct BackendArgs {
 }
 
 impl BackendArgs {
+    /// Connects to this database, whichever database or gateway the settings name.
+    pub async fn connect_existing_store(mut self, url: connect::UrlSource) -> anyhow::Result<Backend> {
+        self.servers.set_store(url);
+        self.require_sqlite_file()?;
+        self.connect_servers().await
+    }
+
     /// Returns whether neither arguments nor environment say where the locks are.
     pub fn is_default(&self) -> anyhow::Result<bool> {
         Ok(self.gateway.client()?.is_none() && !self.servers.are_given())
@@ -35,6 +42,10 @@ impl BackendArgs {
         if let Some(client) = self.gateway.client()? {
             return Ok(Backend::Gateway(client));
         }
+        self.connect_servers().await
+    }
+
+    async fn connect_servers(&self) -> anyhow::Result<Backend> {
         // A process that holds one fence may run beside hundreds of others.
         let (locks, store) = self.servers.open(1).await?;
         Ok(Backend::Servers { locks, store })
@@ -43,10 +54,15 @@ impl BackendArgs {
     /// Connects, for a verb that needs a fence which was acquired before. Creates no file: its name may
     /// be a typo.
     pub async fn connect_existing(&self) -> anyhow::Result<Backend> {
-        let file = match self.gateway.client()? {
-            Some(_) => None,
-            None => connect::sqlite_file(&self.servers.urls()?.0),
-        };
+        if self.gateway.client()?.is_none() {
+            self.require_sqlite_file()?;
+        }
+        self.connect().await
+    }
+
+    /// Fails if the database is an SQLite file that does not exist.
+    fn require_sqlite_file(&self) -> anyhow::Result<()> {
+        let file = connect::sqlite_file(&self.servers.urls()?.0);
         if let Some(file) = file.filter(|file| !file.exists()) {
             let hint = match self.servers.are_given() {
                 true => String::new(),
@@ -61,6 +77,6 @@ impl BackendArgs {
             );
             return Err(Failure::error(ExitStatus::NotFound, message));
         }
-        self.connect().await
+        Ok(())
     }
 }

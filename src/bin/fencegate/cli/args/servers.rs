@@ -30,7 +30,7 @@ pub struct StoreArgs {
     /// Database with the fences and their records: postgres://user@host:5432/database or sqlite:FILE
     ///
     /// file:FILE reads the URL from a file. Without --store and FENCEGATE_STORE, DATABASE_URL counts.
-    #[arg(long, value_name = "URL", env, hide_env_values = true,
+    #[arg(long, alias = "database", value_name = "URL", env, hide_env_values = true,
           value_parser = values::url_source)]
     store: Option<UrlSource>,
 }
@@ -66,6 +66,10 @@ impl StoreArgs {
 }
 
 impl ServerArgs {
+    pub fn set_store(&mut self, url: UrlSource) {
+        self.store.store = Some(url);
+    }
+
     pub fn are_given(&self) -> bool {
         self.store.url().is_some() || self.locks().is_some()
     }

@@ -51,6 +51,21 @@ pub fn positive_duration(text: &str) -> Result<Duration, String> {
     duration(text)
 }
 
+/// Parses a period of the past. Like `python -m fencegate` and `npx fencegate`, it reads a bare number as
+/// seconds, and allows more than [`MAX_DURATION`].
+pub fn past_period(text: &str) -> Result<Duration, String> {
+    let text = text::unquote(text);
+    let unit = match text.ends_with(|last: char| last.is_ascii_digit()) {
+        true => "s",
+        false => "",
+    };
+    let text = format!("{text}{unit}");
+    match text::parse_duration(&text) {
+        Ok(period) if period > MAX_DURATION => Ok(period),
+        _ => positive_duration(&text),
+    }
+}
+
 pub fn format_duration(duration: Duration) -> String {
     const SECONDS_PER_DAY: u64 = 24 * 3600;
     // humantime would turn 365 days into 11 months and some hours.

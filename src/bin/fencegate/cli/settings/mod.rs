@@ -92,8 +92,14 @@ impl Settings {
         })
     }
 
-    /// Returns the variable or the file that names the database, if no flag does.
+    /// Returns the variable or the file that names the database, if the command line does not.
     pub fn database_source(&self) -> Option<String> {
+        // `migrate URL` and `status URL`.
+        let (_, matches) = innermost(&self.command, &self.matches);
+        let argument = |id| matches.try_get_one::<String>(id).ok().flatten();
+        if argument("database").is_some() || argument("subject").is_some_and(|word| word.contains('/')) {
+            return None;
+        }
         let store = self.find("store").filter(|setting| !setting.is_empty())?;
         Some(store.source).filter(|source| !source.starts_with("--"))
     }

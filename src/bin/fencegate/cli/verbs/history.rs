@@ -22,7 +22,7 @@ pub struct HistoryCommand {
     /// Name of the fence. Its slots are included
     fence: FenceName,
     /// Exit with 1 unless a run has succeeded in this time. If the fence has jobs, only they count
-    #[arg(long, value_name = "DURATION", value_parser = values::positive_duration, allow_hyphen_values = true)]
+    #[arg(long, value_name = "DURATION", value_parser = values::past_period, allow_hyphen_values = true)]
     expect: Option<Duration>,
     /// Number of leases, the newest first
     #[arg(long, value_name = "NUMBER", default_value_t = 20, allow_negative_numbers = true,

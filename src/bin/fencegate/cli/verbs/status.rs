@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 use fencegate::{
+    FenceName,
     client::{ClientError, FenceInfo},
-    internal::fence::ProtectedTable,
+    internal::{connect::UrlSource, fence::ProtectedTable},
 };
 use serde_json::json;
 
@@ -14,15 +15,15 @@ use super::{
     rejections::{PROTECTED_TABLES_NOTE, format_rejections},
 };
 use crate::cli::{
-    args::BackendArgs,
+    args::{BackendArgs, values},
     backend::Backend,
     error_messages::{describe, is_not_permitted},
     exit_status::ExitStatus,
     output::{OutputArgs, format_time, note, print_bytes, print_line, table, table_without_empty},
+    usage_error,
 };
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_FENCES: usize = 1000;
 const MAX_REJECTIONS: u32 = 10;
 
 /// Moves the cursor to the first line of the terminal, and clears all from there.
@@ -30,6 +31,13 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 #[derive(Args)]
 pub struct StatusCommand {
+    /// Show only this fence, also if it is free. A URL names the database instead, like --store
+    #[arg(value_name = "FENCE")]
+    subject: Option<String>,
+    /// Largest number of fences
+    #[arg(long, value_name = "NUMBER", default_value_t = 1000, allow_negative_numbers = true,
+          value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
     /// Update the output every second, until Ctrl-C
     #[arg(long)]
     watch: bool,
@@ -41,13 +49,22 @@ pub struct StatusCommand {
 
 impl StatusCommand {
     pub async fn run(self) -> anyhow::Result<()> {
-        let backend = self.backend.connect_existing().await?;
+        let (fence, url) = parse_subject(self.subject.as_deref()).unwrap_or_else(|error| usage_error(&error));
+        let backend = match url {
+            Some(url) => self.backend.connect_existing_store(url).await?,
+            None => self.backend.connect_existing().await?,
+        };
+        let report = StatusReport {
+            fence,
+            limit: self.limit as usize,
+            output: self.output,
+        };
         if !self.watch {
-            return print_line(&self.render(&backend).await?);
+            return print_line(&report.render(&backend).await?);
         }
-        let clear_screen = if self.output.is_json() { "" } else { CLEAR_SCREEN };
+        let clear_screen = if report.output.is_json() { "" } else { CLEAR_SCREEN };
         loop {
-            match self.render(&backend).await {
+            match report.render(&backend).await {
                 Err(error) if ExitStatus::of(&error) == ExitStatus::Unavailable => note(&describe(&error)),
                 rendered => {
                     print_bytes(clear_screen.as_bytes())?;
@@ -57,10 +74,35 @@ impl StatusCommand {
             tokio::time::sleep(WATCH_INTERVAL).await;
         }
     }
+}
 
+/// Reads the argument as a fence or as a database. No fence has a slash in its name.
+fn parse_subject(subject: Option<&str>) -> Result<(Option<FenceName>, Option<UrlSource>), String> {
+    match subject {
+        None => Ok((None, None)),
+        Some(url) if url.contains('/') => Ok((None, Some(values::url_source(url)?))),
+        Some(name) => match name.parse::<FenceName>() {
+            Ok(fence) => Ok((Some(fence), None)),
+            Err(error) => Err(error.to_string()),
+        },
+    }
+}
+
+struct StatusReport {
+    fence: Option<FenceName>,
+    limit: usize,
+    output: OutputArgs,
+}
+
+impl StatusReport {
     async fn render(&self, backend: &Backend) -> anyhow::Result<String> {
-        let fences = backend.fences("", false, MAX_FENCES).await?;
-        let rejections = match backend.rejections(None, MAX_REJECTIONS).await {
+        let mut fences = match &self.fence {
+            Some(fence) => Vec::from_iter(backend.fence(fence).await?.map(|status| status.info)),
+            None => backend.fences("", false, self.limit.saturating_add(1)).await?,
+        };
+        let has_more = fences.len() > self.limit;
+        fences.truncate(self.limit);
+        let rejections = match backend.rejections(self.fence.as_ref(), MAX_REJECTIONS).await {
             Err(error) if is_not_permitted(&error) || is_forbidden(&error) => None,
             rejections => Some(rejections?),
         };
@@ -76,8 +118,8 @@ impl StatusCommand {
                 Some(text) => format!("\n\n{heading}\n{text}"),
             };
             let mut text = backend.describe() + &section("HELD FENCES", Some(format_fences(&fences)));
-            if fences.len() == MAX_FENCES {
-                text += &format!("\n(the first {MAX_FENCES}: `fencegate lease list` has all)");
+            if has_more {
+                text += &format!("\n(the first {}: `fencegate lease list` has all)", self.limit);
             }
             if tables.as_ref().is_none_or(|tables| !tables.is_empty()) {
                 text += &section("PROTECTED TABLES", tables.as_deref().map(format_tables));
