@@ -220,6 +220,9 @@ impl ZookeeperLocks {
         let session = self.sessions.get(STATUS_TTL).await?;
         let holder = match session.holder(&queue).await {
             Err(_) if session.is_over() => self.sessions.get(STATUS_TTL).await?.holder(&queue).await,
+            Err(ZkError::NoAuth) if self.sessions.log_in_again(&session).await => {
+                session.holder(&queue).await
+            }
             holder => holder,
         };
         holder.map_err(|error| self.sessions.error(error))
@@ -267,6 +270,8 @@ impl LockService for ZookeeperLocks {
                 Err(error)
                     if (error == ZkError::NoNode || session.is_over())
                         && (attempts < MIN_ATTEMPTS || !give_up.has_passed()) => {}
+                Err(ZkError::NoAuth)
+                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session).await => {}
                 answer => return answer.unwrap_or_else(|error| Err(self.sessions.error(error))),
             }
         }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::HashMap,
+    fmt,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -36,6 +37,10 @@ use crate::{
 
 /// How long a request may take, reconnecting included.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long it may take to begin a session with TLS. A server that has just started loads its TLS code during
+/// the first handshake, which takes many seconds on a busy machine.
+const TLS_SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a server may be silent before the client tries another one.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -110,23 +115,77 @@ impl Sessions {
                 return Ok(session.clone());
             }
             let servers = self.address.connect_string();
-            let attempts = (0..SESSION_ATTEMPTS).map(|_| self.connect(&servers, session_timeout));
+            let attempts = (0..SESSION_ATTEMPTS).map(|attempt| {
+                let repeats_handshake = attempt == 0 && self.tls.is_some();
+                self.begin_session(&servers, session_timeout, repeats_handshake)
+            });
             let session = first_success(attempts.collect(), SESSION_ATTEMPT_DELAY).await?;
             if session.timeout() < ttl.min(longest) {
                 let _ = self.longest.set(session.timeout());
             }
             Ok(slot.insert(session).clone())
         };
-        timeout(REQUEST_TIMEOUT, get)
-            .await
-            .unwrap_or(Err(ZkError::Timeout))
-            .map_err(|error| self.error(error))
+        let limit = match self.tls {
+            Some(_) => TLS_SESSION_TIMEOUT,
+            None => REQUEST_TIMEOUT,
+        };
+        match timeout(limit, get).await {
+            Ok(session) => session.map_err(|error| self.error(error)),
+            Err(_) => Err(self.unavailable(no_answer(limit))),
+        }
+    }
+
+    /// With `repeats_handshake`, tries again for as long as the servers are slow. A refusal comes quickly.
+    async fn begin_session(
+        &self,
+        servers: &str,
+        session_timeout: Duration,
+        repeats_handshake: bool,
+    ) -> Result<Session, ZkError> {
+        loop {
+            let slow = Moment::now() + CONNECTION_TIMEOUT;
+            match self.connect(servers, session_timeout).await {
+                Err(_) if repeats_handshake && slow.has_passed() => {}
+                session => return session,
+            }
+        }
     }
 
     async fn connect(&self, servers: &str, session_timeout: Duration) -> Result<Session, ZkError> {
+        Session::connect(
+            self.login().as_deref(),
+            self.tls.as_ref(),
+            servers,
+            session_timeout,
+        )
+        .await
+    }
+
+    /// Returns the login that the URL's file has now.
+    fn login(&self) -> Option<Vec<u8>> {
         let current = ZookeeperUrl::parse(&self.source.reread()).ok();
         let login = &current.as_ref().unwrap_or(&self.address).login;
-        Session::connect(login.as_deref(), self.tls.as_ref(), servers, session_timeout).await
+        login.as_deref().map(<[u8]>::to_vec)
+    }
+
+    /// Adds the present login to a session that may have begun with an earlier one, and returns whether the
+    /// session has it now. The session keeps its earlier login, and so the access to the znodes of its locks.
+    pub(super) async fn log_in_again(&self, session: &Session) -> bool {
+        let Some(login) = self.login() else {
+            return false;
+        };
+        let is_known = session.login.lock().as_ref() == Some(&login);
+        if !is_known {
+            if session
+                .request(|| session.client.auth("digest", &login))
+                .await
+                .is_err()
+            {
+                return false;
+            }
+            *session.login.lock() = Some(login);
+        }
+        true
     }
 
     /// Returns the longest session that one server allows.
@@ -137,12 +196,16 @@ impl Sessions {
     pub(super) fn error(&self, error: ZkError) -> Error {
         let detail = match error {
             ZkError::NoHosts => "no server accepts a connection".to_owned(),
-            ZkError::Timeout => format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()),
+            ZkError::Timeout => no_answer(REQUEST_TIMEOUT),
             ZkError::NoAuth => {
                 "the login may not use its znodes: check user and password in the URL".to_owned()
             }
             error => error.to_string(),
         };
+        self.unavailable(detail)
+    }
+
+    fn unavailable(&self, detail: String) -> Error {
         Error::LockServiceUnavailable {
             service: self.address.to_string(),
             detail,
@@ -150,10 +213,16 @@ impl Sessions {
     }
 }
 
+fn no_answer(limit: Duration) -> String {
+    format!("no answer within {} s", limit.as_secs())
+}
+
 /// A session. Clones share it. It is closed when the last clone is dropped.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct Session {
     client: Client,
+    /// The login that was sent last.
+    login: Arc<Mutex<Option<Vec<u8>>>>,
     acls: Acls<'static>,
     /// For the znodes above the prefix.
     parent_acls: Acls<'static>,
@@ -163,6 +232,15 @@ pub(super) struct Session {
     /// certificates.
     pub(super) runtime: Handle,
     runtime_probe: Arc<AbortOnDropHandle<()>>,
+}
+
+/// Shows no password.
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session")
+            .field("id", &self.client.session_id())
+            .finish_non_exhaustive()
+    }
 }
 
 /// A znode that queues up for a fence.
@@ -235,6 +313,7 @@ impl Session {
         let runtime = Handle::current();
         Ok(Self {
             client,
+            login: Arc::new(Mutex::new(login.map(<[u8]>::to_vec))),
             acls,
             parent_acls,
             free_watch_bytes: Arc::new(Semaphore::new(MAX_WATCHED_BYTES)),

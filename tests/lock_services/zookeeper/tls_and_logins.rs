@@ -1,4 +1,4 @@
-//! TLS with client certificates.
+//! TLS with client certificates, and logins that change.
 
 use fencegate::{
     Error,
@@ -25,8 +25,13 @@ async fn client_and_server_check_their_certificates() {
         format!("zookeepers://{endpoint}?ca={files}/ca.pem&cert={files}/client.pem&key={files}/client.key");
     let locks = ZookeeperLocks::new(&url).unwrap();
     let request = request();
-    // On a busy machine, a server's first handshake can take longer than the client waits.
-    eventually(CONDITION_TIMEOUT, async || locks.acquire(&request).await.is_ok()).await;
+    // As on a busy machine, the server's first handshake takes longer than any request may.
+    server.stop();
+    let (acquired, ()) = tokio::join!(locks.acquire(&request), async {
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        server.cont();
+    });
+    acquired.unwrap();
     locks.renew(&request.fence, &request.owner).await.unwrap();
     let servers = locks.servers().await;
     assert_eq!(
@@ -62,4 +67,44 @@ async fn client_and_server_check_their_certificates() {
         let error = ZookeeperLocks::new(&format!("zookeepers://{endpoint}{refused}")).unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }
+}
+
+#[tokio::test]
+async fn new_password_in_the_file_is_used_and_held_locks_go_on() {
+    let (server, folder) = (ZooKeeper::start().await, folder("login"));
+    let file = folder.path().join("url");
+    let write_url = |password: &str| {
+        let url = format!("zookeeper://app:{password}@{}/locks", server.endpoint());
+        std::fs::write(&file, url).unwrap();
+    };
+    let create = async |login: &[u8], path| {
+        let connector = Client::connector().with_session_timeout(LONG_TTL);
+        let connector = connector.with_auth("digest", login);
+        let client = connector.connect(&server.endpoint()).await.unwrap();
+        let options = CreateMode::Persistent.with_acls(Acls::creator_all());
+        client.create(path, &[], &options).await.unwrap();
+        client
+    };
+    let request_for =
+        |fence: &str, ttl| LockRequest::new(fence.parse().unwrap(), LockOwner::from([7; 32]), ttl);
+    let (first, second) = (
+        create(b"app:first", "/locks").await,
+        create(b"app:second", "/new").await,
+    );
+    write_url("first");
+    let locks = ZookeeperLocks::new(connect::UrlSource::read(&file).unwrap()).unwrap();
+    let held = request_for("held", LONG_TTL);
+    locks.acquire(&held).await.unwrap();
+
+    let (acl, _) = second.get_acl("/new").await.unwrap();
+    first.set_acl("/locks", &acl, None).await.unwrap();
+    let in_open_session = request_for("open", LONG_TTL);
+    let error = locks.acquire(&in_open_session).await.unwrap_err();
+    assert!(error.to_string().contains("check user and password"), "{error}");
+    write_url("second");
+    locks.acquire(&in_open_session).await.unwrap();
+    let in_new_session = request_for("new", Duration::from_secs(10));
+    locks.acquire(&in_new_session).await.unwrap();
+    locks.renew(&held.fence, &held.owner).await.unwrap();
+    assert!(locks.release(&held.fence, &held.owner).await.unwrap());
 }
