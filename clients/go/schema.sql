@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 25;
+    revision constant int := 26;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -632,7 +632,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 25$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 26$$;
 
 
 -- sql/leases/lease_end.sql
@@ -5227,7 +5227,10 @@ begin
     for copied in
         select pg_get_serial_sequence(t.name, 'id') as sequence, t.newest
           from (values ('fencegate.rejection', (select max(r.id) from fencegate.rejection r)),
-                       ('fencegate.ended_lease', (select max(e.id) from fencegate.ended_lease e))
+                       -- Its key begins with `job`. A plain max would read the whole table, under the locks.
+                       ('fencegate.ended_lease',
+                        greatest((select max(e.id) from fencegate.ended_lease e where e.job),
+                                 (select max(e.id) from fencegate.ended_lease e where not e.job)))
                ) t (name, newest)
     loop
         execute format('select setval($1, $2) from %s where last_value - (not is_called)::int < $2',

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use fencegate::internal::database::schema::{SCRIPT, migrate};
 use futures::future::join_all;
 
-use super::{BASELINES, FIRST, THIRD};
+use super::{BASELINES, FIRST, FOURTH, THIRD};
 use crate::{
     support::Session,
     terminal::{Terminal, exit_status},
@@ -112,4 +112,39 @@ async fn give_up_behind_a_report_on(relation: &str) {
     let error = error.unwrap_err().to_string();
     assert!(error.contains(&format!("session {}", report.pid)), "{error}");
     assert!(error.contains("--max-pause"), "{error}");
+}
+
+/// 5,000 more rows in each table that can be large.
+const MANY_ROWS: &str = "
+    create temporary view many as select n, 'many-' || n as name from generate_series(1, 5000) n;
+    insert into fencegate.current_token (name, number, granted_at) select name, n, now() from many;
+    insert into fencegate.schedule select name, now(), now() from many;
+    insert into fencegate.record select name, 'k', '', 'text/plain', 1, 1 from many;
+    insert into fencegate.idempotency_key (scope, fingerprint, expires_at)
+    select sha256(name::bytea), sha256(''), now() from many;
+    insert into fencegate.rejection (fence, reason, source, client) select name, 'stale', 'guard', '' from many;
+    insert into fencegate.ended_lease (fence, number, granted_at, ended_at, outcome, job)
+    select name, n, now(), now(), 'released', n % 2 = 0 from many;
+    create table work as select name from many;
+    select fencegate.protect('work', fence_column => 'name');
+    analyze";
+
+/// The tables and indexes of which this transaction has read many rows. Rewriting a table and building an
+/// index count, too.
+const SCANNED: &str = "
+    select string_agg(c.relname, ' ') from pg_class c
+     where c.relnamespace in ('fencegate'::regnamespace, 'public'::regnamespace)
+       and pg_stat_get_xact_tuples_returned(c.oid) + pg_stat_get_xact_tuples_fetched(c.oid) > 1000";
+
+/// An upgrade holds its locks until it commits.
+#[tokio::test]
+async fn upgrade_from_the_last_release_scans_no_table() {
+    let (server, mut session) = FOURTH.restore().await;
+    session.must(MANY_ROWS).await;
+    let mut upgrade = Session::open(&server.url()).await;
+    upgrade.must("begin").await;
+    upgrade.must(SCRIPT).await;
+    assert_eq!(upgrade.value(SCANNED).await, None);
+    upgrade.must("select count(*) from fencegate.record").await;
+    assert!(upgrade.text(SCANNED).await.contains("record"));
 }
