@@ -6,6 +6,7 @@
 //! `problem`s. If a client disconnects, its write goes on, because half a write helps no client; a lease
 //! request ends, because a lease without a client would lock out all others.
 
+mod accept_queue;
 mod api;
 pub mod auth;
 mod caller_token;

@@ -8,7 +8,9 @@ use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    Config, Gateway, GatewayUrl, api, cleanup,
+    Config, Gateway, GatewayUrl,
+    accept_queue::AcceptQueue,
+    api, cleanup,
     connection_limit::{self, SlotAcceptor},
     metrics, middleware,
 };
@@ -51,7 +53,10 @@ pub async fn serve(
     let metrics = gateway.telemetry.metrics.clone();
     let handle = Handle::new();
     let _close = CloseOnDrop(handle.clone());
-    let drained = AbortOnDropHandle::new(tokio::spawn(drain(gateway.clone(), handle.clone(), shutdown)));
+    // Without a notice, the operator wants the gateway to stop at once.
+    let queue = (!gateway.config.drain_notice.is_zero()).then(|| AcceptQueue::of(&listener));
+    let drained = drain(gateway.clone(), handle.clone(), queue.transpose()?, shutdown);
+    let drained = AbortOnDropHandle::new(tokio::spawn(drained));
     let _tasks = [
         tokio::spawn(cleanup::delete_expired_keys(gateway.clone())),
         tokio::spawn(cleanup::delete_idle_fences(gateway.clone())),
@@ -132,6 +137,7 @@ fn limit_headers<A>(server: &mut Server<SocketAddr, A>, config: &Config) {
 async fn drain(
     gateway: Arc<Gateway>,
     handle: Handle<SocketAddr>,
+    queue: Option<AcceptQueue>,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Moment {
     shutdown.await;
@@ -139,6 +145,9 @@ async fn drain(
     gateway.draining.cancel();
     tracing::info!(connections = handle.connection_count(), "shutting down");
     tokio::time::sleep(config.drain_notice).await;
+    if let Some(queue) = queue {
+        queue.drain().await;
+    }
     handle.graceful_shutdown(Some(config.drain_timeout));
     gateway.closing.cancel();
     Moment::now() + config.drain_timeout

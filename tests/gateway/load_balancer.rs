@@ -178,13 +178,11 @@ async fn restart_behind(proxy: &str) {
     })
     .await;
 
-    // nginx has no health checks, and sends requests up to the instant at which the port is closed. The
-    // system resets a connection of that instant, so the load pauses for it. docs/gateway.md says how to
-    // avoid that.
-    let (is_done, pause) = (Cell::new(false), tokio::sync::RwLock::new(()));
+    // nginx has no health checks, and sends requests up to the instant at which the port is closed.
+    let (is_done, running) = (Cell::new(false), tokio::sync::RwLock::new(()));
     let load = async |fence| {
         while !is_done.get() {
-            let _running = pause.read().await;
+            let _running = running.read().await;
             use_a_lease(&client, fence).await;
         }
     };
@@ -197,12 +195,7 @@ async fn restart_behind(proxy: &str) {
         for _ in 0..3 {
             use_a_lease(&client, "draining").await;
         }
-        let paused = match proxy {
-            "nginx" => Some(pause.write().await),
-            _ => None,
-        };
         eventually(CONDITION_TIMEOUT, async || process.ended().is_some()).await;
-        drop(paused);
         for _ in 0..3 {
             use_a_lease(&client, "stopped").await;
         }
@@ -213,7 +206,7 @@ async fn restart_behind(proxy: &str) {
         .await;
         is_done.set(true);
         // The gateway has to outlive the last requests.
-        drop(pause.write().await);
+        drop(running.write().await);
     };
     tokio::join!(restart, load("a"), load("b"));
     other.client().release("held", &held).await.expect(204);

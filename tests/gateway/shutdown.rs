@@ -86,6 +86,27 @@ async fn gateway_serves_and_closes_connections_until_load_balancers_have_noticed
     assert_eq!(client.get("/livez").await.header("connection"), Some("close"));
 }
 
+/// A proxy can only repeat a request elsewhere if it could not connect.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn every_connection_that_the_closing_port_accepts_gets_a_response() {
+    let gateway = sqlite_gateway(|config| config.drain_notice = Duration::from_millis(300)).await;
+    let address = ("127.0.0.1", gateway.port);
+    let request_until_refused = async |delay| {
+        while let Ok(mut connection) = TcpStream::connect(address).await {
+            // So that connections without a request are open at any time.
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+            let request = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+            connection.write_all(request).await.unwrap();
+            HttpResponse::read(connection).await.expect(200);
+        }
+    };
+    gateway.shutdown.cancel();
+    let clients = futures::future::join_all([0, 0, 20, 30].map(request_until_refused));
+    tokio::time::timeout(CONDITION_TIMEOUT, clients).await.unwrap();
+    gateway.ended().await;
+}
+
 #[tokio::test]
 async fn shutdown_has_a_timeout() {
     let gateway = sqlite_gateway(|config| config.drain_timeout = SHORT_TIMEOUT).await;
