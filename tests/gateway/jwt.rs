@@ -369,3 +369,42 @@ async fn key_set_is_read_and_reloaded() {
         assert_eq!(statuses().await, [401, 200]);
     }
 }
+
+/// The modulus of an RSA key with 2048 bits, and a JWT that OpenSSL has signed with it. It expires in 2100.
+const RSA_MODULUS: &str = "\
+    xHNHqDJwkqvQAAnQ0iix2EFRHD7O7p-iuhgi3ZDwlu8Eu2vBsOrmvcDs7yB2bxsWN3zFPxvIItExTc0-aE07ablfb_8ILwXcsbDt\
+    CAl55wd56uPQf_vJWx1OtQ-WfFsDe2Z9FqdcM6wK0MqdTwmaLkvEBV9NOR3GWP6Bqh-G2C_NqslF3dFkZy14ifhrIPnsamjtmJfM\
+    KhXBKFsicIZ1bMz4jvRBBmEhf7GSaBG2Ak8A3LQ6SrwUV1Mngwp1QZmsv6QDBCOwWLMcgCrGuo_xbVskbD3rxgQQ51OCrQl_TGG4\
+    KOwCYhoEunN4z_jB8YWYX1Ty9K2cY0HtpIf7OcxQoQ";
+const RSA_JWT: &str = "\
+    eyJhbGciOiJSUzI1NiIsImtpZCI6ImEifQ.eyJzdWIiOiJ3b3JrZXIiLCJleHAiOjQxMDI0NDQ4MDAsImZlbmNlZ2F0ZSI6eyIqI\
+    jpbInJlYWQiXX19.wXvd7F-O4QZRBty2tUTAYg-H6HTUoe0yiQ9yAj3eWazYH7UJ3Md3OJY53zE0z4I2xcYPp0LswujPYJKCJp6y\
+    YrKWuDLBRUC1toydZANkhn3BVQOKqt2EnD9G2oR8UE8qCuA2oyDzHKclFdRrAJvF68W_IZwuwRSCCZ5e0E6hvP3vNseMbKtPbulm\
+    LVhO14oGpSoSUHXOyZdHd8sfPeTvQqri3mntUFHobbeiLuGJ7bQt1Wr7omoZgUoo1Xk89wbi0YPM5qdU5bM75HPSOtmGLruYjg3t\
+    duiz55-x3BNZSNfnNPgG8tBoBl2MV0Y7acKzRrQj7-4PjcihwUCj_Jc0iw";
+
+#[tokio::test]
+async fn rsa_key_of_a_key_set_verifies_until_it_is_removed() {
+    let folder = support::folder("jwt");
+    let file = folder.path().join("jwks.json");
+    let write = |keys: Value| std::fs::write(&file, json!({"keys": keys}).to_string()).unwrap();
+    let key = |modulus: &str, usage: &str| json!({"kty": "RSA", "use": usage, "n": modulus, "e": "AQAB"});
+    let other = key(
+        &format!("{}AAAA{}", &RSA_MODULUS[..100], &RSA_MODULUS[104..]),
+        "sig",
+    );
+    let curve = jwk(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap(), "sig");
+    write(json!([curve, other, key(RSA_MODULUS, "sig")]));
+    let loaded = authentication(Jwt::new(JwtAlgorithm::Rs256, vec![file.clone()])).unwrap();
+    let gateway = sqlite_gateway(|config| config.authentication = Some(loaded.clone())).await;
+    let client = gateway.client();
+    list(&client, RSA_JWT).await.expect(200);
+
+    write(json!([{"kty": "RSA", "n": RSA_MODULUS}]));
+    let error = loaded.reload().unwrap_err().to_string();
+    assert!(error.contains("malformed key for RS256"), "{error}");
+    list(&client, RSA_JWT).await.expect(200);
+    write(json!([other, key(RSA_MODULUS, "enc")]));
+    loaded.reload().unwrap();
+    assert_eq!(list(&client, RSA_JWT).await.status, 401);
+}
