@@ -41,7 +41,8 @@ const NO_REVOCATION_LISTS: &str = "fencegate cannot check a revocation list. Rem
     sslmode=verify-full, or connect through a local proxy that checks it";
 
 const PUBLIC_AUTHORITIES: &str = "the server's host name is not checked, and public authorities are trusted \
-    beside sslrootcert: write sslmode=verify-full if the server's certificate has its host name";
+    beside sslrootcert, so any public certificate is accepted: write sslmode=verify-full if the server's \
+    certificate has its host name";
 
 /// Takes the parameters that protect a connection, and returns options with them.
 pub(super) fn apply(
