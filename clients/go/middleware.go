@@ -17,19 +17,16 @@ import (
 type problem struct {
 	status              int
 	name, title, detail string
+	isRetryable         bool
 }
 
 var (
 	tokenRequired = problem{http.StatusPreconditionRequired, "token-required",
-		"A fencing token is required", "send the token of the lease in the header Fencing-Token"}
+		"A fencing token is required", "send the token of the lease in the header Fencing-Token", false}
 	tokenMalformed = problem{http.StatusBadRequest, "token-malformed",
-		"The fencing token is malformed", "send one Fencing-Token, exactly as it was granted"}
+		"The fencing token is malformed", "send one Fencing-Token, exactly as it was granted", false}
 	nameMalformed = problem{http.StatusBadRequest, "name-malformed",
-		"The name is malformed", "a name has 1 to 200 bytes without slashes and control characters"}
-	tokenNotRenewed = problem{http.StatusConflict, "token-not-renewed",
-		"The lease was not renewed since the database restarted", "renew the lease, then try again"}
-	tokenStale = problem{http.StatusPreconditionFailed, "token-stale",
-		"The fencing token is stale", "acquire the fence again"}
+		"The name is malformed", "a name has 1 to 200 bytes without slashes and control characters", false}
 )
 
 // RequireToken returns middleware that runs a handler under its caller's lease, from the header
@@ -100,11 +97,10 @@ func (w *refusingWriter) begin() bool {
 		if token := w.lease.Tokens()[0]; !strings.Contains(token.Text, " ") {
 			fields["presented"] = strconv.FormatInt(token.Number(), 10)
 		}
-		if lease.SQLState(loss) == lease.NotRenewed {
-			tokenNotRenewed.write(w.ResponseWriter, fields)
-		} else {
-			tokenStale.write(w.ResponseWriter, fields)
-		}
+		reason := lease.ReasonOf(loss)
+		name := "token-" + reason.Name
+		refusal := problem{reason.Status, name, reason.Title, reason.Advice, reason.IsRenewable}
+		refusal.write(w.ResponseWriter, fields)
 	}
 	w.hasBegun = true
 	return !w.isReplaced
@@ -132,15 +128,14 @@ func (w *refusingWriter) Flush() {
 func (w *refusingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 func (p problem) write(w http.ResponseWriter, fields map[string]any) {
-	isRetryable := p == tokenNotRenewed
 	body := map[string]any{
 		"type": "urn:fencegate:problem:" + p.name, "title": p.title, "status": p.status, "detail": p.detail,
-		"retryable": isRetryable,
+		"retryable": p.isRetryable,
 	}
 	maps.Copy(body, fields)
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.Header().Set("Cache-Control", "no-store")
-	if isRetryable {
+	if p.isRetryable {
 		w.Header().Set("Retry-After", "1")
 	}
 	w.WriteHeader(p.status)

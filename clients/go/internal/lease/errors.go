@@ -23,12 +23,6 @@ var (
 	ErrClosed         = errors.New("fencegate: the client is closed")
 )
 
-// The SQLSTATEs with which Postgres refuses a token.
-const (
-	Stale      = "ZF001"
-	NotRenewed = "ZF002"
-)
-
 // SQLState returns the code of an error from Postgres, or "".
 func SQLState(err error) string {
 	var coded interface{ SQLState() string }
@@ -36,12 +30,6 @@ func SQLState(err error) string {
 		return coded.SQLState()
 	}
 	return ""
-}
-
-// IsRefusal reports whether Postgres has refused a token: it is stale, or was not renewed after a restart.
-func IsRefusal(err error) bool {
-	state := SQLState(err)
-	return state == Stale || state == NotRenewed
 }
 
 // IsDisconnection reports whether Postgres or a pooler has ended or refused the connection.

@@ -43,7 +43,7 @@ type Database interface {
 	// Is reports whether the other one is the same database, reached through any client.
 	Is(ctx context.Context, other Database) (bool, error)
 	// ReportRefusal adds a refused write to the history.
-	ReportRefusal(token Token, sqlState string)
+	ReportRefusal(token Token, reason RefusalReason)
 }
 
 // Grant is the side of a lease that talks to its lock service.
@@ -156,7 +156,7 @@ func (l *Lease) Refused(token Token, err error) error {
 	if !IsRefusal(err) {
 		return err
 	}
-	l.database.ReportRefusal(token, SQLState(err))
+	l.database.ReportRefusal(token, ReasonOf(err))
 	err = fmt.Errorf("%w: %w", ErrLost, err)
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -64,7 +64,7 @@ func (g externalGrant) Check(ctx context.Context, l *lease.Lease) error {
 
 // Revive asks Postgres first. A former holder has often lost its lock because its service is out of reach.
 func (g externalGrant) Revive(ctx context.Context, l *lease.Lease) (bool, error) {
-	if err := g.service.verify(ctx, l); lease.SQLState(err) == lease.Stale {
+	if err := g.service.verify(ctx, l); lease.IsFinalRefusal(err) {
 		return false, nil
 	} else if !lease.IsRefusal(err) {
 		return err == nil, err

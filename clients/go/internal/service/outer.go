@@ -71,7 +71,7 @@ func (s *Service) findOuter(ctx context.Context, request *Request) (lease.Tokens
 			continue
 		}
 		switch err := s.verify(ctx, outer); {
-		case lease.SQLState(err) == lease.Stale:
+		case lease.IsFinalRefusal(err):
 		case err != nil && !lease.IsRefusal(err):
 			return nil, err
 		case len(request.Fences) > 1:
@@ -88,7 +88,7 @@ func (s *Service) findOuter(ctx context.Context, request *Request) (lease.Tokens
 func (g outerGrant) Revive(ctx context.Context, l *lease.Lease) (bool, error) {
 	for start := time.Now(); ; Sleep(ctx, outerRenewalPause, nil) {
 		err := g.service.verify(ctx, l)
-		if lease.SQLState(err) != lease.NotRenewed || time.Since(start) > outerRenewalTimeout {
+		if !lease.ReasonOf(err).IsRenewable || time.Since(start) > outerRenewalTimeout {
 			return err == nil, nil
 		}
 	}

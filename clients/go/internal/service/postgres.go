@@ -48,7 +48,7 @@ func (s *Service) verify(ctx context.Context, l *lease.Lease) error {
 // check is Grant.Check for a lease of one fence that this process does not renew.
 func (s *Service) check(ctx context.Context, l *lease.Lease) error {
 	err := s.verify(ctx, l)
-	if lease.SQLState(err) == lease.NotRenewed {
+	if lease.ReasonOf(err).IsRenewable {
 		if lives, err := l.Revive(ctx); lives || err != nil {
 			return err
 		}

@@ -22,8 +22,6 @@ const (
 		left join fencegate.fences f on f.name = r.fence`
 )
 
-var refusalReasons = map[string]string{lease.Stale: "stale", lease.NotRenewed: "not-renewed"}
-
 type refusal struct {
 	fence, reason string
 	number        int64
@@ -43,8 +41,8 @@ func newRefusals(service *Service) *refusals {
 }
 
 // ReportRefusal implements [lease.Database].
-func (s *Service) ReportRefusal(token lease.Token, sqlState string) {
-	s.refusals.add(refusal{token.Fence, refusalReasons[sqlState], token.Number()})
+func (s *Service) ReportRefusal(token lease.Token, reason lease.RefusalReason) {
+	s.refusals.add(refusal{token.Fence, reason.Name, token.Number()})
 }
 
 func (r *refusals) add(refused refusal) {
