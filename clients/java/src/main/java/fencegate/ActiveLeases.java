@@ -4,16 +4,38 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.stream.Stream;
 
 /**
- * The latest lease of each running call of {@code lead}. A leader often starts a scheduler, whose
- * threads would have no lease.
+ * The leases that guard the statements of one client: those of the calling thread, and those of
+ * leaders for all threads. A leader often starts a scheduler, whose threads would have no lease.
  */
-final class Leaders {
+final class ActiveLeases {
   private record Term(Lease lease, boolean guardsAllThreads) {}
 
+  private final LeaseService service;
+
+  /** The latest term of each running call of {@code lead}. */
   private final Map<Thread, Term> terms = new ConcurrentHashMap<>();
+
   private final AtomicBoolean hasWarned = new AtomicBoolean();
+
+  ActiveLeases(LeaseService service) {
+    this.service = service;
+  }
+
+  /** The grants that guard this thread in the client's database. */
+  List<Grant> grants() {
+    Context context = Context.current();
+    List<Lease> own = context.leases();
+    List<Lease> leaders = context.isUnguarded() ? List.of() : leasesOfAllThreads();
+    return own.isEmpty() && leaders.isEmpty()
+        ? List.of()
+        : Stream.concat(own.stream(), leaders.stream())
+            .flatMap(lease -> lease.grants().stream())
+            .filter(grant -> grant.service == service)
+            .toList();
+  }
 
   /** The lease stays after its term, so that threads which that has left behind are refused. */
   void beginTerm(Lease lease, boolean guardsAllThreads) {
@@ -24,7 +46,7 @@ final class Leaders {
     terms.remove(Thread.currentThread());
   }
 
-  List<Lease> leasesOfAllThreads() {
+  private List<Lease> leasesOfAllThreads() {
     return terms.isEmpty()
         ? List.of()
         : terms.values().stream().filter(Term::guardsAllThreads).map(Term::lease).toList();

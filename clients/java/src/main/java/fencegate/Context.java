@@ -36,19 +36,6 @@ record Context(List<Lease> acquired, List<Lease> inherited, boolean isUnguarded)
     return before;
   }
 
-  /** The grants that guard this thread in the service's database. */
-  static List<Grant> grants(LeaseService service) {
-    Context context = current();
-    List<Lease> own = context.leases();
-    List<Lease> leaders = context.isUnguarded ? List.of() : service.leaders().leasesOfAllThreads();
-    return own.isEmpty() && leaders.isEmpty()
-        ? List.of()
-        : Stream.concat(own.stream(), leaders.stream())
-            .flatMap(lease -> lease.grants().stream())
-            .filter(grant -> grant.service == service)
-            .toList();
-  }
-
   /** The leases that guard the thread, the innermost last. */
   List<Lease> leases() {
     if (inherited.isEmpty()) {

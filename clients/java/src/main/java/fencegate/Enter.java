@@ -106,7 +106,7 @@ final class Enter {
       try {
         return connection.query(ENTER_SESSION, grant.token);
       } catch (SQLException e) {
-        if (!Errors.isRefusal(e)) {
+        if (!RefusalReason.isRefusal(e)) {
           throw e;
         }
       }
@@ -139,7 +139,7 @@ final class Enter {
     try {
       return connection.query(sql, grant.token);
     } catch (SQLException e) {
-      if (Errors.isRefusal(e)) {
+      if (RefusalReason.isRefusal(e)) {
         throw grant.refusal(e);
       }
       throw e;

@@ -9,8 +9,6 @@ import org.postgresql.util.PSQLException;
 final class Errors {
   static final System.Logger LOG = System.getLogger("fencegate");
 
-  static final String STALE = "ZF001";
-  static final String NOT_RENEWED = "ZF002";
   static final String HELD_ELSEWHERE = "ZF007";
   static final String IN_USE = "55006";
   static final String UNDEFINED_FUNCTION = "42883";
@@ -28,10 +26,6 @@ final class Errors {
   /** The error and its causes, which may form a circle. */
   static Stream<Throwable> causes(Throwable error) {
     return Stream.iterate(error, Objects::nonNull, Throwable::getCause).limit(MAX_CAUSES);
-  }
-
-  static boolean isRefusal(Throwable error) {
-    return hasState(error, STALE, NOT_RENEWED);
   }
 
   static void warnOfFailedRelease(Object lease, RuntimeException error) {

@@ -9,17 +9,17 @@ import java.util.concurrent.TimeUnit;
  * Calls the program's own lock service. A call stays in its thread, because many locks belong to
  * one. It runs without the thread's leases, because the locks may be in a guarded table.
  */
-final class External {
+record External(OutsideLock lock) implements Grant.ExternalLock {
   /** After this time the thread is interrupted. */
   private static final Duration TIMEOUT = Duration.ofSeconds(30);
 
-  private External() {}
-
-  static boolean renew(OutsideLock lock) {
+  @Override
+  public boolean renew() {
     return call(lock::renew, TIMEOUT);
   }
 
-  static void release(OutsideLock lock, boolean isReplaced) {
+  @Override
+  public void release(boolean isReplaced) {
     call(
         () -> {
           if (isReplaced) {

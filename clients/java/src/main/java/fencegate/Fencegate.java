@@ -27,6 +27,7 @@ import javax.sql.DataSource;
  */
 public final class Fencegate implements AutoCloseable {
   final Postgres service;
+  final ActiveLeases leases;
   private final Thread shutdownHook = new Thread(this::close, "fencegate-exit");
 
   /** Takes {@code jdbc:postgresql://host/database} or {@code postgres://user@host/database}. */
@@ -48,6 +49,7 @@ public final class Fencegate implements AutoCloseable {
 
   Fencegate(Connector connector, String outerLeases) {
     service = new Postgres(connector, outerLeases);
+    leases = new ActiveLeases(service);
     Runtime.getRuntime().addShutdownHook(shutdownHook);
   }
 
@@ -56,7 +58,7 @@ public final class Fencegate implements AutoCloseable {
    * client. Pass the pool itself, and give the result to JDBC, Spring, JPA or jOOQ.
    */
   public DataSource guard(DataSource source) {
-    return new GuardedDataSource(service, Objects.requireNonNull(source, "source"));
+    return new GuardedDataSource(leases, Objects.requireNonNull(source, "source"));
   }
 
   /** Waits for the lock, in the order of arrival. The lease is renewed until it is closed. */
@@ -86,7 +88,7 @@ public final class Fencegate implements AutoCloseable {
 
   /** Like {@link #tryLock(String)}. */
   public Optional<Lease> tryLock(String name, LockOptions options) {
-    return new Acquisition(service, List.of(name), options.terms()).attempt().map(Fencegate::begin);
+    return new Acquisition(service, List.of(name), options.terms()).attempt().map(this::begin);
   }
 
   /**
@@ -123,7 +125,7 @@ public final class Fencegate implements AutoCloseable {
   public <E extends Exception> JobResult onceFor(
       String name, String scheduled, LockOptions options, Job<E> job) throws E {
     Acquisition.Terms terms = options.terms(null, Objects.requireNonNull(scheduled, "scheduled"));
-    return new Once(service, name, terms, options.waitForRun()).run(Fencegate::begin, job);
+    return new Once(service, name, terms, options.waitForRun()).run(this::begin, job);
   }
 
   /**
@@ -161,7 +163,7 @@ public final class Fencegate implements AutoCloseable {
       String name, Duration period, LockOptions options, Job<E> job) throws E {
     Errors.require(period.toMillis() >= 100, "period is 100 ms or more, not " + period);
     Acquisition.Terms terms = options.terms(period, null);
-    return new Once(service, name, terms, Duration.ZERO).run(Fencegate::begin, job);
+    return new Once(service, name, terms, Duration.ZERO).run(this::begin, job);
   }
 
   /** Like {@link #oncePer(String, Duration, Job)}, but returns only whether the job has run. */
@@ -192,13 +194,13 @@ public final class Fencegate implements AutoCloseable {
     Jobs.Campaign campaign =
         () -> {
           Lease lease = lock(name, options.forOneThread());
-          service.leaders().beginTerm(lease, options.guardsAllThreads());
+          leases.beginTerm(lease, options.guardsAllThreads());
           return lease;
         };
     try {
       Jobs.lead(service, campaign, job);
     } finally {
-      service.leaders().resign();
+      leases.resign();
     }
   }
 
@@ -285,9 +287,12 @@ public final class Fencegate implements AutoCloseable {
     service.close();
   }
 
-  private static Lease begin(List<Grant> grants) {
-    Lease lease = Lease.begin(grants);
-    Guard.joinOpenTransactions(lease);
+  private Lease begin(List<Grant> grants) {
+    Lease lease = Lease.begin(grants, SpringTransaction.CURRENT);
+    // Spring's transaction keeps the lease by itself, and suspended ones must not get it.
+    if (!SpringTransaction.isManaged()) {
+      Guard.joinOpenTransactions(leases, lease);
+    }
     return lease;
   }
 }

@@ -37,6 +37,15 @@ final class Grant {
     boolean isReader();
   }
 
+  /** The lock in another service that the grant fences. */
+  interface ExternalLock {
+    /** Returns false if the lock is lost. */
+    boolean renew();
+
+    /** With {@code isReplaced}, another client has taken the fence since. */
+    void release(boolean isReplaced);
+  }
+
   private enum State {
     HELD,
     LOST,
@@ -54,7 +63,7 @@ final class Grant {
   private volatile Deadline holdLimit = Deadline.never();
   private volatile boolean isLossReported;
   private volatile boolean hasSeenOutage;
-  private final List<OutsideLock> outsideLocks = new CopyOnWriteArrayList<>();
+  private final List<ExternalLock> externalLocks = new CopyOnWriteArrayList<>();
 
   /** Covers the fields below. It is held during a release, so that nothing resumes the grant. */
   private final Lock lock = new ReentrantLock(true);
@@ -121,9 +130,9 @@ final class Grant {
     }
   }
 
-  void addOutsideLock(OutsideLock outsideLock) {
-    outsideLocks.remove(outsideLock);
-    outsideLocks.add(0, outsideLock);
+  void addExternalLock(ExternalLock externalLock) {
+    externalLocks.remove(externalLock);
+    externalLocks.add(0, externalLock);
   }
 
   /** Returns false if the lease is over. */
@@ -142,14 +151,14 @@ final class Grant {
     return isRenewable()
         && switch (kind) {
           case ACQUIRED -> renew();
-          case TAKEN -> renewOutsideLock() && renew();
-          case OUTER -> renewOutsideLock();
+          case TAKEN -> renewExternalLock() && renew();
+          case OUTER -> renewExternalLock();
           case ADOPTED -> false;
         };
   }
 
-  private boolean renewOutsideLock() {
-    return outsideLocks.stream().findFirst().map(External::renew).orElse(false);
+  private boolean renewExternalLock() {
+    return externalLocks.stream().findFirst().map(ExternalLock::renew).orElse(false);
   }
 
   /** Throws {@link LeaseLostException} unless the database admits the token now. */
@@ -157,23 +166,23 @@ final class Grant {
     try {
       service.verify(token);
     } catch (FencegateException e) {
-      throw Errors.isRefusal(e) ? refusal((SQLException) e.getCause()) : e;
+      throw RefusalReason.isRefusal(e) ? refusal((SQLException) e.getCause()) : e;
     }
   }
 
   /** Notes that the database has refused the token, and returns the exception for the program. */
   LeaseLostException refusal(SQLException error) {
-    boolean isRenewable = Errors.hasState(error, Errors.NOT_RENEWED);
+    RefusalReason reason = RefusalReason.of(error);
     String message = Errors.message(error);
     if (isReleased()) {
       message += ". Its block has ended: lock again, or run lockless work in Fencegate.unguarded";
     }
-    if (!isRenewable) {
+    if (!reason.isRenewable) {
       markLost();
     }
     markLossReported();
-    service.reportRefusal(token, isRenewable);
-    return new LeaseLostException(token.fence(), message, isRenewable, error);
+    service.reportRefusal(token, reason);
+    return new LeaseLostException(token.fence(), message, reason.isRenewable, error);
   }
 
   /** Returns the exception for a loss that the client has noticed by itself. */
@@ -307,12 +316,12 @@ final class Grant {
 
   /** If the action has removed the last user, releases the fence, and then the external locks. */
   private void releaseAfter(BooleanSupplier removeUser, boolean isOutage) {
-    List<OutsideLock> held = List.of();
+    List<ExternalLock> held = List.of();
     lock.lock();
     try {
       if (removeUser.getAsBoolean() && !isInUse()) {
-        held = List.copyOf(outsideLocks);
-        outsideLocks.clear();
+        held = List.copyOf(externalLocks);
+        externalLocks.clear();
         if (isOutage || !sendRelease(unseenWriter == null)) {
           service.releaseLater(this);
         }
@@ -324,7 +333,7 @@ final class Grant {
       boolean isReplaced = release == Release.REPLACED;
       // An external lock may need a pooled connection, whose borrowers wait for this lock.
       lock.unlock();
-      held.forEach(outsideLock -> External.release(outsideLock, isReplaced));
+      held.forEach(externalLock -> externalLock.release(isReplaced));
     }
   }
 

@@ -5,6 +5,8 @@ import static org.postgresql.core.TransactionState.IDLE;
 import static org.postgresql.core.TransactionState.OPEN;
 
 import fencegate.StatementText.Kind;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.sql.BatchUpdateException;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -44,10 +46,9 @@ final class Guard implements Grant.Transaction {
 
   private static final AtomicBoolean HAS_WARNED = new AtomicBoolean();
 
-  /** A call of the driver. */
-  @FunctionalInterface
-  interface Call<T> {
-    T run() throws SQLException;
+  /** The handler of a proxy whose calls pass through a guard. */
+  interface Handler extends InvocationHandler {
+    Guard guard();
   }
 
   /** How a call sends its texts. */
@@ -58,7 +59,7 @@ final class Guard implements Grant.Transaction {
     BATCH
   }
 
-  final LeaseService service;
+  final ActiveLeases leases;
   private final Pgjdbc connection;
   private final Enter enter;
   private final Set<Guard> siblings = BORROWED.get();
@@ -76,24 +77,18 @@ final class Guard implements Grant.Transaction {
   /** Whether the transaction is older than one of its leases. JPA may still write at its commit. */
   private boolean enclosesLease;
 
-  Guard(LeaseService service, Connection connection) {
-    this.service = service;
+  Guard(ActiveLeases leases, Connection connection) {
+    this.leases = leases;
     this.connection = new Pgjdbc(connection);
     this.enter = new Enter(this.connection);
     siblings.add(this);
   }
 
-  /**
-   * Adds a new lease to the thread's open transactions: JPA writes only when they commit. Spring's
-   * current transaction keeps the lease by itself, and those that it has suspended must not get it.
-   */
-  static void joinOpenTransactions(Lease lease) {
-    if (SpringTransaction.isManaged()) {
-      return;
-    }
+  /** Adds a new lease to the thread's open transactions: JPA writes only when they commit. */
+  static void joinOpenTransactions(ActiveLeases leases, Lease lease) {
     for (Guard guard : BORROWED.get().toArray(new Guard[0])) {
       try {
-        if (guard.service == lease.service()
+        if (guard.leases == leases
             && guard.user == Thread.currentThread()
             && !guard.isBetweenTransactions
             && !guard.connection.getAutoCommit()) {
@@ -116,12 +111,19 @@ final class Guard implements Grant.Transaction {
   }
 
   boolean hasLease() {
-    return !grants.isEmpty() || !Context.grants(service).isEmpty();
+    return !grants.isEmpty() || !leases.grants().isEmpty();
   }
 
   /** Whether a lease applies. Of two guards around one connection, the inner one does the work. */
   boolean isActive() throws SQLException {
-    return hasLease() && !JdbcProxy.isGuarded(connection.driver(), service);
+    return hasLease() && !wrapsAnotherGuard();
+  }
+
+  private boolean wrapsAnotherGuard() throws SQLException {
+    Object driver = connection.driver();
+    return Proxy.isProxyClass(driver.getClass())
+        && Proxy.getInvocationHandler(driver) instanceof Handler handler
+        && handler.guard().leases == leases;
   }
 
   boolean isAutocommit() throws SQLException {
@@ -129,16 +131,16 @@ final class Guard implements Grant.Transaction {
   }
 
   /** Runs a call that sends these texts to the server. */
-  <T> T execute(List<String> texts, Mode mode, Call<T> call) throws SQLException {
+  <T> T execute(List<String> texts, Mode mode, SqlCall<T> call) throws SQLException {
     user = Thread.currentThread();
     isBetweenTransactions = false;
     if (!isActive()) {
       if (!hasLease()) {
-        service.leaders().noteStatementWithoutLease();
+        leases.noteStatementWithoutLease();
       }
       return call.run();
     }
-    join(Context.grants(service));
+    join(leases.grants());
     var text = new StatementText(texts);
     try {
       return explaining(() -> guard(text, mode, call));
@@ -150,7 +152,7 @@ final class Guard implements Grant.Transaction {
     }
   }
 
-  private <T> T guard(StatementText text, Mode mode, Call<T> call) throws SQLException {
+  private <T> T guard(StatementText text, Mode mode, SqlCall<T> call) throws SQLException {
     Kind kind = text.kind();
     if (text.begins()) {
       enter.noteTransactionControl();
@@ -181,7 +183,8 @@ final class Guard implements Grant.Transaction {
     return call.run();
   }
 
-  private <T> T inOwnTransaction(StatementText text, Mode mode, Call<T> call) throws SQLException {
+  private <T> T inOwnTransaction(StatementText text, Mode mode, SqlCall<T> call)
+      throws SQLException {
     enter.newTransaction(grants);
     T result;
     try {
@@ -241,7 +244,7 @@ final class Guard implements Grant.Transaction {
    * transaction for it. The caller passes that to {@link #endCopy}.
    */
   boolean beginCopy() throws SQLException {
-    join(Context.grants(service));
+    join(leases.grants());
     boolean isAutocommit = connection.isAutocommit();
     try {
       if (isAutocommit) {
@@ -266,19 +269,19 @@ final class Guard implements Grant.Transaction {
   }
 
   /** Runs a call that commits the open transaction. */
-  <T> T commit(Call<T> call) throws SQLException {
+  <T> T commit(SqlCall<T> call) throws SQLException {
     try {
       if (!isActive()) {
         return call.run();
       }
-      join(Context.grants(service));
+      join(leases.grants());
       return explaining(() -> checkedCommit(call));
     } finally {
       endTransaction();
     }
   }
 
-  private <T> T checkedCommit(Call<T> call) throws SQLException {
+  private <T> T checkedCommit(SqlCall<T> call) throws SQLException {
     try {
       tieJobsToTransaction(false);
       // The driver reports success for the commit of a transaction that has failed.
@@ -297,7 +300,7 @@ final class Guard implements Grant.Transaction {
   }
 
   /** Runs a call that rolls the open transaction back. */
-  <T> T rollback(Call<T> call) throws SQLException {
+  <T> T rollback(SqlCall<T> call) throws SQLException {
     try {
       tieJobsToTransaction(false);
       return cleanUp(call);
@@ -307,12 +310,12 @@ final class Guard implements Grant.Transaction {
   }
 
   /** Runs a call that rolls back to a savepoint, which may be older than {@code enter}. */
-  <T> T rollbackToSavepoint(Call<T> call) throws SQLException {
+  <T> T rollbackToSavepoint(SqlCall<T> call) throws SQLException {
     enter.forgetTransaction();
     return cleanUp(call);
   }
 
-  <T> T setAutoCommit(boolean isOn, Call<T> call) throws SQLException {
+  <T> T setAutoCommit(boolean isOn, SqlCall<T> call) throws SQLException {
     if (isOn == connection.getAutoCommit()) {
       return call.run();
     }
@@ -329,7 +332,7 @@ final class Guard implements Grant.Transaction {
    * or Spring's TransactionAwareDataSourceProxy it goes on, and keeps the fences that it has
    * entered.
    */
-  <T> T close(Call<T> call) throws SQLException {
+  <T> T close(SqlCall<T> call) throws SQLException {
     siblings.remove(this);
     boolean mayBeOpen = !grants.isEmpty();
     T result;
@@ -388,7 +391,7 @@ final class Guard implements Grant.Transaction {
   /**
    * A successor disconnects a stale transaction. That must not hide the refusal from the caller.
    */
-  private <T> T cleanUp(Call<T> call) throws SQLException {
+  private <T> T cleanUp(SqlCall<T> call) throws SQLException {
     try {
       return call.run();
     } catch (SQLException e) {
@@ -400,7 +403,7 @@ final class Guard implements Grant.Transaction {
   }
 
   /** Turns a broken connection into LeaseLostException if a successor may have broken it. */
-  <T> T explaining(Call<T> call) throws SQLException {
+  <T> T explaining(SqlCall<T> call) throws SQLException {
     try {
       return call.run();
     } catch (LeaseLostException e) {

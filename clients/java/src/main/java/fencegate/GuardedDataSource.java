@@ -11,11 +11,11 @@ import javax.sql.DataSource;
 
 /** A data source whose connections have a {@link Guard}. Closing it closes the pool. */
 final class GuardedDataSource implements DataSource, Closeable {
-  private final LeaseService service;
+  private final ActiveLeases leases;
   private final DataSource source;
 
-  GuardedDataSource(LeaseService service, DataSource source) {
-    this.service = service;
+  GuardedDataSource(ActiveLeases leases, DataSource source) {
+    this.leases = leases;
     this.source = source;
   }
 
@@ -33,12 +33,12 @@ final class GuardedDataSource implements DataSource, Closeable {
     return guard(() -> source.getConnection(user, password));
   }
 
-  private Connection guard(Guard.Call<Connection> connect) throws SQLException {
+  private Connection guard(SqlCall<Connection> connect) throws SQLException {
     try {
-      return JdbcProxy.guard(service, connect.run());
+      return JdbcProxy.guard(leases, connect.run());
     } catch (SQLException e) {
       if (Errors.isDisconnection(e)) {
-        Context.grants(service).forEach(Grant::markOutage);
+        leases.grants().forEach(Grant::markOutage);
       }
       throw e;
     }

@@ -1,8 +1,6 @@
 package fencegate;
 
-import fencegate.Guard.Call;
 import fencegate.Guard.Mode;
-import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
@@ -27,7 +25,7 @@ import org.postgresql.largeobject.LargeObjectManager;
 /**
  * The proxy of a connection, and of each object that leads back to it. It calls the {@link Guard}.
  */
-final class JdbcProxy implements InvocationHandler {
+final class JdbcProxy implements Guard.Handler {
   /** The types whose objects lead back to the connection, or write by themselves. */
   private static final List<Class<?>> PROXIED =
       List.of(
@@ -73,16 +71,15 @@ final class JdbcProxy implements InvocationHandler {
     this.proxy = Proxy.newProxyInstance(target.getClass().getClassLoader(), types, this);
   }
 
-  static Connection guard(LeaseService service, Connection connection) {
-    var guard = new Guard(service, connection);
+  static Connection guard(ActiveLeases leases, Connection connection) {
+    var guard = new Guard(leases, connection);
     Class<?>[] types = INTERFACES.get(connection.getClass());
     return (Connection) new JdbcProxy(guard, connection, types, null, null).proxy;
   }
 
-  static boolean isGuarded(Object object, LeaseService service) {
-    return Proxy.isProxyClass(object.getClass())
-        && Proxy.getInvocationHandler(object) instanceof JdbcProxy handler
-        && handler.guard.service == service;
+  @Override
+  public Guard guard() {
+    return guard;
   }
 
   @Override
@@ -108,7 +105,7 @@ final class JdbcProxy implements InvocationHandler {
     };
   }
 
-  private Object dispatch(String name, Object first, Call<Object> call) throws SQLException {
+  private Object dispatch(String name, Object first, SqlCall<Object> call) throws SQLException {
     if (target instanceof Blob || target instanceof Clob) {
       boolean writes = name.startsWith("set") || name.equals("truncate");
       return writes ? guard.execute(WRITE, Mode.ONCE, call) : call.run();
@@ -167,7 +164,7 @@ final class JdbcProxy implements InvocationHandler {
     return root.fastpath;
   }
 
-  private Object execute(Object argument, Call<Object> call) throws SQLException {
+  private Object execute(Object argument, SqlCall<Object> call) throws SQLException {
     String sql = argument instanceof String given ? given : text;
     List<String> texts = sql == null ? StatementText.UNKNOWN : List.of(sql);
     if (!(target instanceof Statement statement
@@ -193,7 +190,7 @@ final class JdbcProxy implements InvocationHandler {
     }
   }
 
-  private Object addBatch(Object argument, Call<Object> call) throws SQLException {
+  private Object addBatch(Object argument, SqlCall<Object> call) throws SQLException {
     call.run();
     if (argument instanceof String sql) {
       batch.add(sql);
@@ -201,12 +198,12 @@ final class JdbcProxy implements InvocationHandler {
     return null;
   }
 
-  private Object clearBatch(Call<Object> call) throws SQLException {
+  private Object clearBatch(SqlCall<Object> call) throws SQLException {
     batch.clear();
     return call.run();
   }
 
-  private Object executeBatch(Call<Object> call) throws SQLException {
+  private Object executeBatch(SqlCall<Object> call) throws SQLException {
     List<String> texts = text == null ? List.copyOf(batch) : List.of(text);
     try {
       return guard.execute(texts, Mode.BATCH, call);
@@ -223,7 +220,7 @@ final class JdbcProxy implements InvocationHandler {
     }
   }
 
-  private Object unwrap(Class<?> type, Call<Object> call) throws SQLException {
+  private Object unwrap(Class<?> type, SqlCall<Object> call) throws SQLException {
     if (type.isInstance(proxy)) {
       return proxy;
     }
@@ -240,7 +237,7 @@ final class JdbcProxy implements InvocationHandler {
   }
 
   /** Guards a COPY from its start to the call after which it is not active any more. */
-  private Object startCopy(Call<Object> start) throws SQLException {
+  private Object startCopy(SqlCall<Object> start) throws SQLException {
     boolean hasOwnTransaction = guard.explaining(guard::beginCopy);
     CopyOperation copy = null;
     try {

@@ -25,6 +25,7 @@ public final class Lease implements AutoCloseable {
   static final String COMPLETE = "select fencegate.complete(?, ?)";
 
   private final List<Grant> grants;
+  private final ManagedTransaction transaction;
   private final Thread owner = Thread.currentThread();
 
   /** Inherited leases that had been released when this one began. It stands in for them. */
@@ -33,8 +34,9 @@ public final class Lease implements AutoCloseable {
   private final AtomicBoolean isOpen = new AtomicBoolean(true);
   private volatile boolean guardsItsThread = true;
 
-  private Lease(List<Grant> grants) {
+  private Lease(List<Grant> grants, ManagedTransaction transaction) {
     this.grants = grants;
+    this.transaction = transaction;
     this.outlived =
         Context.current().inherited().stream()
             .filter(lease -> lease.service() == service())
@@ -43,8 +45,8 @@ public final class Lease implements AutoCloseable {
   }
 
   /** Returns a lease that guards this thread from now on. */
-  static Lease begin(List<Grant> grants) {
-    var lease = new Lease(grants);
+  static Lease begin(List<Grant> grants, ManagedTransaction transaction) {
+    var lease = new Lease(grants, transaction);
     Context.replace(Context.current().withAcquired(lease));
     return lease;
   }
@@ -155,7 +157,7 @@ public final class Lease implements AutoCloseable {
       statement.setString(2, grant.token.text());
       statement.execute();
     } catch (SQLException e) {
-      if (Errors.isRefusal(e)) {
+      if (RefusalReason.isRefusal(e)) {
         throw grant.refusal(e);
       }
       throw e;
@@ -169,7 +171,7 @@ public final class Lease implements AutoCloseable {
    */
   public void complete() {
     grants.get(0).outcome.markCompleteCalled();
-    List<Connection> connections = SpringTransaction.connections();
+    List<Connection> connections = transaction.connections();
     if (connections.size() != 1) {
       throw new IllegalStateException(
           "complete belongs inside the job's last transaction, but this thread has no transaction"
@@ -220,7 +222,7 @@ public final class Lease implements AutoCloseable {
   public boolean release() {
     if (isOpen.getAndSet(false)) {
       grants.forEach(Grant::leaveBlock);
-      if (Thread.currentThread() == owner && SpringTransaction.defer(this::endAfterTransaction)) {
+      if (Thread.currentThread() == owner && transaction.defer(this::endAfterTransaction)) {
         grants.forEach(grant -> grant.addTransaction(this));
       } else {
         end();

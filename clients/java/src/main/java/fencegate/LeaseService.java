@@ -18,8 +18,6 @@ interface LeaseService {
     IN_USE
   }
 
-  Leaders leaders();
-
   void startRenewing(Grant grant);
 
   void stopRenewing(Grant grant);
@@ -40,5 +38,5 @@ interface LeaseService {
   /** Calls {@link Grant#repeatRelease} in the background until it succeeds. */
   void releaseLater(Grant grant);
 
-  void reportRefusal(Token token, boolean isRenewable);
+  void reportRefusal(Token token, RefusalReason reason);
 }

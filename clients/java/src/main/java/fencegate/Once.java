@@ -113,7 +113,7 @@ final class Once {
           service.pool.query(Lease.COMPLETE, name, grant.token.text());
         }
       } catch (FencegateException e) {
-        if (Errors.hasState(e, Errors.STALE)) {
+        if (RefusalReason.of(e) == RefusalReason.STALE) {
           throw grant.reportLoss();
         }
         Errors.LOG.log(Level.WARNING, "success not stored before the release: " + e.getMessage());

@@ -39,7 +39,7 @@ final class Outer {
   Optional<Shared> find(List<String> fences) {
     return fences.stream()
         .map(leases::get)
-        .filter(shared -> shared != null && !Errors.STALE.equals(shared.refusal()))
+        .filter(shared -> shared != null && shared.refusal() != RefusalReason.STALE)
         .findFirst();
   }
 
@@ -60,14 +60,14 @@ final class Outer {
         return null;
       }
       var grant = new Grant(service, token, Grant.Kind.OUTER, null);
-      grant.addOutsideLock(this);
+      grant.addExternalLock(new External(this));
       return grant;
     }
 
     @Override
     public boolean renew() throws InterruptedException {
       Deadline end = Deadline.after(RENEWAL_TIMEOUT);
-      while (Errors.NOT_RENEWED.equals(refusal()) && !end.hasPassed()) {
+      while (refusal() == RefusalReason.NOT_RENEWED && !end.hasPassed()) {
         Thread.sleep(POLL_INTERVAL.toMillis());
       }
       return refusal() == null;
@@ -78,16 +78,16 @@ final class Outer {
       turn.release();
     }
 
-    /** Returns the SQLSTATE with which Postgres refuses the token, or null. */
-    private String refusal() {
+    /** Returns why Postgres refuses the token, or null. */
+    private RefusalReason refusal() {
       try {
         service.verify(token);
         return null;
       } catch (FencegateException e) {
-        if (!Errors.isRefusal(e)) {
+        if (!RefusalReason.isRefusal(e)) {
           throw e;
         }
-        return Errors.hasState(e, Errors.STALE) ? Errors.STALE : Errors.NOT_RENEWED;
+        return RefusalReason.of(e);
       }
     }
   }

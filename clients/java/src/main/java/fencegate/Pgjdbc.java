@@ -70,7 +70,7 @@ final class Pgjdbc {
   }
 
   /** Keeps the driver from beginning a transaction for the call. */
-  <T> T withoutBegin(Guard.Call<T> call) throws SQLException {
+  <T> T withoutBegin(SqlCall<T> call) throws SQLException {
     if (state() != IDLE || driver().getAutoCommit()) {
       return call.run();
     }

@@ -37,7 +37,6 @@ final class Postgres implements LeaseService {
   private final Renewer renewer;
   private final Releaser releaser = new Releaser();
   private final Refusals refusals;
-  private final Leaders leaders = new Leaders();
 
   /** The newest grant of each fence, until its release has got a response. */
   private final Map<String, Grant> held = new ConcurrentHashMap<>();
@@ -75,10 +74,11 @@ final class Postgres implements LeaseService {
 
   /** Replaces the fence's token for the holder of an external lock. The number may be null. */
   Grant take(String fence, Long number, OutsideLock lock) {
+    var external = new External(lock);
     while (true) {
       // The state is read before the renewal, so Postgres refuses a call that is delayed after it.
       Object[] state = pool.query("select * from fencegate.fence_state(?)", fence);
-      if (!External.renew(lock)) {
+      if (!external.renew()) {
         throw new LeaseLostException(fence, "the lock \"" + fence + "\" was lost", false, null);
       }
       // A second token would end the first one, and the transaction that has it.
@@ -97,7 +97,7 @@ final class Postgres implements LeaseService {
         grant.revoke();
         requireOpen();
       }
-      grant.addOutsideLock(lock);
+      grant.addExternalLock(external);
       startRenewing(grant);
       return grant;
     }
@@ -112,11 +112,6 @@ final class Postgres implements LeaseService {
                 .formatted(lease.name()));
       }
     }
-  }
-
-  @Override
-  public Leaders leaders() {
-    return leaders;
   }
 
   @Override
@@ -234,8 +229,8 @@ final class Postgres implements LeaseService {
   }
 
   @Override
-  public void reportRefusal(Token token, boolean isRenewable) {
-    refusals.add(token, isRenewable ? "not-renewed" : "stale");
+  public void reportRefusal(Token token, RefusalReason reason) {
+    refusals.add(token, reason.sqlName);
   }
 
   boolean isClosed() {

@@ -12,7 +12,9 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * The thread's transaction of Spring, if the program uses Spring. The guard cannot see one that has
  * no connection yet, and JPA may get its connection only to flush at the commit.
  */
-final class SpringTransaction {
+final class SpringTransaction implements ManagedTransaction {
+  static final ManagedTransaction CURRENT = new SpringTransaction();
+
   private static final boolean HAS_SPRING =
       exists("org.springframework.transaction.support.TransactionSynchronization");
   private static final boolean HAS_SPRING_JDBC =
@@ -20,12 +22,8 @@ final class SpringTransaction {
 
   private SpringTransaction() {}
 
-  /**
-   * Runs the action after the end of the open transaction. Returns false if there is none.
-   *
-   * @param action is told whether the transaction has committed all that it had done until now
-   */
-  static boolean defer(Consumer<Boolean> action) {
+  @Override
+  public boolean defer(Consumer<Boolean> action) {
     return isOpen() && Completion.register(action);
   }
 
@@ -34,8 +32,8 @@ final class SpringTransaction {
     return HAS_SPRING && TransactionSynchronizationManager.isSynchronizationActive();
   }
 
-  /** The JDBC connections of the open transaction: one for each data source that it uses. */
-  static List<Connection> connections() {
+  @Override
+  public List<Connection> connections() {
     var connections = new ArrayList<Connection>();
     if (HAS_SPRING_JDBC && isOpen()) {
       for (Object resource : TransactionSynchronizationManager.getResourceMap().values()) {

@@ -170,7 +170,7 @@ class JobsTest {
       pay.accept(5);
     } finally {
       leader.cancel(true);
-      eventually(() -> Context.grants(LOCKS.service).isEmpty());
+      eventually(() -> LOCKS.leases.grants().isEmpty());
     }
     assertEquals(List.of(1, 4, 5), paid(table));
     assertThrows(

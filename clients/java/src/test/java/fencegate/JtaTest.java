@@ -128,7 +128,7 @@ class JtaTest {
     driver.setUrl(URL);
     var xa = driver.getXAConnection();
     try (var lease = LOCKS.lock(fence);
-        Connection handle = JdbcProxy.guard(LOCKS.service, xa.getConnection())) {
+        Connection handle = JdbcProxy.guard(LOCKS.leases, xa.getConnection())) {
       manager.begin();
       manager.getTransaction().enlistResource(xa.getXAResource());
       pay(handle, table, 1);
