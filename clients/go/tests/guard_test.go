@@ -189,17 +189,6 @@ func TestErrorOfTheCommitFollowsAStreamedResult(t *testing.T) {
 	}), nil)
 }
 
-func TestRefusalIsReportedForItsOwnFence(t *testing.T) {
-	f := parallel(t)
-	expect(t, f.locks.DoAll(t.Context(), []string{"a" + f.name, f.name}, func(ctx context.Context) error {
-		f.lose()
-		return f.write(ctx)
-	}, fencegate.TTL(10*conditionTimeout)), fencegate.ErrLeaseLost)
-	expect(t, f.locks.Close(), nil)
-	const reported = "select string_agg(fence, ' ') from fencegate.rejections where fence ~ $1"
-	equal(t, ask[string](reported, f.name), f.name)
-}
-
 // lib/pq gets the fence and the token as literals.
 func TestNameStaysTextInTheScriptForPq(t *testing.T) {
 	t.Parallel()

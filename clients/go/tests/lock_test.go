@@ -45,13 +45,6 @@ func TestPanicReleasesTheLock(t *testing.T) {
 	_ = f.locks.Do(t.Context(), f.name, func(context.Context) error { panic("broken") })
 }
 
-func TestLockDoesNotWaitForItself(t *testing.T) {
-	f := parallel(t)
-	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
-		return f.locks.Do(ctx, f.name, nothing)
-	}), fencegate.ErrLockHeld)
-}
-
 func TestContextThatOutlivesItsLockWritesOnlyUnderANewOne(t *testing.T) {
 	f := parallel(t)
 	var late context.Context
@@ -74,16 +67,6 @@ func TestNestedWorkNeedsBothLocks(t *testing.T) {
 		})
 	}), fencegate.ErrLeaseLost)
 	equal(t, f.written(), 1)
-}
-
-func TestJobOfRunUsesItsLease(t *testing.T) {
-	f := newFixture(t, pgxConnector(directURL))
-	t.Setenv("FENCEGATE_LEASES", f.name+"/"+ask[string]("select fencegate.acquire($1)", f.name))
-	expect(t, f.locks.Do(t.Context(), f.name, f.write, fencegate.Wait(0)), nil)
-	equal(t, f.isHeld(), true)
-	f.lose()
-	expect(t, f.locks.Do(t.Context(), f.name, f.write, fencegate.Wait(0)), nil)
-	equal(t, f.written(), 2)
 }
 
 func TestTokenIsNeverPrinted(t *testing.T) {

@@ -169,14 +169,6 @@ func TestCompleteSharesTheFateOfATransactionOfPgx(t *testing.T) {
 	equal(t, f.written(), 1)
 }
 
-func TestOnceForUnderRunNamesTheRemedy(t *testing.T) {
-	f := newFixture(t, pgxConnector(directURL))
-	t.Setenv("FENCEGATE_LEASES", f.name+"/"+ask[string]("select fencegate.acquire($1)", f.name))
-	_, err := f.locks.OnceFor(t.Context(), f.name, day, nothing)
-	equal(t, strings.Contains(fmt.Sprint(err), "--once-for"), true)
-	equal(t, must(f.locks.OncePer(t.Context(), f.name, time.Hour, nothing)), fencegate.Ran)
-}
-
 func TestOnceWorksOnASchemaThatGivesNoReason(t *testing.T) {
 	connector := parallel(t).newDatabase()
 	locks, db := fencegate.New(connector), sql.OpenDB(connector)

@@ -110,8 +110,7 @@ func (a *adapter) writeUntilRefused(ctx context.Context, value string) error {
 }
 
 func (a *adapter) lead(ttl time.Duration, name, kind string) {
-	defer a.hasLeadEnded.Store(true)
-	log.Print(a.locks.Lead(context.Background(), name, func(ctx context.Context) error {
+	err := a.locks.Lead(context.Background(), name, func(ctx context.Context) error {
 		a.held.Store(&ctx)
 		a.isLeading.Store(true)
 		defer a.isLeading.Store(false)
@@ -127,5 +126,8 @@ func (a *adapter) lead(ttl time.Duration, name, kind string) {
 		}
 		<-ctx.Done()
 		return ctx.Err()
-	}, fencegate.TTL(ttl)))
+	}, fencegate.TTL(ttl))
+	log.Print(err)
+	// Lead has to return the error of the work, and no other one.
+	a.hasLeadEnded.Store(errors.Is(err, syscall.ECONNREFUSED))
 }

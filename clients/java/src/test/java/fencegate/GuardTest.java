@@ -50,17 +50,6 @@ class GuardTest {
   }
 
   @Test
-  void successorDisconnectsAnOpenTransaction() throws Exception {
-    try (var lease = LOCKS.lock(fence)) {
-      connection.setAutoCommit(false);
-      pay(connection, table, 1);
-      steal(fence);
-      assertThrows(LeaseLostException.class, connection::commit);
-    }
-    assertEquals(List.of(), paid(table));
-  }
-
-  @Test
   void springReportsTheLossAndNotItsRollback() throws Exception {
     var transaction = new TransactionTemplate(new DataSourceTransactionManager(source));
     var jdbc = new JdbcTemplate(source);

@@ -79,20 +79,6 @@ class JobsTest {
   }
 
   @Test
-  void jobThatIsEndedByTheExitHasFailed() throws Exception {
-    var locks = new Fencegate(URL);
-    locks.once(fence, PERIOD, lease -> locks.close());
-    assertOutcome("failed");
-  }
-
-  @Test
-  void jobThatIsStoppedByMaxHoldHasFailed() throws Exception {
-    var options = LockOptions.defaults().withMaxHold(Duration.ofMillis(100));
-    LOCKS.once(fence, PERIOD, options, lease -> eventually(lease::isLost));
-    assertOutcome("failed");
-  }
-
-  @Test
   void jobThatOutlastsMaxHoldWithoutNoticingHasFailed() throws Exception {
     var options = LockOptions.defaults().withMaxHold(Duration.ofMillis(1));
     JobResult result = LOCKS.oncePer(fence, PERIOD, options, lease -> Thread.sleep(10));

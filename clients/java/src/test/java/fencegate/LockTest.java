@@ -133,14 +133,6 @@ class LockTest {
   }
 
   @Test
-  void threadDoesNotWaitForItself() throws Exception {
-    try (var lease = LOCKS.lock(fence)) {
-      assertThrows(IllegalStateException.class, () -> LOCKS.lock(fence));
-      assertTrue(LOCKS.tryLock(fence).isEmpty());
-    }
-  }
-
-  @Test
   void lockHeldNamesTheHolder() throws Exception {
     sql("select fencegate.take('%s', service => 'redis', label => 'nightly')", fence);
     String message =

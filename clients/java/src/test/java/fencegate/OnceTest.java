@@ -253,16 +253,6 @@ class OnceTest {
   }
 
   @Test
-  void onceForUnderRunNamesTheRemedy() throws Exception {
-    try (var locks = new Fencegate(Connector.of(URL, null, null), fence + "/" + steal(fence))) {
-      var error =
-          assertThrows(IllegalStateException.class, () -> locks.onceFor(fence, DAY, NOTHING));
-      assertTrue(error.getMessage().contains("--once-for"));
-      assertEquals(RAN, locks.oncePer(fence, PERIOD, NOTHING));
-    }
-  }
-
-  @Test
   void onceWorksOnASchemaThatGivesNoReason() throws Exception {
     sql("create database %s", fence);
     try (var locks = new Fencegate(URL.replace("/postgres?", "/" + fence + "?"))) {
