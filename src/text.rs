@@ -29,6 +29,11 @@ pub fn unquote(text: &str) -> &str {
     quoted.map_or(text, trim)
 }
 
+/// Quotes an item of a list, as Postgres reads it in an array or a row, and the gateway in a query.
+pub fn quote(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
 /// Names the first character that does not belong to a value, but often gets there by copying, by a `.env` file or by an editor.
 pub fn stray_character(text: &str) -> Option<&'static str> {
     text.chars().find_map(|c| match c {

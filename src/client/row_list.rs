@@ -6,7 +6,7 @@ use reqwest::{Method, header};
 use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError, request::with_token};
-use crate::token::Token;
+use crate::{text::quote, token::Token};
 
 /// Which rows and columns a list has. A row has to meet all conditions.
 ///
@@ -81,8 +81,7 @@ impl RowFilter {
 }
 
 fn quoted_list(items: impl IntoIterator<Item = impl Display>) -> String {
-    let quote = |item: String| format!("\"{}\"", item.replace('\\', "\\\\").replace('"', "\\\""));
-    let items = items.into_iter().map(|item| quote(item.to_string()));
+    let items = items.into_iter().map(|item| quote(&item.to_string()));
     items.collect::<Vec<_>>().join(",")
 }
 

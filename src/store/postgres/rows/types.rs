@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::store::postgres::session::TimeSettings;
+use crate::{store::postgres::session::TimeSettings, text::quote};
 
 /// Postgres rejects an array with more dimensions.
 const MAX_DIMENSIONS: usize = 6;
@@ -241,11 +241,6 @@ fn hstore_text(object: &RawValue) -> Result<String, String> {
         )
     });
     Ok(pairs.collect::<Vec<_>>().join(","))
-}
-
-/// Quotes a part of an array, a composite value or an hstore.
-fn quote(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 /// Returns the number of digits before the point, if the text is a decimal number.
