@@ -1,22 +1,18 @@
 //! The error of leases, locks and fenced transactions.
 
+mod refusal;
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 mod sqlx_error;
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
+pub use self::refusal::{Refusal, RefusalReason};
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 pub(crate) use self::sqlx_error::{after_commit, before_commit, has_sqlstate};
 use crate::{
     database::DatabaseError,
     name::{FenceName, NameError},
 };
-
-/// The SQLSTATE with which Postgres refuses a stale token.
-pub(crate) const STALE_TOKEN: &str = "ZF001";
-
-/// The SQLSTATE with which Postgres refuses a token that was not renewed since a restart.
-pub(crate) const NOT_RENEWED: &str = "ZF002";
 
 /// Why a lease could not be acquired, renewed, released or used.
 #[derive(Debug, thiserror::Error)]
@@ -124,7 +120,7 @@ impl Error {
         match self {
             Self::ExternalLockNotHeld { .. } => true,
             #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
-            Self::Sql(error) => has_sqlstate(error, STALE_TOKEN),
+            Self::Sql(error) => has_sqlstate(error, RefusalReason::Stale.facts().sqlstate),
             _ => self.is_lost() || self.is_stale(),
         }
     }
@@ -144,7 +140,7 @@ impl Error {
         match self {
             Self::Held { .. } | Self::LockServiceUnavailable { .. } => true,
             Self::Database(error) => error.is_retryable(),
-            Self::Refused(refusal) => refusal.reason == RefusalReason::NotRenewed,
+            Self::Refused(refusal) => refusal.reason.facts().is_retryable,
             _ => false,
         }
     }
@@ -157,79 +153,6 @@ impl Error {
         }
     }
 }
-
-/// Why a token may not write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum RefusalReason {
-    /// Another token is current, or none.
-    Stale,
-    /// The token is current, but the database server was restarted and the lease has not been renewed since.
-    NotRenewed,
-}
-
-impl RefusalReason {
-    /// All reasons.
-    pub const ALL: [Self; 2] = [Self::Stale, Self::NotRenewed];
-
-    /// The name in SQL, answers, logs and metrics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Stale => "stale",
-            Self::NotRenewed => "not-renewed",
-        }
-    }
-
-    pub(crate) fn from_name(name: &str) -> Result<Self, DatabaseError> {
-        let reason = Self::ALL.into_iter().find(|reason| reason.as_str() == name);
-        reason.ok_or_else(|| DatabaseError::Corrupt(format!("the reason {name}")))
-    }
-}
-
-/// A token that may not write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
-    /// Why.
-    pub reason: RefusalReason,
-    /// The fence.
-    pub fence: FenceName,
-    /// Number of the refused token.
-    pub presented: i64,
-    /// Number of the current token, or of the last one if none is current; `None` if the fence was never acquired.
-    pub current: Option<i64>,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { fence, presented, .. } = self;
-        match (self.reason, self.current) {
-            (RefusalReason::NotRenewed, _) => write!(
-                f,
-                "token {presented} of {fence} was not renewed since the database server was restarted: renew the lease, then try again"
-            ),
-            (RefusalReason::Stale, None | Some(0)) => {
-                write!(
-                    f,
-                    "token {presented} of {fence} is stale: the fence was never acquired"
-                )
-            }
-            (RefusalReason::Stale, Some(current)) if current == *presented => {
-                write!(
-                    f,
-                    "token {presented} of {fence} is stale: it was released, or belongs to another fence; acquire the fence again"
-                )
-            }
-            (RefusalReason::Stale, Some(current)) => {
-                write!(
-                    f,
-                    "token {presented} of {fence} is stale: the current token is {current}; acquire the fence again"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for Refusal {}
 
 /// The holder of a lock, as other clients may see it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Errors of the client.
 
 use super::ProblemDetails;
-use crate::lease::Skip;
+use crate::{error::RefusalReason, lease::Skip};
 
 impl ProblemDetails {
     /// The type without its prefix: `token-stale`, for example.
@@ -74,12 +74,17 @@ impl ClientError {
 
     /// Returns whether another token is current.
     pub fn is_stale(&self) -> bool {
-        self.is_problem("token-stale")
+        self.refusal_reason() == Some(RefusalReason::Stale)
     }
 
     /// Returns whether the token may not write, also if only a renewal is missing.
     pub fn is_refused(&self) -> bool {
-        self.is_stale() || self.is_problem("token-not-renewed")
+        self.refusal_reason().is_some()
+    }
+
+    pub(super) fn refusal_reason(&self) -> Option<RefusalReason> {
+        let mut reasons = RefusalReason::ALL.into_iter();
+        reasons.find(|reason| self.is_problem(reason.facts().problem))
     }
 
     /// Returns whether the lease is over, so that renewing it again is pointless.

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     background_release,
     clock::Moment,
-    error::Error,
+    error::{Error, RefusalReason},
     fence::{Outcome, RunRequest, ScheduledTime, ScheduledTimeError},
     http_api::{LeaseResponse, RUN_SUCCEEDED},
     lease::{
@@ -503,7 +503,7 @@ impl Lease<Client> {
     ) -> Result<T, ClientError> {
         self.confirm().await?;
         let response = match request().await {
-            Err(error) if error.is_problem("token-not-renewed") => {
+            Err(error) if error.refusal_reason() == Some(RefusalReason::NotRenewed) => {
                 self.renew().await?;
                 request().await
             }

@@ -4,7 +4,7 @@ use std::{borrow::Cow, error::Error as StdError, io};
 
 use sqlx::error::ErrorKind;
 
-use super::{Error, NOT_RENEWED, STALE_TOKEN};
+use super::{Error, RefusalReason};
 use crate::database::DatabaseError;
 
 /// SQLSTATE of a statement that was cancelled, for example by the application's `statement_timeout`.
@@ -112,8 +112,8 @@ impl Error {
     /// The SQLSTATE that Postgres has for this error.
     fn sqlstate(&self) -> Option<&'static str> {
         match self {
-            error if error.needs_new_lease() => Some(STALE_TOKEN),
-            Self::Refused(_) => Some(NOT_RENEWED),
+            Self::Refused(refusal) => Some(refusal.reason.facts().sqlstate),
+            error if error.needs_new_lease() => Some(RefusalReason::Stale.facts().sqlstate),
             Self::Database(DatabaseError::Conflict(_)) => Some("40001"),
             Self::Database(DatabaseError::OutcomeUnknown(_)) => Some("08007"),
             _ => None,

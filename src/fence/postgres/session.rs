@@ -5,7 +5,7 @@ use sqlx::PgConnection;
 
 use super::refusal_of;
 use crate::{
-    error::{Error, NOT_RENEWED, STALE_TOKEN, has_sqlstate},
+    error::{Error, RefusalReason, has_sqlstate},
     fence::claim::Claims,
 };
 
@@ -20,13 +20,18 @@ pub(crate) async fn enter(connection: &mut PgConnection, claims: &Claims) -> Res
         let enter = enter.bind(fence.as_str()).bind(token.expose());
         match enter.execute(&mut *connection).await {
             Ok(_) => {}
-            Err(error) if has_sqlstate(&error, STALE_TOKEN) || has_sqlstate(&error, NOT_RENEWED) => {
+            Err(error) if is_refusal(&error) => {
                 return Err(refusal_of(connection, fence, &token.digest()).await?);
             }
             Err(error) => return Err(Error::Database(error.into())),
         }
     }
     Ok(())
+}
+
+fn is_refusal(error: &sqlx::Error) -> bool {
+    let mut reasons = RefusalReason::ALL.into_iter();
+    reasons.any(|reason| has_sqlstate(error, reason.facts().sqlstate))
 }
 
 /// Leaves the fences that [`enter`] has entered.

@@ -1,0 +1,102 @@
+//! Refused writes, and the table of their reasons.
+
+use std::fmt;
+
+use crate::{database::DatabaseError, name::FenceName};
+
+/// Why a token may not write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RefusalReason {
+    /// Another token is current, or none.
+    Stale,
+    /// The token is current, but the database server was restarted and the lease has not been renewed since.
+    NotRenewed,
+}
+
+/// A row of the table of reasons.
+pub(crate) struct ReasonFacts {
+    /// The name in SQL, responses, logs and metrics.
+    name: &'static str,
+    /// The SQLSTATE with which Postgres refuses the write.
+    pub(crate) sqlstate: &'static str,
+    /// The name of the gateway's problem type.
+    #[cfg_attr(not(feature = "client-base"), allow(dead_code))]
+    pub(crate) problem: &'static str,
+    /// Whether the same token may write later.
+    pub(crate) is_retryable: bool,
+}
+
+impl RefusalReason {
+    /// All reasons.
+    pub const ALL: [Self; 2] = [Self::Stale, Self::NotRenewed];
+
+    /// The table of reasons.
+    pub(crate) fn facts(self) -> ReasonFacts {
+        let (name, sqlstate, problem, is_retryable) = match self {
+            Self::Stale => ("stale", "ZF001", "token-stale", false),
+            Self::NotRenewed => ("not-renewed", "ZF002", "token-not-renewed", true),
+        };
+        ReasonFacts {
+            name,
+            sqlstate,
+            problem,
+            is_retryable,
+        }
+    }
+
+    /// The name in SQL, answers, logs and metrics.
+    pub fn as_str(self) -> &'static str {
+        self.facts().name
+    }
+
+    pub(crate) fn from_name(name: &str) -> Result<Self, DatabaseError> {
+        let reason = Self::ALL.into_iter().find(|reason| reason.as_str() == name);
+        reason.ok_or_else(|| DatabaseError::Corrupt(format!("the reason {name}")))
+    }
+}
+
+/// A token that may not write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refusal {
+    /// Why.
+    pub reason: RefusalReason,
+    /// The fence.
+    pub fence: FenceName,
+    /// Number of the refused token.
+    pub presented: i64,
+    /// Number of the current token, or of the last one if none is current; `None` if the fence was never acquired.
+    pub current: Option<i64>,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { fence, presented, .. } = self;
+        match (self.reason, self.current) {
+            (RefusalReason::NotRenewed, _) => write!(
+                f,
+                "token {presented} of {fence} was not renewed since the database server was restarted: renew the lease, then try again"
+            ),
+            (RefusalReason::Stale, None | Some(0)) => {
+                write!(
+                    f,
+                    "token {presented} of {fence} is stale: the fence was never acquired"
+                )
+            }
+            (RefusalReason::Stale, Some(current)) if current == *presented => {
+                write!(
+                    f,
+                    "token {presented} of {fence} is stale: it was released, or belongs to another fence; acquire the fence again"
+                )
+            }
+            (RefusalReason::Stale, Some(current)) => {
+                write!(
+                    f,
+                    "token {presented} of {fence} is stale: the current token is {current}; acquire the fence again"
+                )
+            }
+        }
+    }
+}
+
+impl std::error::Error for Refusal {}
