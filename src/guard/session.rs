@@ -83,7 +83,7 @@ impl GuardedPool {
             }
             let connection = Some(connection);
             let mut entered = FencedSession { connection, delays };
-            session::enter(entered.connection(), &self.claims).await?;
+            session::enter(entered.connection(), &self.claims, true).await?;
             Ok(Some(entered))
         };
         self.claims.admit(enter).await.map_err(|error| self.refuse(error))

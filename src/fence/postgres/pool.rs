@@ -28,6 +28,8 @@ const MARK_SESSION: &str = "
                 then pg_catalog.set_config('synchronous_commit', 'on', false) end";
 
 /// Whether the session still has the marker lock and its tokens. Reading `pg_locks` would be far slower.
+///
+/// It is sent as a simple query, which takes one round trip whatever the size of the statement cache is.
 const IS_MARKED: &str = "
     select case when pg_catalog.pg_advisory_unlock_shared(1717923427, pg_catalog.pg_backend_pid())
                 then pg_catalog.pg_try_advisory_lock_shared(1717923427, pg_catalog.pg_backend_pid())
@@ -39,8 +41,9 @@ const REJECTED_PARAMETER: (&str, &str) = ("fencegate_lease_is_over", "on");
 /// How long the witness has to respond.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-const BEHIND_POOLER: &str = "a fenced pool needs a session for each connection, and a connection pooler is \
-    in between: connect to Postgres itself, or use `guard` in place of `pool`";
+const BEHIND_POOLER: &str = "a fenced pool needs a direct connection, and there is a connection pooler in \
+    between. fencegate cannot tell a pooler's mode, so that includes session mode: connect to Postgres \
+    itself, or use `guard` in place of `pool`";
 
 /// A fenced pool, and what keeps it fenced. Once this is dropped, the pool opens no more connections.
 pub(crate) struct FencedPool {
@@ -120,9 +123,11 @@ impl FencedPool {
     }
 
     /// Returns whether an idle connection can be handed out. Takes the place of sqlx's ping.
+    ///
+    /// It also runs if the application has turned that ping off: nothing else reveals a `discard all`.
     async fn before_acquire(&self, connection: &mut PgConnection) -> sqlx::Result<bool> {
         if !self.claims.have_ended() {
-            match connection.fetch_one(sqlx::query(IS_MARKED)).await {
+            match connection.fetch_one(IS_MARKED).await {
                 Ok(row) => return row.try_get(0),
                 Err(_) => match find_loss(&self.claims, &self.source.connect_options()).await {
                     Some(loss) => self.claims.report(&loss),
@@ -167,7 +172,7 @@ async fn open_session(source: &PgPool, claims: &Claims) -> Result<PgConnection, 
         if is_pooled(&mut connection).await.map_err(DatabaseError::from)? {
             return Err(Error::Option(BEHIND_POOLER.into()));
         }
-        session::enter(&mut connection, claims).await?;
+        session::enter(&mut connection, claims, false).await?;
         connection
             .execute(MARK_SESSION)
             .await

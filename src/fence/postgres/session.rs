@@ -9,14 +9,18 @@ use crate::{
     fence::claim::Claims,
 };
 
-/// Enters the fences with this session.
+/// Enters the fences with this session. With `is_prepared`, the statement stays in the connection's cache.
 ///
 /// # Errors
 /// [`Error::Refused`] if a token may not write. After any error the caller must close the connection, which
 /// may have entered some of the fences.
-pub(crate) async fn enter(connection: &mut PgConnection, claims: &Claims) -> Result<(), Error> {
+pub(crate) async fn enter(
+    connection: &mut PgConnection,
+    claims: &Claims,
+    is_prepared: bool,
+) -> Result<(), Error> {
     for (fence, token) in claims.tokens() {
-        let enter = sqlx::query("select fencegate.enter_session($1, $2)");
+        let enter = sqlx::query("select fencegate.enter_session($1, $2)").persistent(is_prepared);
         let enter = enter.bind(fence.as_str()).bind(token.expose());
         match enter.execute(&mut *connection).await {
             Ok(_) => {}

@@ -78,16 +78,26 @@ async fn pool_needs_no_more_round_trips_than_a_plain_one() {
         eventually(CONDITION_TIMEOUT, async || db.num_idle() == 1).await;
         requests.load(Relaxed) - before
     };
-    let pool = PgPoolOptions::new()
-        .max_connections(1)
-        .connect(&url)
-        .await
-        .unwrap();
+    let options: sqlx::postgres::PgConnectOptions = url.parse().unwrap();
+    for cache_size in [100, 1, 0] {
+        let options = options.clone().statement_cache_capacity(cache_size);
+        let pool = PgPoolOptions::new().max_connections(1).connect_lazy_with(options);
+        let db = lease.pool(&pool).await.unwrap();
+        // The first statements connect and prepare.
+        count(&pool).await;
+        count(&db).await;
+        assert_eq!(count(&db).await, count(&pool).await, "a cache of {cache_size}");
+    }
+}
+
+#[tokio::test]
+async fn pool_prepares_no_statement_of_its_own() {
+    let (_backend, pool, lease) = holder().await;
     let db = lease.pool(&pool).await.unwrap();
-    // The first statements connect and prepare.
-    count(&pool).await;
-    count(&db).await;
-    assert_eq!(count(&db).await, count(&pool).await);
+    for checkout in 1..=2 {
+        let prepared = db.fetch_all("select statement from pg_prepared_statements").await;
+        assert_eq!(prepared.unwrap().len(), 0, "checkout {checkout}");
+    }
 }
 
 #[tokio::test]
@@ -174,12 +184,14 @@ async fn pool_writes_after_a_restart() {
 #[tokio::test]
 async fn pool_is_refused_behind_a_pooler() {
     let (backend, _, lease) = holder().await;
-    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
-    let pool = PgPool::connect(&pooler.url()).await.unwrap();
-    let error = lease.pool(&pool).await.unwrap_err();
-    assert!(error.to_string().contains("use `guard`"), "{error}");
-    let locks = "select count(*) from pg_locks where locktype = 'advisory' and mode = 'ShareLock'";
-    assert_eq!(backend.session().await.text(locks).await, "0");
+    for mode in ["pool_mode=transaction", "pool_mode=session"] {
+        let pooler = PgBouncer::start_with_startup(backend.postgres.as_ref().unwrap(), 2, mode).await;
+        let pool = PgPool::connect(&pooler.url()).await.unwrap();
+        let error = lease.pool(&pool).await.unwrap_err();
+        assert!(error.to_string().contains("use `guard`"), "{mode}: {error}");
+        let locks = "select count(*) from pg_locks where locktype = 'advisory' and mode = 'ShareLock'";
+        assert_eq!(backend.session().await.text(locks).await, "0");
+    }
 }
 
 #[tokio::test]
