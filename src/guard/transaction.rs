@@ -100,14 +100,20 @@ impl GuardedConnection {
         &mut self.transaction
     }
 
+    /// Fails if a helper that had sqlx's own connection has ended the transaction.
+    async fn require_open(&mut self) -> sqlx::Result<()> {
+        if self.was_lent {
+            match require_open(&mut self.transaction).await {
+                Ok(is_certain) => self.was_lent = !is_certain,
+                Err(error) => return Err(explain(error, &self.claims, &self.server).await),
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn run(&mut self, query: GuardedQuery) -> Steps<'_> {
         Box::pin(try_stream! {
-            if self.was_lent {
-                match require_open(&mut self.transaction).await {
-                    Ok(is_certain) => self.was_lent = !is_certain,
-                    Err(error) => Err(explain(error, &self.claims, &self.server).await)?,
-                }
-            }
+            self.require_open().await?;
             let mut steps = self.transaction.fetch_many(query);
             loop {
                 match steps.try_next().await {
@@ -173,11 +179,17 @@ impl<'c> Acquire<'c> for &'c mut GuardedTransaction {
     type Connection = &'c mut PgConnection;
 
     fn acquire(self) -> BoxFuture<'c, sqlx::Result<Self::Connection>> {
-        self.0.lend().acquire()
+        Box::pin(async move {
+            self.0.require_open().await?;
+            Ok(&mut **self.0.lend())
+        })
     }
 
     fn begin(self) -> BoxFuture<'c, sqlx::Result<PgTransaction<'c>>> {
-        self.0.lend().begin()
+        Box::pin(async move {
+            self.0.require_open().await?;
+            self.0.lend().begin().await
+        })
     }
 }
 

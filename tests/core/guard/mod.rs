@@ -135,6 +135,19 @@ async fn transaction_goes_on_after_a_helper_has_failed_in_a_savepoint() {
 }
 
 #[tokio::test]
+async fn helper_cannot_acquire_a_transaction_that_another_has_ended() {
+    let (_backend, pool, lease) = holder().await;
+    let mut transaction = lease.guard(&pool).begin().await.unwrap();
+    let connection = sqlx::Acquire::acquire(&mut transaction).await.unwrap();
+    connection.execute("rollback").await.unwrap();
+    let acquired = sqlx::Acquire::acquire(&mut transaction).await.map(drop);
+    let begun = sqlx::Acquire::begin(&mut transaction).await.map(drop);
+    for error in [acquired.unwrap_err(), begun.unwrap_err()] {
+        assert!(error.to_string().contains("has ended the fenced"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn job_that_ignores_a_refused_write_has_failed() {
     let (backend, pool, _lease) = holder().await;
     let job = async |lease: &Lease| {
