@@ -1,5 +1,6 @@
 //! docs/troubleshooting.md: each heading is a message that the product prints.
 
+use fencegate::Lease;
 use regex::Regex;
 
 use crate::{
@@ -31,6 +32,11 @@ async fn every_message_on_the_page_is_printed() {
     terminal.set("DATABASE_URL", &backend.url);
     terminal.set("NO_SERVER", &format!("127.0.0.1:{}", unused_port.number()));
     let mut printed = terminal.run(&format!("sh '{MISTAKES}'"));
+
+    let pool = backend.pool();
+    let forget_commit = async |lease: &Lease| lease.complete(&mut lease.begin(&pool).await?).await;
+    let forgotten = backend.locks.once_for("daily", "2026-12-26", forget_commit).await;
+    printed += &forgotten.unwrap_err().to_string();
 
     let token = backend.session().await.take("restarted").await.expose();
     backend.postgres.as_mut().unwrap().restart().await;

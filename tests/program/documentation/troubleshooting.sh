@@ -43,8 +43,19 @@ sql -c "begin; select fencegate.enter('billing', '1')"
 
 fence=$FENCEGATE_GATEWAY/v1/fences/billing
 curl -s -w '\n' -X PATCH "$fence/tables/invoice/7" -d '{}'
+curl -s -w '\n' -X PATCH "$fence/tables/invoice/7" -H 'Fencing-Token: 1' -d '{}'
 curl -s -w '\n' "$fence/tables/account/7"
 curl -s -w '\n' "$fence" -H 'Host: gateway.example'
+
+# Postgres reloads its rules in the background.
+rules=$(sql -c 'show hba_file')
+others=$(cat "$rules")
+printf 'host all app all password\n%s\n' "$others" >"$rules"
+sql -c 'select pg_reload_conf()'
+for _ in $(seq 100); do
+    fencegate status --store "postgres://app:wrong@${DATABASE_URL#*@}" 2>&1 | grep password && break
+    sleep 0.1
+done
 
 wait
 cat no-database no-etcd no-gateway
