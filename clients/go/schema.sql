@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 26;
+    revision constant int := 27;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -632,7 +632,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 26$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 27$$;
 
 
 -- sql/leases/lease_end.sql
@@ -3290,7 +3290,7 @@ declare
 begin
     if age is null then
         return next headline || 'the history has no success';
-        return next 'It leaves out leases of less than a second, except those of `fencegate run` and `once`.';
+        return next 'It leaves out leases of less than a second, except those of jobs and `fencegate run`.';
     elsif age > period then
         return next headline || format('the last success was %s ago', fencegate.format_duration(age));
     end if;

@@ -9,7 +9,7 @@ declare
 begin
     if age is null then
         return next headline || 'the history has no success';
-        return next 'It leaves out leases of less than a second, except those of `fencegate run` and `once`.';
+        return next 'It leaves out leases of less than a second, except those of jobs and `fencegate run`.';
     elsif age > period then
         return next headline || format('the last success was %s ago', fencegate.format_duration(age));
     end if;

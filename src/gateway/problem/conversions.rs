@@ -52,8 +52,8 @@ impl From<Error> for ApiError {
             Error::Database(error) => error.into(),
             Error::LockServiceUnavailable { .. } => Self::new(
                 LOCK_SERVICE_UNAVAILABLE,
-                "the lock service is unavailable: leases, and writes with the number of an external lock, have to wait. Writes with \
-                 a whole token still work, until the database is restarted",
+                "the lock service is unavailable: leases cannot be acquired or renewed, and external locks cannot \
+                 write. The holders of leases can still write, unless the database is restarted",
             )
             .cause(detail),
             Error::LeaseElsewhere { .. } => Self::new(

@@ -87,9 +87,9 @@ impl ServerArgs {
         let locks = self.locks();
         match self.store.url() {
             Some(store) => Ok((store, locks)),
-            None if locks.is_some() => {
-                crate::cli::usage_error("--locks needs --store: the database that keeps the current tokens")
-            }
+            None if locks.is_some() => crate::cli::usage_error(
+                "--locks needs --store, and so does FENCEGATE_LOCKS: name the database that keeps the current tokens",
+            ),
             None => Ok((format!("sqlite:{}", user_file()?.display()), None)),
         }
     }

@@ -91,7 +91,7 @@ async fn expect_success(backend: &Backend, fence: &FenceName, period: Duration) 
         Some(age) if age <= period => return Ok(()),
         Some(age) => format!("the last success was {} ago", format_span(age)),
         None => "the history has no success\nIt leaves out leases of less than a second, \
-                 except those of `fencegate run` and `once`."
+                 except those of jobs and `fencegate run`."
             .into(),
     };
     let period = values::format_duration(period);
