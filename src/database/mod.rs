@@ -80,7 +80,7 @@ pub enum DatabaseError {
     #[error("the database is unavailable: {0}")]
     Unavailable(String),
     /// The connection broke during the commit, which may have happened or not.
-    #[error("the answer to the commit was lost, so it may have happened or not: {0}")]
+    #[error("the database's response was lost, so a commit may have happened or not: {0}")]
     OutcomeUnknown(String),
     /// The schema is missing, or older than this program.
     #[error("fencegate's tables are missing or too old: run `fencegate migrate --store URL` ({0})")]
@@ -136,7 +136,9 @@ impl DatabaseError {
         use sqlx::Error as E;
         match error {
             E::Configuration(error) => Self::Url(error.to_string()),
-            E::PoolTimedOut => Self::Unavailable("no connection was free in time".into()),
+            E::PoolTimedOut => {
+                Self::Unavailable("no connection was free in time, or none could be opened".into())
+            }
             E::Database(error) => {
                 let code = error.code().unwrap_or_default();
                 let text = error.message().to_owned();
