@@ -5,9 +5,10 @@
 //! connection for a pooled one only costs round trips, so every doubt counts as a pooler.
 //!
 //! The other clients compare the session's process id with the one that the server announced at login. sqlx
-//! keeps that id private, so this module checks how the session was started, and who has used it.
+//! keeps that id private, so this module checks how the session was started, who has used it, and whether
+//! a second connection gets the same one.
 
-use sqlx::{Connection, PgConnection, Row};
+use sqlx::{Connection, PgConnection, Row, postgres::PgConnectOptions};
 
 /// sqlx sends these settings in its startup message. A pooler opens sessions with a startup message of its
 /// own, and applies its clients' settings later or never.
@@ -42,6 +43,9 @@ const DUPLICATE_STATEMENT: &str = "42P05";
 /// SQLSTATE of a statement name that the session does not know.
 const UNKNOWN_STATEMENT: &str = "26000";
 
+/// SQLSTATE of a server or a role that has no connection left.
+const TOO_MANY_CONNECTIONS: &str = "53300";
+
 /// What is between this program and Postgres. Later variants need more care.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pooler {
@@ -64,12 +68,41 @@ pub(crate) async fn is_pooled(connection: &mut PgConnection) -> Result<bool, sql
         .any(|row| row.try_get("has_own_startup").unwrap_or(false)))
 }
 
-/// Examines a connection that has just been opened. That also reveals a pooler which passes startup messages
-/// on.
+/// Examines a connection that has just been opened. A pooler which passes startup messages on is only
+/// revealed if the session has been used: see [`detect_sharing`].
 pub(super) async fn detect(connection: &mut PgConnection) -> Result<Pooler, sqlx::Error> {
     if !is_pooled(connection).await? && has_unused_session(connection).await? {
         return Ok(Pooler::Absent);
     }
+    classify(connection).await
+}
+
+/// Examines an idle connection that [`detect`] took for a direct one. It may be the first client of a new
+/// session behind a pooler. Such a pooler gives the idle session to a second connection, or gives the second
+/// connection's session to the first one afterwards.
+pub(super) async fn detect_sharing(
+    first: &mut PgConnection,
+    options: &PgConnectOptions,
+) -> Result<Pooler, sqlx::Error> {
+    let before = process_id(first).await?;
+    let mut second = match PgConnection::connect_with(options).await {
+        // A pooler would have needed no further session.
+        Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some(TOO_MANY_CONNECTIONS) => {
+            return Ok(Pooler::Absent);
+        }
+        second => second?,
+    };
+    let is_separate = has_unused_session(&mut second).await? && process_id(first).await? == before;
+    let pooler = match is_separate {
+        true => Pooler::Absent,
+        false => classify(&mut second).await?,
+    };
+    second.close().await?;
+    Ok(pooler)
+}
+
+/// Returns the kind of pooler that is in front of this connection.
+async fn classify(connection: &mut PgConnection) -> Result<Pooler, sqlx::Error> {
     let mut transaction = connection.begin().await?;
     let is_renamed = sqlx::query_scalar(IS_RENAMED).fetch_one(&mut *transaction).await;
     transaction.rollback().await?;
@@ -83,11 +116,13 @@ pub(super) async fn detect(connection: &mut PgConnection) -> Result<Pooler, sqlx
 /// Returns whether two transactions in a row get the same session, and no other client has used it.
 async fn has_unused_session(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
     let first = sqlx::raw_sql(IS_UNUSED).fetch_one(&mut *connection).await?;
-    let second = sqlx::raw_sql("select pg_backend_pid()")
-        .fetch_one(connection)
-        .await?;
-    let is_same = first.try_get::<i32, _>("process")? == second.try_get::<i32, _>(0)?;
+    let is_same = first.try_get::<i32, _>("process")? == process_id(connection).await?;
     Ok(is_same && first.try_get("is_unused")?)
+}
+
+async fn process_id(connection: &mut PgConnection) -> Result<i32, sqlx::Error> {
+    let row = sqlx::raw_sql("select pg_backend_pid()").fetch_one(connection);
+    row.await?.try_get(0)
 }
 
 /// Returns whether the session lacks a statement of this connection, or has another client's.

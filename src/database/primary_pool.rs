@@ -29,7 +29,8 @@ use super::{
     encryption_fallback,
     pooler::{self, Pooler},
     postgres::{
-        CONNECT_TIMEOUT, PING_TIMEOUT, PoolSize, connect, is_from_read_only_server, is_read_only, within,
+        CONNECT_TIMEOUT, PING_TIMEOUT, PoolSize, connect, is_dead_connection, is_from_read_only_server,
+        is_read_only, within,
     },
     server_list::{ServerList, address},
     session::{self, Session},
@@ -72,6 +73,8 @@ pub(super) struct Servers {
     replaced: Mutex<Option<Instant>>,
     /// The pooler that needs the most care, of all that connections have met.
     pooler: Mutex<Pooler>,
+    /// Set when [`pooler::detect_sharing`] has run. No connection prepares a statement before.
+    sharing_checked: tokio::sync::OnceCell<()>,
     /// Whether new connections have no cache of statements, because the pooler forgets them.
     is_cache_off: AtomicBool,
     /// See [`Session::waits_for_standby`].
@@ -108,6 +111,7 @@ impl Servers {
             problems: Mutex::default(),
             replaced: Mutex::default(),
             pooler: Mutex::default(),
+            sharing_checked: tokio::sync::OnceCell::new(),
             is_cache_off: AtomicBool::default(),
             waits_for_standby: AtomicBool::default(),
             refusal: Mutex::default(),
@@ -473,11 +477,39 @@ impl PrimaryPool {
         within(self.connect_timeout(), connect).await
     }
 
+    /// Makes sure, once for each pool, that a connection which seems to be direct has a session of its own.
+    async fn check_sharing(&self, connection: &mut PoolConnection<Postgres>) -> Result<(), sqlx::Error> {
+        let Some(servers) = self.servers.as_ref().filter(|_| !self.is_pooled()) else {
+            return Ok(());
+        };
+        // Boxed, because the future is large, and every statement's future would contain it.
+        let check = move || {
+            Box::pin(async move {
+                let options = self.pool.connect_options();
+                let timeout = self.pool.options().get_acquire_timeout();
+                let found = within(timeout, pooler::detect_sharing(connection, &options)).await;
+                found.map(|pooler| servers.expect(pooler))
+            })
+        };
+        servers.sharing_checked.get_or_try_init(check).await.copied()
+    }
+
     /// Takes an idle connection, or opens one to the present primary.
     pub(super) async fn connection(&self) -> Result<PoolConnection<Postgres>, DatabaseError> {
+        // Until the first check has passed, each idle connection may turn out to be dead.
+        let mut retries = self.pool.size() + 1;
         loop {
             let begun = Instant::now();
             let mut connection = self.any_connection().await?;
+            if let Err(error) = self.check_sharing(&mut connection).await {
+                connection.close_on_drop();
+                // The server may have restarted, or the password may have changed, since it was opened.
+                if retries == 0 || !(is_dead_connection(&error) || is_login_rejected(&error)) {
+                    return Err(error.into());
+                }
+                retries -= 1;
+                continue;
+            }
             let Some(servers) = self.servers.as_ref().filter(|_| self.forgets_statements()) else {
                 return Ok(connection);
             };

@@ -19,6 +19,8 @@ async fn pool_of_one(backend: &Backend) -> (Proxy, PrimaryPool) {
         ..PoolSize::default()
     };
     let pool = connect(&format!("postgres://postgres@{}/postgres", proxy.addr()), &size).unwrap();
+    // The first transaction also looks for a pooler.
+    begin(&pool).await.unwrap().commit().await.unwrap();
     (proxy, pool)
 }
 

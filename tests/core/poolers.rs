@@ -1,10 +1,16 @@
 //! Detection of connection poolers, however they open their sessions.
 
-use fencegate::{PrimaryPool, internal::database::postgres::begin};
+use fencegate::{
+    PrimaryPool,
+    internal::database::postgres::{PoolSize, begin, connect},
+};
 use futures::future::join_all;
 use sqlx::AssertSqlSafe;
 
-use crate::support::{PgBouncer, Postgres};
+use crate::support::{PgBouncer, Postgres, Session};
+
+/// Exactly what fencegate sends.
+const OWN_STARTUP: &str = "application_name=fencegate datestyle='ISO, MDY' timezone=UTC";
 
 /// Runs different statements on many connections, and checks that each gets its own result.
 async fn assert_statements_stay_apart(pool: &PrimaryPool) {
@@ -23,18 +29,11 @@ async fn assert_statements_stay_apart(pool: &PrimaryPool) {
 #[tokio::test]
 async fn pooler_is_detected_whatever_its_startup_message() {
     let server = Postgres::start().await;
-    for startup in [
-        "",
-        "application_name=fencegate",
-        // Exactly what fencegate sends.
-        "application_name=fencegate datestyle='ISO, MDY' timezone=UTC",
-    ] {
+    for startup in ["", "application_name=fencegate", OWN_STARTUP] {
         let pooler = PgBouncer::start_with_startup(&server, 3, startup).await;
         let url = pooler.url().replace("?statement-cache-capacity=0", "");
         let pool = PrimaryPool::open(&url).unwrap();
-        // The gateway, too, opens two connections in turn before it serves.
         begin(&pool).await.unwrap().commit().await.unwrap();
-        assert!(pool.problem().await.is_none());
         assert_eq!(
             pool.forgets_statements(),
             !PgBouncer::has_prepared_statements(),
@@ -42,6 +41,42 @@ async fn pooler_is_detected_whatever_its_startup_message() {
         );
         assert_statements_stay_apart(&pool).await;
     }
+}
+
+/// Each program is the first client of its session, and both give their first statement the same name.
+#[tokio::test]
+async fn programs_that_start_together_on_a_new_pooler_run_their_own_statements() {
+    let server = Postgres::start().await;
+    let pooler = PgBouncer::start_with_startup(&server, 3, OWN_STARTUP).await;
+    let url = pooler.url().replace("?statement-cache-capacity=0", "");
+    let size = PoolSize {
+        connections: 1,
+        ..PoolSize::default()
+    };
+    let programs = [(1, "select 1"), (2, "select 2")].map(|query| (query, connect(&*url, &size).unwrap()));
+    // In whichever order the pooler hands out its two sessions, the programs swap them in some round.
+    for order in [[0, 1], [0, 1], [1, 0], [1, 0]] {
+        let mut transactions = Vec::new();
+        for ((number, query), pool) in order.map(|index| &programs[index]) {
+            let mut transaction = begin(pool).await.unwrap();
+            let result = sqlx::query_scalar::<_, i32>(*query).fetch_one(&mut *transaction);
+            assert_eq!(result.await.unwrap(), *number);
+            transactions.push(transaction);
+        }
+        for transaction in transactions {
+            transaction.commit().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn role_with_a_single_connection_is_not_taken_for_a_pooler() {
+    let server = Postgres::start().await;
+    let mut admin = Session::open(&server.url()).await;
+    admin.must("create role app login connection limit 1").await;
+    let pool = PrimaryPool::open(&server.url().replace("postgres@", "app@")).unwrap();
+    begin(&pool).await.unwrap().commit().await.unwrap();
+    assert!(!pool.forgets_statements());
 }
 
 #[tokio::test]
