@@ -246,7 +246,7 @@ chaos: ## Inject faults into running clients and servers, and check their histor
 	@tools/install-dependencies test
 	cargo test --all-features --test chaos -- --nocapture --test-threads 1
 
-bench: ## Measure the speed of leases and fenced writes beside peers, in 20 minutes (ROUNDS=1 SECONDS=1 for a trial)
+bench: ## Measure the speed of leases and fenced writes beside peers, in 40 minutes (ROUNDS=1 SECONDS=1 for a trial)
 	@tools/install-dependencies bench
 	@cargo bench --profile dist --bench speed
 	@echo
