@@ -1,9 +1,9 @@
 //! Closing the listening port without resetting a connection.
 //!
-//! The system completes handshakes by itself, and resets the connections in its queue when the port is closed.
-//! A proxy has then sent its request, and cannot know that it may send it again. So the gateway first ignores
-//! new handshakes, and serves the connections that are already there. An ignored client repeats its handshake
-//! after a second, finds the port closed, and can safely try another gateway.
+//! The system completes handshakes by itself, and resets the connections in its queue when the port is
+//! closed. A proxy has then sent its request, and cannot know that it may send it again. So the gateway first
+//! ignores new handshakes, and serves the connections that are already there. An ignored client repeats its
+//! handshake after a second, finds the port closed, and can safely try another gateway.
 
 use std::{io, time::Duration};
 

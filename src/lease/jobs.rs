@@ -1,6 +1,6 @@
 //! Work that runs under a lease: for a scheduled time, once in a period, or as the one leader.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use super::{
     AcquireOptions, Lease, LeaseKind, Locks, RunOptions, Skip, SkipReason, StoredSuccess,
@@ -50,8 +50,8 @@ impl Locks {
     /// The release stores the time. A run that dies between its last commit and its release is repeated, unless
     /// it has called [`Lease::complete`] in that transaction.
     ///
-    /// It waits up to 30 seconds for a server that does not answer. The work is dropped if the lease is lost.
-    /// [`Locks::once_for_with`] has options.
+    /// It waits up to 30 seconds for a server that does not answer. The work is dropped if the lease is lost
+    /// before it has completed the run. [`Locks::once_for_with`] has options.
     ///
     /// # Errors
     /// That of the work; [`Error::LeaseLost`]; [`Error::NotCompleted`]; otherwise as
@@ -244,6 +244,8 @@ impl Lease {
     /// That of the work. [`Error::LeaseLost`] if the lease was lost: then the work is dropped. The same error
     /// if the success of a scheduled run was not stored, for example after a failover.
     /// [`Error::NotCompleted`] if the work called [`Lease::complete`], and the database lacks that commit.
+    /// After that commit, a loss only refuses further writes, and the work goes on, within its
+    /// [`Lease::set_max_hold`].
     ///
     /// # Cancel safety
     /// Yes: the lease is released in the background, and the run counts as failed.
@@ -252,7 +254,7 @@ impl Lease {
         work: impl AsyncFnOnce(&Lease) -> Result<T, E>,
     ) -> Result<T, E> {
         self.set_outcome(Outcome::FAILED);
-        let result = self.run_work(work(&self)).await?;
+        let result = self.run_job_work(work(&self)).await?;
         let (renewed, is_lost) = (self.renewed.clone(), self.is_lost());
         let outcome = if is_lost {
             Outcome::FAILED
@@ -286,6 +288,31 @@ impl Lease {
             },
             _ => result,
         }
+    }
+
+    /// Runs the work of a job until the lease is lost. A run that is completed by then goes on to its end:
+    /// it has succeeded, so no other client will do the rest of its work.
+    async fn run_job_work<F: Future>(&self, work: F) -> Result<F::Output, Error> {
+        let mut work = pin!(work);
+        if let Ok(output) = self.run_work(work.as_mut()).await {
+            return Ok(output);
+        }
+        if !self.renewed.has_called_complete.load(Ordering::Relaxed) || !self.release_and_find_success().await
+        {
+            return Err(Error::LeaseLost);
+        }
+        let hold_until = *self.renewed.hold_until.lock();
+        let limit = hold_until.map_or(Duration::MAX, |end| end.remaining());
+        let output = tokio::time::timeout(limit, work).await;
+        output.map_err(|_| Error::LeaseLost)
+    }
+
+    /// Releases a lost lease, and returns whether the database has its success. Only the release settles a
+    /// commit that is under way.
+    async fn release_and_find_success(&self) -> bool {
+        let (lease, locks) = (self.renewed.clone(), &self.renewed.provider);
+        let _ = Box::pin(locks.call(|_| async move { lease.release().await })).await;
+        self.renewed.stored_success.get().and_then(StoredSuccess::get) == Some(true)
     }
 
     /// Like [`Lease::run`]. Work that has noticed the loss by itself, and has returned, is not done either.

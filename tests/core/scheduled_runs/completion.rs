@@ -78,6 +78,25 @@ async fn check_complete<D: Database>(
     assert!(matches!(forced, Ok(Run::Ran(()))), "{forced:?}");
     assert_eq!(endings(locks).await[1..], [Ending::Released; 3]);
 
+    // The work notices its loss. It goes on only if its second attempt has committed.
+    for commits in [false, true] {
+        let has_gone_on = Cell::new(false);
+        let work = async |lease: &Lease| {
+            drop(complete(lease).await?);
+            if commits {
+                commit(complete(lease).await?).await;
+            }
+            locks.force_release(&fence).await?;
+            lease.renew().await.unwrap_err();
+            tokio::task::yield_now().await;
+            has_gone_on.set(true);
+            Ok::<_, Error>(())
+        };
+        let result = locks.once_for("nightly", "2026-12-29", work).await;
+        let seen = (matches!(result, Ok(Run::Ran(()))), has_gone_on.get());
+        assert_eq!(seen, (commits, commits), "{result:?}");
+    }
+
     let plain = locks.acquire("nightly", CONDITION_TIMEOUT).await.unwrap();
     let error = complete(&plain).await.unwrap_err().to_string();
     assert!(error.contains("no scheduled time"), "{error}");
