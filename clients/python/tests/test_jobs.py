@@ -165,7 +165,7 @@ def test_status_and_history(fence: str) -> None:
     missing = command("history", fence, "--expect", "25h")
     assert (missing.returncode, "failed" in missing.stdout) == (1, True)
     assert "has succeeded in the last 1day 1h" in missing.stderr
-    assert "`once`" in missing.stderr
+    assert "except those of jobs" in missing.stderr
     locks.once(fence, 600, time.monotonic)
     assert command("history", fence, "--expect", "1d 1h").returncode == 0
     assert command("history", fence, "--expect", "0.001").returncode == 1

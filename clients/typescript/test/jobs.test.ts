@@ -202,7 +202,10 @@ test('a leader keeps its process alive, and hands over at once when it is stoppe
 
 test('status and history show holders, outcomes and refused writes', async (t) => {
   const name = fence()
-  assert.match((await npx(t, 'history', name, '--expect', '25h')).join(), /^1,.*has no success.*`once`/s)
+  assert.match(
+    (await npx(t, 'history', name, '--expect', '25h')).join(),
+    /^1,.*has no success.*except those of jobs/s,
+  )
   assert.match((await npx(t, 'protect', 'invoice', '--fence', name)).join(), /^2,.*need the program/s)
   await locks.once(name, 100, () => undefined)
   const lease = await locks.lock(name, { label: 'a\x1b[2J', wait: 5000 })
