@@ -18,8 +18,11 @@ on_both_paths! {
 
 const INVOICE: &str = "/v1/fences/billing/tables/invoice/7";
 const TABLES: &[&str] = &["invoice:fence=billing"];
+
+/// Counts the writes that still wait for a lock or in a trigger. A failed statement stays `active` for a moment
+/// after Postgres has sent its error.
 const ACTIVE_WRITES: &str = "select count(*) from pg_stat_activity
-                              where state = 'active' and query like '%written as%' and pid <> pg_backend_pid()";
+                              where wait_event_type in ('Lock', 'Timeout') and query like '%written as%'";
 
 /// Lets each update sleep for as many seconds as its note says.
 const SLOW_TRIGGER: &str = "
@@ -100,9 +103,10 @@ async fn trigger_that_releases_all_advisory_locks_is_cancelled_too() {
         create trigger cleanup before update on invoice for each row execute function cleanup();";
     let mut served = ServedTables::start_with(&[INVOICES, SLOW_TRIGGER, cleanup], TABLES, impatient()).await;
     let token = served.client.acquire("billing").await;
-    let response = set_note(&served, &token, "600").await;
+    set_note(&served, &token, "600")
+        .await
+        .problem(503, "statement-cancelled");
     assert_eq!(served.sql.text(ACTIVE_WRITES).await, "0");
-    response.problem(503, "statement-cancelled");
 }
 
 #[tokio::test]
