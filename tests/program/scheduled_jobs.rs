@@ -131,7 +131,11 @@ async fn scheduled_time_is_repeated_until_a_run_has_succeeded_also_with_etcd() {
             history.contains("  2026-12-25T00:00:00Z  ") && history.contains("succeeded"),
             "{history}"
         );
-        assert_eq!(run("2099-01-01"), "ran\n");
+        let note = run("2099-01-01");
+        assert!(
+            note.contains("far in the future") && note.ends_with("\nran\n"),
+            "{note}"
+        );
         let note = run("2026-12-27");
         assert!(note.contains("2099-01-01") && note.contains("force"), "{note}");
     })

@@ -162,7 +162,7 @@ defects! {
         "sql_leases::reserved_fence_is_not_acquired_before_its_time_is_over"
         fails "fencegate.acquire .. left: Some(";
     "lost answer costs the run" is_reserved: "and fencegate.is_granted_to(seen, nonce) is not true" => "",
-        "leases::repeated_request_passes_its_own_reservation" fails "its own reservation .. Held";
+        "leases::repeated_request_passes_its_own_reservation" fails "its own reservation .. Skip";
     "batch takes a reserved fence" replace_tokens:
         "and (fencegate.reserved_until(t) > clock_timestamp()) is not true" => "",
         "lease_batches::fence_that_was_released_in_a_batch_stays_reserved"
@@ -257,7 +257,7 @@ defects! {
         "scheduled_runs::time_is_checked_again_under_the_lease" fails "the time ran twice";
     "broken lease stores its time" release: "if is_broken and outcome = 'released'" => "if false",
         "scheduled_runs::completion::run_whose_write_a_failover_has_lost_is_not_done"
-        fails "the run of lost gave Ok";
+        fails "the run of nightly gave Ok";
     "fast release of a broken lease" release_idle: " and t.server_run = fencegate.server_run()" => "",
         "scheduled_runs::completion::run_whose_write_a_failover_has_lost_is_not_done"
         fails "a broken lease was released cleanly";
