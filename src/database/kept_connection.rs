@@ -65,6 +65,12 @@ impl KeptConnection {
         let rows = fetch_on(&self.pool, &mut connection, statement).await;
         match &rows {
             Err(error) if !is_usable_after(error) => self.pool.replace_connections_after(error),
+            // sqlx only queues the rollback that ends its transaction. Until that is sent, this connection
+            // would keep one of the pooler's sessions for itself.
+            _ if self.pool.forgets_statements() => {
+                let flushed = Box::pin(ping(connection)).await.ok();
+                self.connection = flushed.map(|connection| (connection, taken, Instant::now()));
+            }
             _ => self.connection = Some((connection, taken, Instant::now())),
         }
         Ok(rows)

@@ -1,5 +1,7 @@
 //! Detection of connection poolers, however they open their sessions.
 
+use std::time::Duration;
+
 use fencegate::{
     PrimaryPool,
     internal::database::postgres::{PoolSize, begin, connect},
@@ -7,7 +9,7 @@ use fencegate::{
 use futures::future::join_all;
 use sqlx::AssertSqlSafe;
 
-use crate::support::{PgBouncer, Postgres, Session};
+use crate::support::{Backend, PgBouncer, Postgres, Session, eventually::CONDITION_TIMEOUT};
 
 /// Exactly what fencegate sends.
 const OWN_STARTUP: &str = "application_name=fencegate datestyle='ISO, MDY' timezone=UTC";
@@ -41,6 +43,21 @@ async fn pooler_is_detected_whatever_its_startup_message() {
         );
         assert_statements_stay_apart(&pool).await;
     }
+}
+
+#[tokio::test]
+async fn idle_program_keeps_no_session_of_the_pooler() {
+    let backend = Backend::postgres().await;
+    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 3).await;
+    let locks = fencegate::connect(&pooler.url(), None).await.unwrap();
+    let lease = locks.acquire("f", CONDITION_TIMEOUT).await.unwrap();
+    lease.release().await.unwrap();
+    let kept = "select from pg_stat_activity where state = 'idle in transaction'";
+    let mut session = backend.session().await;
+    // Postgres itself would terminate such a session a little later.
+    let is_free = format!("select not exists ({kept})");
+    let freed = tokio::time::timeout(Duration::from_secs(4), session.until(&is_free)).await;
+    assert!(freed.is_ok(), "a session is still in a transaction");
 }
 
 /// Each program is the first client of its session, and both give their first statement the same name.
