@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 27;
+    revision constant int := 28;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -619,6 +619,50 @@ $file$)
 -- The JSON that a request returned: a row, the counts of a bulk write, or the result of a function.
 alter table fencegate.idempotency_key add column body text;
 $file$)
+,(20261231000200, 'create latest run',
+  'a281c3cc5637dda9a5887d5cfc86dc6ebbbb877a738c32ee775f725505d049b718f9606b51f41cf7eb01dd9313b312e2', $file$
+-- A table of its own, because altering fencegate.schedule could deadlock with jobs, which lock that table both
+-- before and after current_token.
+create table fencegate.latest_run (
+    fence        text collate "C" primary key,
+    -- SHA-256 of the run's token.
+    holder       bytea not null,
+    exactly_once boolean not null,
+    -- The reason for its verdict, once fencegate.end_run has given one.
+    reason       text,
+    -- How many runs of the job have begun.
+    run_count    bigint not null default 1
+);
+
+comment on table fencegate.latest_run is 'The run of each job that began last.';
+
+-- The runs that are under way.
+insert into fencegate.latest_run (fence, holder, exactly_once)
+select t.name, t.holder, false from fencegate.current_token t where t.holder is not null and t.once = '0';
+
+-- This waits for no job: the table's writers lock current_token first, which the upgrade has locked.
+create index scheduled_run_holder on fencegate.scheduled_run (holder);
+
+-- It gets a result. Only fencegate calls it, and only after it has locked current_token.
+drop function if exists fencegate.store_success;
+
+-- They get the argument `exactly_once`. The migration retire_lease_functions says why they are renamed.
+do $$
+begin
+    if to_regprocedure('fencegate.begin_run(text, text, timestamptz, boolean)') is null then
+        return;
+    end if;
+    alter function fencegate.acquire_once_for rename to acquire_once_for_v2;
+    alter function fencegate.begin_run rename to begin_run_v2;
+    -- The old body refers to the function by its old name.
+    create or replace function fencegate.begin_run_v2(
+        fence text, token text, scheduled_for timestamptz, backfill boolean default false
+    ) returns boolean
+        language plpgsql volatile
+    as 'begin return fencegate.begin_run(fence, token, scheduled_for, backfill); end';
+end;
+$$;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -632,7 +676,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 27$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 28$$;
 
 
 -- sql/leases/lease_end.sql
@@ -885,7 +929,8 @@ $file$;
 execute $file$
 -- Adds a lease to the history, in the transaction that ends it. `ended` is the fence's row from before. It
 -- does nothing if that has no holder, or if there is no outcome. It also stores the scheduled time of a run
--- that has succeeded. A run that fencegate.complete has stored has succeeded, however its lease ends.
+-- that has succeeded. A run that fencegate.complete has stored has succeeded, however its lease ends. A run
+-- with `exactly_once` succeeds in no other way, not even by a release in a batch.
 --
 -- `successor` is the lock service of the client that has taken the fence over, or '' if it named none.
 create or replace function fencegate.record_lease(
@@ -915,6 +960,9 @@ begin
     end if;
     if fencegate.is_scheduled_run(ended) then
         select s.begun_for into scheduled_for from fencegate.schedule s where s.fence = ended.name;
+        if outcome = 'released' and fencegate.known_failure(ended.name, ended.holder) is not null then
+            outcome := 'failed';
+        end if;
         if outcome = 'released' then
             perform fencegate.store_success(ended);
         elsif fencegate.is_completed(ended) then
@@ -995,13 +1043,13 @@ execute $file$
 -- is not free, or if a run for this time or a later one has succeeded: fencegate.skip_reason tells which. With
 -- `backfill`, the success of a later time does not count.
 --
--- fencegate.complete stores the success in the job's own transaction. Otherwise fencegate.release stores it,
--- unless the run has `failed`. So a run that failed or crashed can be repeated.
+-- End the run with fencegate.end_run. With `exactly_once`, it succeeds only if one of its transactions commits
+-- fencegate.complete. A run that failed or crashed can be repeated.
 --
 -- The other arguments are those of fencegate.acquire.
 create or replace function fencegate.acquire_once_for(
     fence text, scheduled_for timestamptz, ttl interval default '30 s', label text default null,
-    nonce uuid default gen_random_uuid(), backfill boolean default false
+    nonce uuid default gen_random_uuid(), backfill boolean default false, exactly_once boolean default false
 ) returns text
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
@@ -1014,7 +1062,7 @@ begin
         return null;
     end if;
     select a.tokens[1] into token from fencegate.acquire_many(array[fence], ttl, label, nonce, false) a;
-    if token is null or fencegate.begin_run(fence, token, scheduled_for, backfill) then
+    if token is null or fencegate.begin_run(fence, token, scheduled_for, backfill, exactly_once) then
         return token;
     end if;
     perform fencegate.release(fence, token, unused => true);
@@ -1029,13 +1077,15 @@ execute $file$
 -- if the time is not due (see fencegate.run_state), or if the token is not current.
 --
 -- Such a lease has `once` of zero: it is a job, and reserves nothing. The next acquisition resets that.
--- fencegate.record_lease stores the time when the lease is released without a failure.
 create or replace function fencegate.begin_run(
-    fence text, token text, scheduled_for timestamptz, backfill boolean default false
+    fence text, token text, scheduled_for timestamptz, backfill boolean default false,
+    exactly_once boolean default false
 ) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set enable_seqscan = off
 as $$
+declare
+    runs bigint;
 begin
     perform fencegate.require_token(fence, token), fencegate.require_scheduled_time(scheduled_for);
     perform from fencegate.current_token t
@@ -1048,7 +1098,16 @@ begin
     update fencegate.current_token t set once = '0' where t.name = fence collate "C";
     insert into fencegate.schedule (fence, begun_for) values (begin_run.fence, scheduled_for)
     on conflict on constraint schedule_pkey do update set begun_for = excluded.begun_for;
-    perform fencegate.prune_runs(fence);
+    insert into fencegate.latest_run as l (fence, holder, exactly_once)
+    values (begin_run.fence, fencegate.token_hash(token), begin_run.exactly_once is true)
+    on conflict on constraint latest_run_pkey do update
+        set holder = excluded.holder, exactly_once = excluded.exactly_once, reason = null,
+            run_count = l.run_count + 1
+      where l.holder <> excluded.holder
+    returning l.run_count into runs;
+    if runs % 1000 = 0 then
+        perform fencegate.prune_runs(fence);
+    end if;
     return true;
 end;
 $$;
@@ -1059,7 +1118,8 @@ execute $file$
 -- Stores the success of a scheduled run in the job's own last transaction. If that commits, the time is done,
 -- even if the process dies before its release. If it is rolled back, or lost in a failover, so is the success.
 --
--- It enters the fence, and raises the errors of fencegate.enter. The lease goes on until its release.
+-- It enters the fence, and raises the errors of fencegate.enter. It raises ZF008 if an earlier transaction has
+-- completed the run, so a retry after a lost response is rolled back. The lease goes on until fencegate.end_run.
 --
 --   begin; insert into bill ...; select fencegate.complete('nightly', $1); commit;
 create or replace function fencegate.complete(fence text, token text) returns boolean
@@ -1081,6 +1141,9 @@ create or replace function fencegate.complete_run(fence text, hash bytea) return
 as $$
 declare
     run fencegate.current_token;
+    reason text;
+    -- The runs that this transaction has completed. It may complete them again.
+    completed text := coalesce(current_setting('fencegate.completed', true), '');
 begin
     select * into run from fencegate.current_token t where t.holder = hash and t.name = fence collate "POSIX";
     if not fencegate.is_scheduled_run(run) then
@@ -1088,7 +1151,20 @@ begin
             using errcode = 'object_not_in_prerequisite_state',
                   hint = 'Only a run of once_for can be completed. Any other lease ends with its release.';
     end if;
-    perform fencegate.store_success(run);
+    -- A verdict is final, also if fencegate.end_run has left the lease held.
+    select l.reason into reason from fencegate.latest_run l
+     where l.fence = complete_run.fence collate "C" and l.holder = hash for share;
+    if reason not in ('completed', 'returned') then
+        raise exception 'fence "%": this run has already ended as a failure', fence
+            using errcode = 'object_not_in_prerequisite_state', hint = 'Roll back, and run the job again.';
+    end if;
+    if fencegate.store_success(run) then
+        perform set_config('fencegate.completed', completed || ' ' || encode(hash, 'hex'), true);
+    elsif strpos(completed, encode(hash, 'hex')) = 0 then
+        raise exception 'fence "%": the job is done already: an earlier transaction of this run has completed it',
+            fence
+            using errcode = 'ZF008', hint = 'Roll this transaction back, and do not retry it.';
+    end if;
 end;
 $$;
 $file$;
@@ -1111,6 +1187,118 @@ end;
 $$;
 $file$;
 
+-- sql/jobs/end_run.sql
+execute $file$
+-- The work of fencegate.end_run. It reads the verdict from what the release has stored, so the verdict cannot
+-- disagree with the history. Like fencegate.release_as_owner, it may raise 55P03.
+create or replace function fencegate.end_run_as_owner(
+    fence text, token text, failed boolean, exit_code int, called_complete boolean, end_writers boolean,
+    left_open text, out reason text, out lease text
+)
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off
+as $$
+declare
+    hash bytea := fencegate.token_hash(token);
+    keeps_lease boolean := left_open is not null and end_writers is false;
+    unbroken fencegate.current_token;
+    first_reason text;
+begin
+    if keeps_lease then
+        if left_open = 'write' and not fencegate.has_succeeded(fence, token) then
+            perform fencegate.refuse_release(fence);
+        end if;
+        perform fencegate.prepare_handover(), fencegate.require_durable_commit();
+        -- The token stays current. These row locks make a takeover and fencegate.complete wait for the verdict.
+        select * into unbroken from fencegate.current_token t
+         where t.holder = hash and t.name = fence collate "POSIX"
+           and fencegate.is_renewable(t, fencegate.server_run()) for no key update;
+        perform from fencegate.latest_run l
+          where l.fence = end_run_as_owner.fence collate "C" and l.holder = hash for no key update;
+    end if;
+    reason := case when fencegate.has_succeeded(fence, token) then 'completed'
+                   when failed or exit_code <> 0 then 'work-failed'
+                   when keeps_lease and unbroken.holder is null then 'lease-lost'
+                   when called_complete then 'not-completed'
+                   else coalesce(fencegate.known_failure(fence, hash),
+                                 case left_open when 'write' then 'open-transaction' else 'returned' end) end;
+    if keeps_lease then
+        if reason = 'returned' then
+            perform fencegate.store_success(unbroken);
+        end if;
+        lease := 'held';
+    else
+        lease := case when fencegate.release_as_owner(fence, token, end_writers, unused => false, job => true,
+                                                      failed => reason <> 'returned', exit_code => exit_code)
+                      then 'released' else 'over' end;
+        -- No transaction of the run can commit any more. One may have committed since the first check.
+        if reason <> 'returned' or lease = 'over' then
+            reason := case when fencegate.has_succeeded(fence, token) then 'completed'
+                           when lease = 'over' and reason <> 'work-failed' then 'lease-lost'
+                           else reason end;
+        end if;
+    end if;
+    -- A repeated call finds the lease over, which was not the reason.
+    update fencegate.latest_run l set reason = coalesce(l.reason, end_run_as_owner.reason)
+     where l.fence = end_run_as_owner.fence collate "C" and l.holder = hash
+    returning l.reason into first_reason;
+    reason := coalesce(first_reason, reason);
+end;
+$$;
+
+-- Ends a scheduled run: releases its lease, writes the history, and returns its verdict. A repeated call returns
+-- the same verdict, also after the lease was lost. The first reason that fits applies:
+--
+--   succeeded  completed         a transaction of the run has committed fencegate.complete
+--   failed     work-failed       the client reports `failed`, or an `exit_code` other than 0
+--   failed     lease-lost        the lease was taken over, released by force, or broken by a failover
+--   failed     not-completed     the run is `exactly_once`, or the client reports that it `called_complete`
+--   failed     open-transaction  a transaction that has written is still open after half a second
+--   succeeded  returned          otherwise
+--
+-- `detail` is a sentence for the client's error. `lease` is `released`, or `over` if it was lost or released before.
+--
+-- With `end_writers => false`, an open transaction is not disconnected. `lease` is then `held`, and the client
+-- releases it later. If that transaction has written, and the run is not completed, there is no verdict yet: the
+-- call fails with object_in_use.
+create or replace function fencegate.end_run(
+    fence text, token text, failed boolean default false, exit_code int default null,
+    called_complete boolean default false, end_writers boolean default true,
+    out verdict text, out reason text, out detail text, out lease text
+)
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    left_open text;
+    writers text;
+begin
+    -- Before any session is disconnected, which would hide what it had written.
+    if fencegate.is_running(fence, token) then
+        left_open := fencegate.left_open(fence, token, waits_for_readers => end_writers);
+    end if;
+    begin
+        select * into reason, lease
+          from fencegate.end_run_as_owner(fence, token, failed, exit_code, called_complete, end_writers, left_open);
+    exception when lock_not_available then
+        get stacked diagnostics writers = pg_exception_detail;
+        if not fencegate.end_own_sessions(writers) then
+            raise;
+        end if;
+        select * into reason, lease
+          from fencegate.end_run_as_owner(fence, token, failed, exit_code, called_complete, end_writers, left_open);
+    end;
+    verdict := case when reason in ('completed', 'returned') then 'succeeded' else 'failed' end;
+    detail := format('the job "%s" ', fence) || case
+        when verdict = 'succeeded' then 'has succeeded'
+        when reason = 'work-failed' then 'has failed: run it again'
+        when reason = 'lease-lost' then 'lost its lease before a success was stored: run it again'
+        when reason = 'open-transaction' then 'left a transaction open that had written: commit before it returns'
+        when called_complete then 'called complete, but that transaction did not commit: run it again'
+        else 'is declared exactly once, but did not commit a transaction that calls complete: run it again' end;
+end;
+$$;
+$file$;
+
 -- sql/jobs/forget_future_runs.sql
 execute $file$
 -- Forgets the successes of a job for times in the future, which would supersede every run until then.
@@ -1129,7 +1317,7 @@ $file$;
 -- sql/jobs/has_succeeded.sql
 execute $file$
 -- Returns whether the success of the scheduled run under this token is stored, by fencegate.complete or by its
--- release. For a client that has lost its lease, or the response to its release.
+-- release. Unlike fencegate.end_run, it does not end the run, so false is not final.
 --
 -- It is volatile, so that it sees a release in the same statement.
 create or replace function fencegate.has_succeeded(fence text, token text) returns boolean
@@ -1139,8 +1327,9 @@ declare
     hash bytea := fencegate.token_hash(token);
 begin
     perform fencegate.require_token(fence, token);
+    -- With this collation, only the index on `holder` serves the condition.
     return exists (select from fencegate.scheduled_run r
-                    where r.fence = has_succeeded.fence collate "C" and r.holder = hash);
+                    where r.holder = hash and r.fence = has_succeeded.fence collate "POSIX");
 end;
 $$;
 $file$;
@@ -1154,20 +1343,127 @@ create or replace function fencegate.is_far_ahead(scheduled_for timestamptz) ret
     return scheduled_for > now() + interval '24 hours';
 $file$;
 
--- sql/jobs/prune_runs.sql
+-- sql/jobs/is_running.sql
 execute $file$
--- Keeps the newest 1,000 successes of a job. Its records then begin at the latest one that was deleted, so a
--- time that is forgotten does not look like one that never ran. The caller has locked the fence's row.
-create or replace function fencegate.prune_runs(fence text) returns void
-    language plpgsql volatile set enable_seqscan = off
+-- Returns whether this token holds the fence as a run for a scheduled time.
+create or replace function fencegate.is_running(fence text, token text) returns boolean
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
+as $$
+begin
+    return exists (select from fencegate.current_token t
+                    where t.holder = fencegate.token_hash(token) and t.name = fence collate "POSIX"
+                      and fencegate.is_scheduled_run(t));
+end;
+$$;
+$file$;
+
+-- sql/jobs/known_failure.sql
+execute $file$
+-- Returns why a release cannot store the success of the run under the token with this SHA-256, or null if it can:
+-- the run has failed already, or it is `exactly_once`. The result is a reason of fencegate.end_run.
+create or replace function fencegate.known_failure(fence text, hash bytea) returns text
+    language plpgsql stable set enable_seqscan = off
+as $$
+begin
+    return (select case when l.reason not in ('completed', 'returned') then l.reason
+                        when l.exactly_once then 'not-completed' end
+              from fencegate.latest_run l where l.fence = known_failure.fence collate "C" and l.holder = hash);
+end;
+$$;
+$file$;
+
+-- sql/jobs/left_open.sql
+execute $file$
+-- Gives the transactions under a token half a second to finish. Returns null if they have, and then keeps new ones
+-- out. Otherwise returns fencegate.open_access.
+create or replace function fencegate.left_open(fence text, token text, waits_for_readers boolean) returns text
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
 as $$
 declare
+    hash bytea := fencegate.token_hash(token);
+begin
+    if not waits_for_readers and fencegate.open_access(hash) = 'read' then
+        return 'read';
+    end if;
+    -- The same order of locks as in fencegate.release_as_owner.
+    perform pg_advisory_xact_lock(fencegate.takeover_lock(hash));
+    perform fencegate.wait_for_writers(fence, token);
+    return null;
+exception when object_in_use then
+    return fencegate.open_access(hash);
+end;
+$$;
+$file$;
+
+-- sql/leases/writers.sql
+execute $file$
+-- The sessions whose transactions write under a token, given the key of its advisory lock.
+create or replace function fencegate.writers(key bigint, out pid int, out transaction text) returns setof record
+    language sql stable
+begin atomic
+    select l.pid, l.virtualtransaction from pg_locks l
+     where l.locktype = 'advisory' and l.mode = 'ShareLock' and l.granted and l.objsubid = 1
+       and l.pid is distinct from pg_backend_pid()
+       and (l.classid::bigint << 32 | l.objid::bigint) = key
+       and l.database = (select d.oid from pg_database d where d.datname = current_database());
+end;
+$file$;
+
+-- sql/tokens/token_lock.sql
+execute $file$
+-- Key of the advisory lock that belongs to one token. Writers share it until their transaction ends; fencegate.end_writers takes it
+-- exclusively. It has 64 bits of a hash, so it does not meet an application's own advisory locks.
+create or replace function fencegate.token_lock(holder bytea) returns bigint
+    language sql immutable parallel safe
+    return ('x' || encode(substr(holder, 1, 8), 'hex'))::bit(64)::bigint;
+$file$;
+
+-- sql/jobs/open_access.sql
+execute $file$
+-- Returns `write` if an open transaction under the token with this SHA-256 has written, `read` if they have only
+-- read, and null if there is none.
+--
+-- A transaction gets its ID with its first write. It also gets one if it only locks a row, as fencegate.enter
+-- does above read committed.
+create or replace function fencegate.open_access(hash bytea) returns text
+    language sql volatile
+begin atomic
+    select case bool_or(t.has_id and (t.has_write_lock or not t.has_row_lock))
+           when true then 'write' when false then 'read' end
+      from (select bool_or(l.locktype = 'transactionid') as has_id,
+                   bool_or(l.mode = 'RowShareLock') as has_row_lock,
+                   bool_or(l.locktype in ('relation', 'object')
+                           and l.mode not in ('AccessShareLock', 'RowShareLock')) as has_write_lock
+              from pg_locks l
+             where l.granted and l.pid in (select w.pid from fencegate.writers(fencegate.token_lock(hash)) w)
+             group by l.pid) t;
+end;
+$file$;
+
+-- sql/jobs/prune_runs.sql
+execute $file$
+-- Deletes the successes of a job's earliest times. A success stays for 30 days after it was stored, up to 100,000
+-- for each job. The latest 1,000 times stay at any age.
+--
+-- The job's records then begin at the latest time that was deleted, so a time that is forgotten does not look
+-- like one that never ran.
+--
+-- This reads all successes of the job, so only every 1,000th run calls it. The caller has locked the fence's row.
+create or replace function fencegate.prune_runs(fence text) returns void
+    language plpgsql volatile set enable_seqscan = off set jit = off
+as $$
+declare
+    earliest_recent timestamptz;
     newest_to_go timestamptz;
 begin
-    select r.scheduled_for into newest_to_go from fencegate.scheduled_run r
-     where r.fence = prune_runs.fence collate "C" and r.succeeded_at is not null
-     order by r.scheduled_for desc offset 1000 limit 1;
-    if found then
+    select coalesce(min(r.scheduled_for), 'infinity') into earliest_recent from fencegate.scheduled_run r
+     where r.fence = prune_runs.fence collate "C" and r.succeeded_at > now() - interval '720 hours';
+    select max(s.scheduled_for) into newest_to_go
+      from (select r.scheduled_for, row_number() over (order by r.scheduled_for desc) as rank
+              from fencegate.scheduled_run r
+             where r.fence = prune_runs.fence collate "C" and r.succeeded_at is not null) s
+     where s.rank > 100000 or s.rank > 1000 and s.scheduled_for < earliest_recent;
+    if newest_to_go is not null then
         delete from fencegate.scheduled_run r
          where r.fence = prune_runs.fence collate "C" and r.scheduled_for <= newest_to_go
            and r.succeeded_at is not null;
@@ -1254,7 +1550,7 @@ $file$;
 if is_upgrade or to_regclass('fencegate.scheduled_runs') is null then
 -- sql/jobs/scheduled_runs.sql
 execute $file$
--- The scheduled times for which each job is known to have succeeded: at least its newest 1,000.
+-- The scheduled times for which each job is known to have succeeded: see fencegate.prune_runs.
 -- `succeeded_at` is null for the time at which the job's records begin.
 create or replace view fencegate.scheduled_runs as
     select r.fence, r.scheduled_for, r.succeeded_at from fencegate.scheduled_run r
@@ -1384,11 +1680,12 @@ $file$;
 
 -- sql/jobs/store_success.sql
 execute $file$
--- Stores the success of a scheduled run. `run` is the row of its fence.
+-- Stores the success of a scheduled run. `run` is the row of its fence. Returns false if the success is stored
+-- already, after waiting for another transaction that is storing it.
 --
 -- It writes only the time's own row. So a transaction that has called it keeps no renewal waiting, and above
 -- read committed no renewal makes it fail.
-create or replace function fencegate.store_success(run fencegate.current_token) returns void
+create or replace function fencegate.store_success(run fencegate.current_token) returns boolean
     language plpgsql volatile set enable_seqscan = off
 as $$
 begin
@@ -1398,6 +1695,7 @@ begin
     on conflict (fence, scheduled_for) do update
         set succeeded_at = excluded.succeeded_at, holder = excluded.holder
       where r.succeeded_at is null;
+    return found;
 end;
 $$;
 $file$;
@@ -2258,6 +2556,19 @@ end;
 $$;
 $file$;
 
+-- sql/leases/refuse_release.sql
+execute $file$
+-- Raises the error of a release that may not disconnect the open transactions under its token.
+create or replace function fencegate.refuse_release(fence text) returns void
+    language plpgsql volatile
+as $$
+begin
+    raise exception 'fence "%": a transaction that this token guards is still open', fence
+        using errcode = 'object_in_use', hint = 'Commit it or roll it back, then release the fence.';
+end;
+$$;
+$file$;
+
 -- sql/leases/release.sql
 execute $file$
 -- The work of fencegate.release. Where the owner of the schema may not end a session that still writes, it
@@ -2323,6 +2634,9 @@ $$;
 --
 -- `failed`, `exit_code` and `job` are for the view fencegate.history. An exit code implies a job, and one
 -- other than 0 a failure.
+--
+-- A scheduled run ends in fencegate.end_run. If the caller reports a success and the run has failed, the result
+-- is false.
 create or replace function fencegate.release(
     fence text, token text, end_writers boolean default true, unused boolean default false,
     failed boolean default false, exit_code int default null, job boolean default false
@@ -2331,11 +2645,19 @@ create or replace function fencegate.release(
 as $$
 declare
     writers text;
+    run record;
 begin
     if (unused or failed or job) is not true and exit_code is null then
         if fencegate.release_idle(fence, token) then
             return true;
         end if;
+    end if;
+    if unused is not true and fencegate.is_running(fence, token) then
+        if not end_writers and fencegate.left_open(fence, token, waits_for_readers => true) is not null then
+            perform fencegate.refuse_release(fence);
+        end if;
+        run := fencegate.end_run(fence, token, failed, exit_code, end_writers => end_writers);
+        return run.lease = 'released' and (run.verdict = 'succeeded' or run.reason = 'work-failed');
     end if;
     begin
         return fencegate.release_as_owner(fence, token, end_writers, unused, failed, exit_code, job);
@@ -2353,7 +2675,7 @@ $file$;
 -- sql/leases/release_idle.sql
 execute $file$
 -- The fast path of fencegate.release: the token is current in this run of the server, and no transaction writes
--- under it. In all other cases it returns false, and the caller takes the general path.
+-- under it. In all other cases, and for a scheduled run, it returns false, and the caller takes the general path.
 --
 -- The steps are those of fencegate.replace_token. Server run and timeline stay: they matter only while there
 -- is a holder.
@@ -2370,7 +2692,7 @@ declare
 begin
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run()
-       and pg_try_advisory_xact_lock(fencegate.token_lock(hash))
+       and not fencegate.is_scheduled_run(t) and pg_try_advisory_xact_lock(fencegate.token_lock(hash))
     returning t.* into ended;
     if not found then
         return false;
@@ -2779,15 +3101,6 @@ end;
 $$;
 $file$;
 
--- sql/tokens/token_lock.sql
-execute $file$
--- Key of the advisory lock that belongs to one token. Writers share it until their transaction ends; fencegate.end_writers takes it
--- exclusively. It has 64 bits of a hash, so it does not meet an application's own advisory locks.
-create or replace function fencegate.token_lock(holder bytea) returns bigint
-    language sql immutable parallel safe
-    return ('x' || encode(substr(holder, 1, 8), 'hex'))::bit(64)::bigint;
-$file$;
-
 -- sql/leases/takeover_lock.sql
 execute $file$
 -- Key of the advisory lock that a client shares once it has disconnected a writer of this token. A release
@@ -2841,8 +3154,7 @@ as $$
 begin
     perform pg_advisory_xact_lock(fencegate.token_lock(fencegate.token_hash(token)));
 exception when lock_not_available then
-    raise exception 'fence "%": a transaction that this token guards is still open', fence
-        using errcode = 'object_in_use', hint = 'Commit it or roll it back, then release the fence.';
+    perform fencegate.refuse_release(fence);
 end;
 $$;
 $file$;
@@ -2907,20 +3219,6 @@ begin
     end if;
 end;
 $$;
-$file$;
-
--- sql/leases/writers.sql
-execute $file$
--- The sessions whose transactions write under a token, given the key of its advisory lock.
-create or replace function fencegate.writers(key bigint, out pid int, out transaction text) returns setof record
-    language sql stable
-begin atomic
-    select l.pid, l.virtualtransaction from pg_locks l
-     where l.locktype = 'advisory' and l.mode = 'ShareLock' and l.granted and l.objsubid = 1
-       and l.pid is distinct from pg_backend_pid()
-       and (l.classid::bigint << 32 | l.objid::bigint) = key
-       and l.database = (select d.oid from pg_database d where d.datname = current_database());
-end;
 $file$;
 
 -- sql/records/new_version.sql
@@ -5091,13 +5389,14 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.acquire_once_for, fencegate.begin_run, fencegate.complete, fencegate.done_for,
+    fencegate.acquire_once_for, fencegate.begin_run, fencegate.complete, fencegate.done_for, fencegate.end_run,
     fencegate.has_succeeded, fencegate.run_state, fencegate.scheduled_time, fencegate.skip_reason
 to public;
 grant select on fencegate.scheduled_runs to public;
 
 -- These and the views call the following with the program's own rights.
 grant execute on function
+    fencegate.end_run_as_owner, fencegate.is_running, fencegate.left_open,
     fencegate.is_completed, fencegate.is_far_ahead, fencegate.is_scheduled_run, fencegate.require_scheduled_time
 to public;
 $file$;
@@ -5116,7 +5415,7 @@ grant select on fencegate.fences to public;
 grant execute on function
     fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
-    fencegate.release_as_owner, fencegate.end_own_sessions, fencegate.writers,
+    fencegate.release_as_owner, fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers,
     fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters
 to public;
 
@@ -5129,7 +5428,7 @@ begin
         select p.oid from pg_proc p
          where p.pronamespace = 'fencegate'::regnamespace
            and p.proname in ('take_v1', 'acquire_many_v1', 'release_v1', 'acquire_once_for_v1',
-                             'begin_run_v1', 'skip_reason_v1')
+                             'begin_run_v1', 'skip_reason_v1', 'acquire_once_for_v2', 'begin_run_v2')
     loop
         execute format('grant execute on function %s to public', kept);
     end loop;

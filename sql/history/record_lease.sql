@@ -1,6 +1,7 @@
 -- Adds a lease to the history, in the transaction that ends it. `ended` is the fence's row from before. It
 -- does nothing if that has no holder, or if there is no outcome. It also stores the scheduled time of a run
--- that has succeeded. A run that fencegate.complete has stored has succeeded, however its lease ends.
+-- that has succeeded. A run that fencegate.complete has stored has succeeded, however its lease ends. A run
+-- with `exactly_once` succeeds in no other way, not even by a release in a batch.
 --
 -- `successor` is the lock service of the client that has taken the fence over, or '' if it named none.
 create or replace function fencegate.record_lease(
@@ -30,6 +31,9 @@ begin
     end if;
     if fencegate.is_scheduled_run(ended) then
         select s.begun_for into scheduled_for from fencegate.schedule s where s.fence = ended.name;
+        if outcome = 'released' and fencegate.known_failure(ended.name, ended.holder) is not null then
+            outcome := 'failed';
+        end if;
         if outcome = 'released' then
             perform fencegate.store_success(ended);
         elsif fencegate.is_completed(ended) then

@@ -2,13 +2,13 @@
 -- is not free, or if a run for this time or a later one has succeeded: fencegate.skip_reason tells which. With
 -- `backfill`, the success of a later time does not count.
 --
--- fencegate.complete stores the success in the job's own transaction. Otherwise fencegate.release stores it,
--- unless the run has `failed`. So a run that failed or crashed can be repeated.
+-- End the run with fencegate.end_run. With `exactly_once`, it succeeds only if one of its transactions commits
+-- fencegate.complete. A run that failed or crashed can be repeated.
 --
 -- The other arguments are those of fencegate.acquire.
 create or replace function fencegate.acquire_once_for(
     fence text, scheduled_for timestamptz, ttl interval default '30 s', label text default null,
-    nonce uuid default gen_random_uuid(), backfill boolean default false
+    nonce uuid default gen_random_uuid(), backfill boolean default false, exactly_once boolean default false
 ) returns text
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
@@ -21,7 +21,7 @@ begin
         return null;
     end if;
     select a.tokens[1] into token from fencegate.acquire_many(array[fence], ttl, label, nonce, false) a;
-    if token is null or fencegate.begin_run(fence, token, scheduled_for, backfill) then
+    if token is null or fencegate.begin_run(fence, token, scheduled_for, backfill, exactly_once) then
         return token;
     end if;
     perform fencegate.release(fence, token, unused => true);

@@ -2,13 +2,15 @@
 -- if the time is not due (see fencegate.run_state), or if the token is not current.
 --
 -- Such a lease has `once` of zero: it is a job, and reserves nothing. The next acquisition resets that.
--- fencegate.record_lease stores the time when the lease is released without a failure.
 create or replace function fencegate.begin_run(
-    fence text, token text, scheduled_for timestamptz, backfill boolean default false
+    fence text, token text, scheduled_for timestamptz, backfill boolean default false,
+    exactly_once boolean default false
 ) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set enable_seqscan = off
 as $$
+declare
+    runs bigint;
 begin
     perform fencegate.require_token(fence, token), fencegate.require_scheduled_time(scheduled_for);
     perform from fencegate.current_token t
@@ -21,7 +23,16 @@ begin
     update fencegate.current_token t set once = '0' where t.name = fence collate "C";
     insert into fencegate.schedule (fence, begun_for) values (begin_run.fence, scheduled_for)
     on conflict on constraint schedule_pkey do update set begun_for = excluded.begun_for;
-    perform fencegate.prune_runs(fence);
+    insert into fencegate.latest_run as l (fence, holder, exactly_once)
+    values (begin_run.fence, fencegate.token_hash(token), begin_run.exactly_once is true)
+    on conflict on constraint latest_run_pkey do update
+        set holder = excluded.holder, exactly_once = excluded.exactly_once, reason = null,
+            run_count = l.run_count + 1
+      where l.holder <> excluded.holder
+    returning l.run_count into runs;
+    if runs % 1000 = 0 then
+        perform fencegate.prune_runs(fence);
+    end if;
     return true;
 end;
 $$;

@@ -1,4 +1,4 @@
--- The scheduled times for which each job is known to have succeeded: at least its newest 1,000.
+-- The scheduled times for which each job is known to have succeeded: see fencegate.prune_runs.
 -- `succeeded_at` is null for the time at which the job's records begin.
 create or replace view fencegate.scheduled_runs as
     select r.fence, r.scheduled_for, r.succeeded_at from fencegate.scheduled_run r

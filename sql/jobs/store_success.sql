@@ -1,8 +1,9 @@
--- Stores the success of a scheduled run. `run` is the row of its fence.
+-- Stores the success of a scheduled run. `run` is the row of its fence. Returns false if the success is stored
+-- already, after waiting for another transaction that is storing it.
 --
 -- It writes only the time's own row. So a transaction that has called it keeps no renewal waiting, and above
 -- read committed no renewal makes it fail.
-create or replace function fencegate.store_success(run fencegate.current_token) returns void
+create or replace function fencegate.store_success(run fencegate.current_token) returns boolean
     language plpgsql volatile set enable_seqscan = off
 as $$
 begin
@@ -12,5 +13,6 @@ begin
     on conflict (fence, scheduled_for) do update
         set succeeded_at = excluded.succeeded_at, holder = excluded.holder
       where r.succeeded_at is null;
+    return found;
 end;
 $$;

@@ -10,7 +10,7 @@ grant select on fencegate.fences to public;
 grant execute on function
     fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
-    fencegate.release_as_owner, fencegate.end_own_sessions, fencegate.writers,
+    fencegate.release_as_owner, fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers,
     fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters
 to public;
 
@@ -23,7 +23,7 @@ begin
         select p.oid from pg_proc p
          where p.pronamespace = 'fencegate'::regnamespace
            and p.proname in ('take_v1', 'acquire_many_v1', 'release_v1', 'acquire_once_for_v1',
-                             'begin_run_v1', 'skip_reason_v1')
+                             'begin_run_v1', 'skip_reason_v1', 'acquire_once_for_v2', 'begin_run_v2')
     loop
         execute format('grant execute on function %s to public', kept);
     end loop;

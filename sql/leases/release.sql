@@ -61,6 +61,9 @@ $$;
 --
 -- `failed`, `exit_code` and `job` are for the view fencegate.history. An exit code implies a job, and one
 -- other than 0 a failure.
+--
+-- A scheduled run ends in fencegate.end_run. If the caller reports a success and the run has failed, the result
+-- is false.
 create or replace function fencegate.release(
     fence text, token text, end_writers boolean default true, unused boolean default false,
     failed boolean default false, exit_code int default null, job boolean default false
@@ -69,11 +72,19 @@ create or replace function fencegate.release(
 as $$
 declare
     writers text;
+    run record;
 begin
     if (unused or failed or job) is not true and exit_code is null then
         if fencegate.release_idle(fence, token) then
             return true;
         end if;
+    end if;
+    if unused is not true and fencegate.is_running(fence, token) then
+        if not end_writers and fencegate.left_open(fence, token, waits_for_readers => true) is not null then
+            perform fencegate.refuse_release(fence);
+        end if;
+        run := fencegate.end_run(fence, token, failed, exit_code, end_writers => end_writers);
+        return run.lease = 'released' and (run.verdict = 'succeeded' or run.reason = 'work-failed');
     end if;
     begin
         return fencegate.release_as_owner(fence, token, end_writers, unused, failed, exit_code, job);

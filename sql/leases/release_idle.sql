@@ -1,5 +1,5 @@
 -- The fast path of fencegate.release: the token is current in this run of the server, and no transaction writes
--- under it. In all other cases it returns false, and the caller takes the general path.
+-- under it. In all other cases, and for a scheduled run, it returns false, and the caller takes the general path.
 --
 -- The steps are those of fencegate.replace_token. Server run and timeline stay: they matter only while there
 -- is a holder.
@@ -16,7 +16,7 @@ declare
 begin
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run()
-       and pg_try_advisory_xact_lock(fencegate.token_lock(hash))
+       and not fencegate.is_scheduled_run(t) and pg_try_advisory_xact_lock(fencegate.token_lock(hash))
     returning t.* into ended;
     if not found then
         return false;

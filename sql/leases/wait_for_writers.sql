@@ -5,7 +5,6 @@ as $$
 begin
     perform pg_advisory_xact_lock(fencegate.token_lock(fencegate.token_hash(token)));
 exception when lock_not_available then
-    raise exception 'fence "%": a transaction that this token guards is still open', fence
-        using errcode = 'object_in_use', hint = 'Commit it or roll it back, then release the fence.';
+    perform fencegate.refuse_release(fence);
 end;
 $$;

@@ -35,7 +35,7 @@ async fn script_makes_the_same_schema_from_every_release_as_from_nothing() {
         session.must(SCRIPT).await;
         // An upgrade keeps these for calls that are under way, and for the user's views.
         let drop_renamed = "select 'drop function ' || string_agg(oid::regprocedure::text, ', ') from pg_proc
-                             where pronamespace = 'fencegate'::regnamespace and proname like '%\\_v1'";
+                             where pronamespace = 'fencegate'::regnamespace and proname like '%\\_v_'";
         if let Some(drop_renamed) = session.value(drop_renamed).await {
             session.must(&drop_renamed).await;
         }

@@ -90,7 +90,8 @@ async fn time_before_the_newest_thousand_is_not_run_again() {
         let locks = &backend.locks;
         if backend.postgres.is_some() {
             let fill = "insert into fencegate.scheduled_run
-                        select 'nightly', to_timestamp(1e9 + n), now() from generate_series(1, 1005) n";
+                        select 'nightly', to_timestamp(1e9 + n), '2020-01-01' from generate_series(1, 1005) n;
+                        insert into fencegate.latest_run values ('nightly', '', false, null, 999)";
             backend.session().await.must(fill).await;
         } else {
             let fill = "with recursive s (n) as (values (1) union all select n + 1 from s where n < 1005)
