@@ -138,6 +138,10 @@ const commands = {
     return 'held'
   },
 
+  async signal() {
+    return lease.signal.aborted ? 'lost' : 'held'
+  },
+
   async token() {
     return lease.headers['Fencing-Token']
   },

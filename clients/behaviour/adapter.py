@@ -96,6 +96,10 @@ def take(ttl: str, wait: str, name: str, option: str = "") -> str:
     return "held"
 
 
+def signal_() -> str:
+    return "lost" if lease.lost else "held"
+
+
 def token() -> str:
     return lease.headers["Fencing-Token"]
 
@@ -243,7 +247,7 @@ def work() -> str:
 
 
 COMMANDS: list[Callable[..., str]] = [
-    *(lock, nest, why, take, token, adopt),
+    *(lock, nest, why, take, signal_, token, adopt),
     *(write, begin, commit, release, once, once_for, lead, work),
 ]
 
@@ -252,7 +256,7 @@ signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 for line in sys.stdin:
     name, *words = line.split()
     try:
-        answer = next(command for command in COMMANDS if command.__name__ == name)(*words)
+        answer = next(command for command in COMMANDS if command.__name__.rstrip("_") == name)(*words)
     except (fencegate.LeaseLost, fencegate.LockHeld) as error:
         answer, last_error = type(error).__name__, str(error)
     except Interrupted:

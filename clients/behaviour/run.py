@@ -18,7 +18,9 @@ GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
     why                      answers with the message of the last error, or with the reason of the last skip:
                              `done`, `superseded`, `running` or `failed`
     take TTL WAIT FENCE      acquires a lock in Redis, then takes the fence with it: `held`. With the option
-                             renew=hangs, the function that renews the lock in Redis never gets a response
+                             renew=hangs, the function that renews the lock in Redis never gets a response.
+                             With renew=succeeds, the adapter may do without Redis
+    signal                   tells what the lease signals to the work, without a request: `held` or `lost`
     token                    answers with the value of the header Fencing-Token
     adopt FENCE TOKEN...     writes under that value from now on: `adopted`
     write VALUE              in a transaction that is guarded by all held locks: `written` or `LeaseLost`

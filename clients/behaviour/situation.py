@@ -110,8 +110,8 @@ class Situation:
                 ports, port = self.process(who).network.connections, urlsplit(self.database).port
                 before = [connection for connection in list(ports) if ports.get(connection) == port]
                 eventually(lambda: f"{sum(connection in ports for connection in before)} open", "0 open")
-            case [who, "work"]:
-                eventually(lambda: self.process(who).ask("work"), expected)
+            case [who, "work" | "signal" as question]:
+                eventually(lambda: self.process(who).ask(question), expected)
             case _:
                 return False
         return True
@@ -160,6 +160,8 @@ class Situation:
             case ["operator", "steals", fence]:
                 self.sql(f"select fencegate.force_release({self.name(fence)})")
                 self.sql(f"select fencegate.acquire({self.name(fence)})")
+            case ["operator", "takes", fence]:
+                self.sql(f"select fencegate.take({self.name(fence)})")
             case [fence, "was", "granted", "before", "a", "failover"]:
                 # What a promoted standby sees. The Rust tests promote a real one.
                 earlier = "server_run = 'earlier', timeline = '0'"

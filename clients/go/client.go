@@ -76,7 +76,8 @@ func (c *Client) DoAll(ctx context.Context, names []string, work Work, options .
 // the earlier holders of that lock. Take has to return before the caller unlocks.
 //
 // The lease has no expiry, and keeping the other lock alive is up to the caller. Take calls confirm again
-// only after a restart of Postgres.
+// only after a restart of Postgres. About a second after another client has taken the fence, the work's
+// context is cancelled.
 func (c *Client) Take(ctx context.Context, name string, confirm Confirm, work Work) error {
 	if err := lease.CheckName(name); err != nil {
 		return err

@@ -92,6 +92,31 @@ def test_take_async(url, fence):
     asyncio.run(main())
 
 
+def test_check_of_a_taken_lease_fails_right_after_a_takeover(url, fence, sql):
+    with pytest.raises(LeaseLost), Client(url).take(fence, number=1) as lease:
+        lease.check()
+        sql("select fencegate.take(%s)", fence)
+        with pytest.raises(LeaseLost):
+            lease.check()
+
+
+def test_takeover_cancels_only_the_async_block_of_its_fence(url, fence, sql):
+    async def main():
+        locks = Client(url)
+        async with locks.take(fence + "-kept", number=1) as kept:
+            # As after a restart of Postgres. The poll may neither renew this token nor give it up.
+            sql("update fencegate.current_token set server_run = 'earlier' where name = %s returning 1", kept.name)
+            with pytest.raises(LeaseLost):
+                async with locks.take(fence, number=1):
+                    sql("select fencegate.take(%s)", fence)
+                    await asyncio.sleep(60)
+                    pytest.fail("the block was not cancelled")
+            assert not kept.lost
+            assert sql("select server_run from fencegate.current_token where name = %s", kept.name) == "earlier"
+
+    asyncio.run(main())
+
+
 def test_celery(url, fence, steal, sql):
     "a task that loses its lock runs again"
     app, locks, runs = celery.Celery(broker="memory://", backend="cache+memory://"), Client(url), []

@@ -47,6 +47,7 @@ func (g externalGrant) take(ctx context.Context, name string) (*lease.Lease, err
 		} else if row[0] != "" {
 			granted := lease.New(lease.Tokens{{Fence: name, Text: row[0]}}, g.service, g)
 			g.add(granted)
+			g.service.takeovers.watch(granted)
 			return granted, nil
 		}
 	}

@@ -2,7 +2,7 @@
 //
 //	postgres.go       a lease that Postgres grants: acquisition.go waits for it, renewer.go keeps it
 //	job.go            the same for a job, which has no place in the queue
-//	external.go       a lease for a lock that the caller holds in another service
+//	external.go       a lease for a lock that the caller holds in another service: takeovers.go polls it
 //	outer.go          the lease of another process: of `fencegate run`, or an adopted one
 //	releaser.go       the end of all leases but those of another process
 package service
@@ -33,6 +33,7 @@ type Service struct {
 	pool      *connection.Pool
 	renewer   *renewer
 	releaser  *releaser
+	takeovers *takeovers
 	wakeups   *wakeups
 	refusals  *refusals
 	queues    localQueues
@@ -52,6 +53,7 @@ func New(connector driver.Connector, logger func() *slog.Logger) *Service {
 	s.open, s.markClosed = context.WithCancel(context.Background())
 	s.renewer, s.releaser = newRenewer(s), newReleaser(s)
 	s.wakeups, s.refusals = newWakeups(s), newRefusals(s)
+	s.takeovers = &takeovers{service: s}
 	return s
 }
 

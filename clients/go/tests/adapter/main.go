@@ -110,6 +110,11 @@ func (a *adapter) run(command string, args []string) (string, error) {
 		return "adopted", a.hold(func(ctx context.Context, work fencegate.Work) error {
 			return a.locks.Adopt(ctx, args[0], strings.Join(args[1:], " "), work)
 		})
+	case "signal":
+		if (*a.held.Load()).Err() != nil {
+			return "lost", nil
+		}
+		return "held", nil
 	case "token":
 		return fencegate.FromContext(*a.held.Load()).Token(), nil
 	case "write":

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
+import math
 import re
 import string
 from collections.abc import Callable, Mapping, Sequence
@@ -42,6 +43,7 @@ class Block:
         self._names = tuple(dict.fromkeys(names))
         self._service = service
         self._lease: Lease | None = None
+        self._watch: Watch | None = None
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"
@@ -75,6 +77,10 @@ class Block:
 
     async def __aexit__(self, kind: Kind, error: Raised, trace: Trace) -> None:
         lease = self._end()
+        if self._watch and self._watch.end():
+            # The task was cancelled because the lock was lost.
+            await wait_in_thread(lambda: self._finish(lease, lease._loss()))
+            raise lease._loss() from None
         await wait_in_thread(lambda: self._finish(lease, error))
 
     def _finish(self, lease: Lease, error: Raised) -> None:
@@ -144,14 +150,6 @@ class Lock(Block):
             raise
         self._watch = Watch(lease, self._options.ttl)
         return self._begin(lease)
-
-    async def __aexit__(self, kind: Kind, error: Raised, trace: Trace) -> None:
-        if self._watch.end():
-            # The task was cancelled because the lock was lost.
-            lease = self._end()
-            await wait_in_thread(lambda: self._finish(lease, lease._loss()))
-            raise lease._loss() from None
-        await super().__aexit__(kind, error, trace)
 
     def __call__(self, function: Function) -> Function:
         """Decorates a function, async or not. The name may have its arguments: "billing:{customer}"."""
@@ -270,6 +268,7 @@ class Taken(Block):
             )
             await self._renew_async()
             lease = await wait_in_thread(functools.partial(self._take, prepared, caller))
+        self._watch = Watch(lease, math.inf)
         return self._begin(lease)
 
     async def _renew_async(self) -> None:

@@ -63,6 +63,9 @@ class Grant(ABC):
         """Returns whether a refused token may be admitted now."""
         return False
 
+    def refresh(self) -> None:
+        """Queries whether the lease is lost, if it has no deadline until which it is sure to last."""
+
     def may_be_lost(self) -> bool:
         return self.state is not State.HELD or clock() >= self.limit
 

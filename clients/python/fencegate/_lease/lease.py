@@ -62,6 +62,7 @@ class Lease:
 
     def check(self) -> None:
         """Raises LeaseLost if another client may have the lock. Call it before effects such as an email."""
+        self._grant.refresh()
         if self.lost:
             raise self._loss()
         self._verify_shared_fences()

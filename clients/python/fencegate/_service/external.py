@@ -6,10 +6,11 @@ import math
 import uuid
 from collections.abc import Callable
 
-from .._connection.connection import Parameters
+from .._connection.connection import REQUEST_TIMEOUT, Parameters
 from .._drivers import Secret
 from .._lease.errors import LeaseLost
 from .._lease.token import Token
+from . import takeovers
 from .postgres import Postgres
 from .refusals import default_label
 from .service import OwnGrant
@@ -23,9 +24,15 @@ _TAKE = """
 class ExternalGrant(OwnGrant):
     """It has no ttl: the application renews the external lock."""
 
+    service: Postgres
+
     def __init__(self, service: Postgres, fence: str, token: str, renew: Callable[[], object] | None) -> None:
         super().__init__(service, [fence], [Token(token)], math.inf, math.inf)
         self._renew = renew
+
+    def refresh(self) -> None:
+        if not self.may_be_lost():
+            takeovers.poll(self.service.database, [self], REQUEST_TIMEOUT, in_background=False)
 
     def renew_after_restart(self) -> bool:
         """Without `renew`, the client cannot tell whether the application still has the external lock."""

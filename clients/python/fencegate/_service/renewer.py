@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import math
 import weakref
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from .._connection.connection import keep_watchdog
 from .._lease.errors import logger, message
 from .._lease.grant import State
 from .._threads import Worker, clock
+from . import takeovers
 
 if TYPE_CHECKING:
     from .service import LockService, OwnGrant
@@ -28,12 +31,13 @@ class Renewer:
         self._worker = Worker(self._step, lambda: self._due)
         # Those whose deadline has passed without a renewal. The log says so once.
         self._overdue: weakref.WeakSet[OwnGrant] = weakref.WeakSet()
+        self._next_poll = clock() + takeovers.POLL_INTERVAL
 
     def grants(self) -> list[OwnGrant]:
         return list(self._due)
 
     def add(self, grant: OwnGrant) -> None:
-        # The lease of another lock service has no ttl, and is here only to be released at the exit.
+        # The lease of an external lock has no ttl. It is only polled, and released at the exit.
         self._due[grant] = due = grant.deadline - grant.ttl * 2 / 3 if grant.ttl < float("inf") else grant.ttl
         self._worker.start()
         if due < clock() + MAX_PAUSE:
@@ -72,12 +76,13 @@ class Renewer:
             return None
         keep_watchdog()
         if (first := min(schedule.values())) > now:
-            return min(first - now, MAX_PAUSE)
+            if now >= self._next_poll:
+                self._poll_for_takeovers(schedule)
+            return min(first - clock(), MAX_PAUSE)
         # Those that are due soon join the batch.
         soon = [grant for grant, due in schedule.items() if due <= now + min(grant.ttl / 25, 1)]
         grants = sorted(filter(self._is_wanted, soon), key=schedule.__getitem__)
-        # A request that hangs has to leave time for another one, for the shortest lease, too.
-        timeout = min(max(min(grant.ttl for grant in schedule) / 4, 1), 10)
+        timeout = _request_timeout(schedule)
         rest = []
         for start in range(0, len(grants), MAX_BATCH):
             rest += self._renew_batch(grants[start : start + MAX_BATCH], timeout)
@@ -88,6 +93,13 @@ class Renewer:
             if clock() > end:  # A fence whose row is locked may not hold up the next batch.
                 break
         return 0
+
+    def _poll_for_takeovers(self, grants: Collection[OwnGrant]) -> None:
+        external = [grant for grant in grants if grant.ttl == math.inf and grant.state is State.HELD]
+        if external and self._service.database:
+            with suppress(Exception):  # An outage is no loss: the token has no expiry.
+                takeovers.poll(self._service.database, external, _request_timeout(grants), in_background=True)
+        self._next_poll = clock() + takeovers.POLL_INTERVAL
 
     def _is_wanted(self, grant: OwnGrant) -> bool:
         if grant.state is State.HELD:
@@ -140,3 +152,8 @@ class Renewer:
     def _schedule(self, grant: OwnGrant, due: float) -> None:
         if grant in self._due:  # A forked process does not renew the leases of its parent.
             self._due[grant] = due
+
+
+def _request_timeout(grants: Collection[OwnGrant]) -> float:
+    """A request that hangs has to leave time for another one, for the shortest lease, too."""
+    return min(max(min(grant.ttl for grant in grants) / 4, 1), 10)

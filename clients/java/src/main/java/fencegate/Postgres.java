@@ -35,6 +35,7 @@ final class Postgres implements LeaseService {
   final Listener listener;
   final Outer outer;
   private final Renewer renewer;
+  private final Takeovers takeovers;
   private final Releaser releaser = new Releaser();
   private final Refusals refusals;
 
@@ -49,6 +50,7 @@ final class Postgres implements LeaseService {
     listener = new Listener(pool);
     outer = new Outer(this, outerLeases);
     renewer = new Renewer(connector);
+    takeovers = new Takeovers(pool);
     refusals = new Refusals(pool);
   }
 
@@ -118,12 +120,15 @@ final class Postgres implements LeaseService {
   public void startRenewing(Grant grant) {
     if (grant.kind == Grant.Kind.ACQUIRED) {
       renewer.add(grant);
+    } else if (grant.kind == Grant.Kind.TAKEN) {
+      takeovers.add(grant);
     }
   }
 
   @Override
   public void stopRenewing(Grant grant) {
     renewer.remove(grant);
+    takeovers.remove(grant);
   }
 
   @Override
@@ -246,6 +251,7 @@ final class Postgres implements LeaseService {
   /** Releases all grants, and closes the connections. */
   void close() {
     isClosed = true;
+    takeovers.close();
     releaser.close();
     try {
       held.values().forEach(Grant::revoke);

@@ -87,6 +87,7 @@ public final class Main {
       case "begin" -> begin(words);
       case "commit" -> commit();
       case "take" -> take(words.get(3), words.get(1), words.contains("renew=hangs"));
+      case "signal" -> lease.isLost() ? "lost" : "held";
       case "token" -> lease.headers().get("Fencing-Token");
       case "adopt" -> {
         lease = locks.adopt(words.get(1), String.join(" ", words.subList(2, words.size())));
