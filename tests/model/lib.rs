@@ -2,7 +2,8 @@
 //!
 //! Read `database.rs` first: the rule for writes, and how a token is replaced. `steps.rs` has the steps of clients
 //! and all failures, `properties.rs` the promises, `configurations.rs` the cases that are explored. `defects.rs`
-//! leaves out one part of the protocol at a time, and finds the promise that breaks.
+//! leaves out one part of the protocol at a time, and finds the promise that breaks. `runs/` is a second model,
+//! of scheduled runs, which takes those promises for granted.
 //!
 //! The model is smaller than the protocol where that hides nothing:
 //!
@@ -21,5 +22,6 @@ mod linearizability;
 mod model;
 mod properties;
 mod reduction;
+mod runs;
 mod state;
 mod steps;
