@@ -100,18 +100,30 @@ pub(crate) async fn retry_until<E: fmt::Display, F: Future<Output = Result<(), E
     expiry: Moment,
     release: impl Fn() -> F,
 ) {
-    for pause in pauses(FIRST_PAUSE, LONGEST_PAUSE) {
+    if let Err(error) = retry(fence, expiry, release).await {
+        tracing::warn!(%fence, error, "lock not released: it stayed until it expired");
+    }
+}
+
+/// Retries `release` until it succeeds. After `give_up`, it returns the message of the last error.
+pub(crate) async fn retry<T, E: fmt::Display, F: Future<Output = Result<T, E>>>(
+    fence: &FenceName,
+    give_up: Moment,
+    release: impl Fn() -> F,
+) -> Result<T, String> {
+    let mut pauses = pauses(FIRST_PAUSE, LONGEST_PAUSE);
+    loop {
         let error = match tokio::time::timeout(ATTEMPT_TIMEOUT, release()).await {
-            Ok(Ok(())) => return,
+            Ok(Ok(response)) => return Ok(response),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs()),
         };
-        if expiry.has_passed() {
-            tracing::warn!(%fence, error, "lock not released: it stayed until it expired");
-            return;
+        if give_up.has_passed() {
+            return Err(error);
         }
         tracing::debug!(%fence, error, "release failed, retrying");
-        tokio::time::sleep(pause.min(expiry.remaining())).await;
+        let pause = pauses.next().unwrap_or(LONGEST_PAUSE);
+        tokio::time::sleep(pause.min(give_up.remaining())).await;
     }
 }
 

@@ -38,13 +38,32 @@ pub enum Error {
     /// The lease is over: it expired, was released, or another client holds the fence.
     #[error("the lease is over: acquire the fence again, which gives a new token")]
     LeaseLost,
-    /// A job called [`Lease::complete`](crate::Lease::complete), and the database does not have that commit.
-    /// The run has failed, and its time is still due.
+    /// A job is declared exactly once, or has called [`Lease::complete`](crate::Lease::complete), and the
+    /// database does not have that commit. The run has failed, and its time is still due.
     #[error(
-        "job \"{0}\" called complete, but that transaction did not commit, or a failover has lost it: commit it \
-         before the work returns, and run the job again"
+        "job \"{0}\" has failed: it never reached complete, or it called complete, but that transaction did not \
+         commit, or a failover has lost it. Commit complete before the job ends, and run the job again"
     )]
     NotCompleted(FenceName),
+    /// An earlier transaction of this run has committed [`Lease::complete`](crate::Lease::complete). The run has
+    /// succeeded, and this transaction cannot commit.
+    #[error(
+        "job \"{0}\" is done already: an earlier transaction of this run has completed it, so do not retry"
+    )]
+    AlreadyCompleted(FenceName),
+    /// A job left a transaction open. The run has failed, and its time is still due.
+    #[error("job \"{0}\" has failed, because it left a transaction open: commit before the job ends")]
+    TransactionLeftOpen(FenceName),
+    /// The work of a job has ended, and the database could not be asked whether the run has succeeded.
+    #[error(
+        "the outcome of job \"{fence}\" is unknown: {cause}. Run it again, which is skipped if its time is done"
+    )]
+    VerdictUnknown {
+        /// The job's fence.
+        fence: FenceName,
+        /// Why the last request failed.
+        cause: String,
+    },
     /// The token may not write. Nothing was changed.
     #[error(transparent)]
     Refused(Box<Refusal>),

@@ -19,6 +19,9 @@ use crate::{
 /// The header with which the response to a release says whether the job has succeeded.
 pub(crate) const RUN_SUCCEEDED: &str = "run-succeeded";
 
+/// The header with the reason for that verdict.
+pub(crate) const RUN_REASON: &str = "run-reason";
+
 /// A lease, as its holder sees it.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = Lease))]

@@ -261,17 +261,30 @@ impl Adapter {
             let (db, fences) = (lease.guard(&database), vec![fence.to_owned()]);
             update(&db, fences.clone(), &format!("-{value}")).await?;
             if ending.starts_with("complete") {
-                let mut transaction = db.begin().await?;
-                update(&mut *transaction, fences.clone(), value).await?;
-                lease.complete(&mut transaction).await?;
+                let transaction = complete(lease, &db, value).await?;
                 match ending {
-                    "complete-rollback" => transaction.rollback().await?,
+                    "complete-rollback" | "complete-again" => transaction.rollback().await?,
                     "complete-forget" => return Ok(transaction.rollback().await?),
                     _ => transaction.commit().await?,
                 }
             }
             match ending.strip_prefix("complete-").unwrap_or(ending) {
                 "complete" => Ok(()),
+                "again" => Ok(complete(lease, &db, value).await?.commit().await?),
+                second @ ("twice" | "retry") => match complete(lease, &db, &format!("-{value}")).await {
+                    Err(_) if second == "retry" => Ok(()),
+                    transaction => Ok(transaction?.commit().await?),
+                },
+                "hold" => {
+                    if ending == "hold" {
+                        update(&db, fences, value).await?;
+                    }
+                    println!("written");
+                    while !std::fs::exists(env::var("GO_FILE")?)? {
+                        tokio::time::sleep(Duration::from_millis(20)).await;
+                    }
+                    Ok(())
+                }
                 "swallow" => {
                     while update(&db, fences.clone(), &format!("-{value}")).await.is_ok() {
                         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -291,6 +304,12 @@ impl Adapter {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     Ok(())
                 }
+                "read" => {
+                    update(&db, fences, value).await?;
+                    let read = sqlx::query("select count(*) from behaviour");
+                    read.execute(&mut **left_open.insert(db.begin().await?)).await?;
+                    Ok(())
+                }
                 "forget" => update(&mut **left_open.insert(db.begin().await?), fences, value).await,
                 _ => Err("failed".into()),
             }
@@ -298,6 +317,7 @@ impl Adapter {
         let options = RunOptions::new()
             .ttl(milliseconds(ttl)?)
             .wait(milliseconds(given.get("wait").unwrap_or(&"0"))?)
+            .exactly_once(given.get("exactly_once") == Some(&"true"))
             .backfill(given.get("backfill") == Some(&"true"));
         let Run::Skipped(skip) = locks.once_for_with(fence, time, options, work).await? else {
             return Ok("ran".into());
@@ -337,6 +357,14 @@ async fn adopt(database: &PgPool, fence: &str, token: &str) -> Result<GuardedPoo
         .into_parts();
     let token = CallerToken::from_request_parts(&mut request, &()).await;
     Ok(token.map_err(|_| "no token")?.guard(database, fence).await?)
+}
+
+/// Returns an open transaction that has written the value, and has completed the run.
+async fn complete(lease: &Lease, db: &GuardedPool, value: &str) -> Result<GuardedTransaction, Failure> {
+    let mut transaction = db.begin().await?;
+    update(&mut *transaction, vec![lease.fence().to_string()], value).await?;
+    lease.complete(&mut transaction).await?;
+    Ok(transaction)
 }
 
 async fn update(db: impl PgExecutor<'_>, fences: Vec<String>, value: &str) -> Result<(), Failure> {

@@ -20,7 +20,7 @@ spec:
               command: [/bin/sh, -c]
               # With --wait, a new pod outlasts the lease of one that was killed, and then repeats its run.
               args:
-                - exec fencegate run nightly-billing --once-for "$$(date -u -I)" --wait 1h --max-hold 50m -- /opt/billing/bill.sh
+                - exec fencegate run nightly-billing --once-for "$$(date -u -I)" --exactly-once --wait 1h --max-hold 50m -- /opt/billing/bill.sh
               env:
                 - name: DATABASE_URL
                   valueFrom:

@@ -58,6 +58,12 @@ pub enum ClientError {
     /// The lease is over, so nothing was sent.
     #[error("the lease is over: acquire the fence again, which gives a new token")]
     LeaseLost,
+    /// A scheduled run has not committed `complete`, or has left a transaction open. Its time is still due.
+    #[error("{0}")]
+    RunFailed(String),
+    /// The gateway could not be asked whether a scheduled run has succeeded.
+    #[error("{0}")]
+    VerdictUnknown(String),
     /// The answer cannot be understood. A write may have happened or not.
     #[error("the answer does not come from a fencegate gateway: {0}")]
     Unexpected(String),
@@ -97,6 +103,11 @@ impl ClientError {
         self.is_problem("lock-held")
     }
 
+    /// Returns whether a transaction was rolled back because an earlier one had completed its run.
+    pub fn is_already_completed(&self) -> bool {
+        self.is_problem("already-completed")
+    }
+
     /// Says why a request with `once` or `once_for` was refused.
     pub fn skip(&self) -> Option<Skip> {
         let problem = self.problem()?;
@@ -110,7 +121,10 @@ impl ClientError {
     /// Returns whether a write may have happened or not. Read the record, or repeat the write if it had an
     /// idempotency key.
     pub fn is_outcome_unknown(&self) -> bool {
-        matches!(self, Self::NoAnswer { .. } | Self::Unexpected(_)) || self.is_problem("outcome-unknown")
+        matches!(
+            self,
+            Self::NoAnswer { .. } | Self::Unexpected(_) | Self::VerdictUnknown(_)
+        ) || self.is_problem("outcome-unknown")
     }
 
     /// Returns whether nothing was changed and the same call may succeed later.

@@ -13,8 +13,8 @@ use crate::{
     background_release,
     clock::Moment,
     error::{Error, RefusalReason},
-    fence::{Outcome, RunRequest, ScheduledTime, ScheduledTimeError},
-    http_api::{LeaseResponse, RUN_SUCCEEDED},
+    fence::{Outcome, ScheduledTime, ScheduledTimeError, Verdict},
+    http_api::{LeaseResponse, RUN_REASON, RUN_SUCCEEDED},
     lease::{
         AcquireOptions, Lease, LeaseGrant, LeaseKind, LeaseProvider, RunOptions, Skip, UNLIMITED_WAIT,
         context,
@@ -109,7 +109,7 @@ impl Client {
         Box::pin(self.acquire_once_for_with(fence, time, options.into())).await
     }
 
-    /// Like [`Client::acquire_once_for`], with the option [`RunOptions::backfill`].
+    /// Like [`Client::acquire_once_for`], with all [`RunOptions`].
     ///
     /// # Errors
     /// As [`Client::acquire`].
@@ -125,9 +125,8 @@ impl Client {
         let time = time
             .try_into()
             .map_err(|error| ClientError::Request(error.into().to_string()))?;
-        let RunOptions { lease, backfill } = options;
-        let kind = LeaseKind::OnceFor(RunRequest { time, backfill });
-        match self.start_lease(fence, lease, kind).await {
+        let kind = LeaseKind::OnceFor(options.request(time));
+        match self.start_lease(fence, options.lease, kind).await {
             Ok(lease) => {
                 lease.mark_as_scheduled_run();
                 Ok(Ok(lease))
@@ -293,7 +292,10 @@ impl Client {
             LeaseKind::Once(once) => body["once"] = json!(milliseconds(once)),
             LeaseKind::OnceFor(run) => {
                 body["once_for"] = json!(run.time.to_string());
-                // An older gateway refuses the field.
+                // An older gateway refuses these fields.
+                if run.exactly_once {
+                    body["exactly_once"] = json!(true);
+                }
                 if run.backfill {
                     body["backfill"] = json!(true);
                 }
@@ -302,7 +304,7 @@ impl Client {
         }
         let request = self
             .request(Method::POST, &path::lease(fence))
-            // Without it, the gateway sends only the skip reasons of release 0.1.3.
+            // Without it, a gateway of 0.1.4 reports a superseded time as done.
             .header(USER_AGENT, concat!("fencegate/", env!("CARGO_PKG_VERSION")))
             .json(&body)
             .timeout(wait + REQUEST_TIMEOUT);
@@ -378,13 +380,13 @@ impl Client {
         self.finish_run(fence, token, outcome).await.map(drop)
     }
 
-    /// Returns whether the job has succeeded, as far as the gateway tells.
+    /// Returns the verdict on the job, as far as the gateway tells.
     async fn finish_run(
         &self,
         fence: &FenceName,
         token: &Token,
         outcome: Outcome,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<Verdict, ClientError> {
         let query = match outcome {
             Outcome::Succeeded => "?exit_code=0".into(),
             Outcome::Failed { exit_code: None } => "?failed=true".into(),
@@ -397,8 +399,11 @@ impl Client {
             Err(error) if error.is_problem("query-malformed") => self.send_release(fence, token, "").await?,
             answer => answer?,
         };
-        let has_succeeded = answer.headers.get(RUN_SUCCEEDED);
-        Ok(has_succeeded.map_or(outcome == Outcome::Succeeded, |value| value == "true"))
+        let header = |name: &str| answer.headers.get(name).and_then(|value| value.to_str().ok());
+        let has_succeeded =
+            header(RUN_SUCCEEDED).map_or(outcome == Outcome::Succeeded, |value| value == "true");
+        let verdict = header(RUN_REASON).and_then(Verdict::from_reason);
+        Ok(verdict.unwrap_or(Verdict::without_reason(has_succeeded, outcome)))
     }
 
     async fn send_release(
@@ -562,8 +567,16 @@ impl LeaseProvider for Client {
         fence: &FenceName,
         token: &Token,
         outcome: Outcome,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<Verdict, ClientError> {
         self.finish_run(fence, token, outcome).await
+    }
+
+    fn run_error(error: Error) -> ClientError {
+        match error {
+            Error::LeaseLost => ClientError::LeaseLost,
+            Error::VerdictUnknown { .. } => ClientError::VerdictUnknown(error.to_string()),
+            _ => ClientError::RunFailed(error.to_string()),
+        }
     }
 
     fn is_lost(error: &ClientError) -> bool {

@@ -57,6 +57,7 @@ const CREATE_HISTORY: &str = "
 ///
 /// `scheduled_run` has a record for each time that is done or was reopened. Whether times before a record with
 /// `is_first` have succeeded is not known. `history_time` has the scheduled times of entries in `history`.
+/// `success_time` says when each success was stored, in milliseconds. `latest_run` is as in Postgres.
 const CREATE_SCHEDULE: &str = "
     create table if not exists schedule (
         fence text primary key, number integer not null, begun_for integer not null, done_for integer
@@ -64,6 +65,17 @@ const CREATE_SCHEDULE: &str = "
     create table if not exists scheduled_run (
         fence text not null, scheduled_for integer not null, is_done integer not null,
         is_first integer not null, holder blob, primary key (fence, scheduled_for)
+    ) strict, without rowid;
+    create index if not exists scheduled_run_holder on scheduled_run (holder);
+    create index if not exists scheduled_run_first on scheduled_run (fence, scheduled_for) where is_first;
+    create table if not exists success_time (
+        fence text not null, scheduled_for integer not null, stored_at integer not null,
+        primary key (fence, scheduled_for),
+        foreign key (fence, scheduled_for) references scheduled_run on delete cascade
+    ) strict, without rowid;
+    create table if not exists latest_run (
+        fence text primary key, holder blob not null, exactly_once integer not null, reason text,
+        run_count integer not null default 1
     ) strict, without rowid;
     create table if not exists history_time (
         id integer primary key references history on delete cascade, scheduled_for integer not null
@@ -87,6 +99,10 @@ pub struct SqliteTransaction {
     changes: Arc<Changes>,
     /// The number of changes before this transaction, if it has changed a token.
     earlier_changes: Option<i32>,
+    /// The hashes of the tokens whose scheduled runs this transaction has completed.
+    pub(crate) completed_runs: Vec<[u8; 32]>,
+    /// Why this transaction must not commit. Unlike Postgres, SQLite would commit after an error.
+    pub(crate) abort_cause: Option<String>,
 }
 
 /// The migrations of fencegate's tables, in order.
@@ -226,6 +242,8 @@ impl SqliteFile {
             _writer: writer,
             changes: self.changes.clone(),
             earlier_changes: None,
+            completed_runs: Vec::new(),
+            abort_cause: None,
         })
     }
 }
@@ -251,6 +269,9 @@ impl SqliteTransaction {
     /// # Errors
     /// As SQLite fails. Everything is then rolled back.
     pub async fn commit(self) -> Result<(), DatabaseError> {
+        if let Some(cause) = self.abort_cause {
+            return Err(DatabaseError::Refused(cause));
+        }
         let committed = self.transaction.commit().await.map_err(|error| match error {
             // SQLite has rolled back.
             sqlx::Error::Database(_) => error.into(),

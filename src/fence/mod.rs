@@ -29,7 +29,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 
 pub use history::{Ending, Holding, Outcome, TroubledFence};
-pub use run::{JobTransaction, RunRequest, RunState};
+pub use run::{JobTransaction, RunEnd, RunRequest, RunState, Verdict};
 pub use scheduled_time::{ScheduledTime, ScheduledTimeError};
 pub use transaction::{Database, FencedTransaction, Isolation};
 
@@ -290,8 +290,9 @@ pub trait Fences: FenceAdmin {
     /// `false` if that time is not due, or if the token is not current.
     async fn begin_run(&self, fence: &FenceName, token: &Token, run: RunRequest) -> Result<bool, Error>;
 
-    /// Returns whether the success of the scheduled run under this token is stored.
-    async fn has_succeeded(&self, fence: &FenceName, token: &Token) -> Result<bool, Error>;
+    /// Releases the lease of a job, and returns its verdict. For a scheduled run, a repeated call returns the
+    /// same verdict.
+    async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error>;
 
     /// Checks whether a token may write now. The answer is already old when it arrives.
     ///

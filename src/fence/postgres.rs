@@ -20,8 +20,8 @@ use tokio::sync::OnceCell;
 pub use self::transaction::enter;
 use super::{
     AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, Holding, Outcome,
-    ProtectedTable, Refusal, RefusalReason, Release, RunRequest, RunState, ScheduledTime, TakeCondition,
-    TakeRequest, TroubledFence,
+    ProtectedTable, Refusal, RefusalReason, Release, RunEnd, RunRequest, RunState, ScheduledTime,
+    TakeCondition, TakeRequest, TroubledFence,
     group_commit::{Replacement, TokenBatches},
     notifications::Notifications,
     rejections::{Rejection, StoredRejection},
@@ -353,8 +353,8 @@ impl Fences for PostgresFences {
         schedule::begin_run(&self.pool, fence, token, run).await
     }
 
-    async fn has_succeeded(&self, fence: &FenceName, token: &Token) -> Result<bool, Error> {
-        schedule::has_succeeded(&self.pool, fence, token).await
+    async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {
+        schedule::end_run(self, fence, token, outcome).await
     }
 
     async fn check(&self, fence: &FenceName, token: &TokenDigest) -> Result<(), Error> {

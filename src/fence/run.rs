@@ -1,6 +1,6 @@
-//! The runs of a scheduled job: which time is due, and how a run stores its success.
+//! The runs of a scheduled job: which time is due, how a run stores its success, and its verdict.
 
-use super::ScheduledTime;
+use super::{Outcome, ScheduledTime};
 use crate::{database::DatabaseError, error::Error, name::FenceName, token::Token};
 
 /// Asks for the run of a job for one scheduled time.
@@ -10,6 +10,8 @@ pub struct RunRequest {
     pub time: ScheduledTime,
     /// Whether the run also begins if a later time has succeeded.
     pub backfill: bool,
+    /// Whether only a committed `complete` is a success.
+    pub exactly_once: bool,
 }
 
 impl From<ScheduledTime> for RunRequest {
@@ -17,6 +19,7 @@ impl From<ScheduledTime> for RunRequest {
         Self {
             time,
             backfill: false,
+            exactly_once: false,
         }
     }
 }
@@ -44,6 +47,87 @@ impl RunState {
             _ => Err(DatabaseError::Corrupt(format!("the state {name} of a run"))),
         }
     }
+}
+
+/// The database's verdict on a run, named by its reason: see `sql/jobs/end_run.sql`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// A success: a transaction of the run has committed `complete`.
+    Completed,
+    /// A success: the work has returned normally, under an unbroken lease.
+    Returned,
+    /// The holder has reported a failure.
+    WorkFailed,
+    /// The lease was taken over, released by force, or broken by a failover.
+    LeaseLost,
+    /// The run needed a committed `complete`, and has none.
+    NotCompleted,
+    /// A transaction that had written was still open.
+    OpenTransaction,
+}
+
+impl Verdict {
+    /// Returns whether the run's scheduled time is done.
+    pub fn has_succeeded(self) -> bool {
+        matches!(self, Self::Completed | Self::Returned)
+    }
+
+    /// Turns the verdict on work that has returned normally into its caller's result.
+    ///
+    /// # Errors
+    /// Unless the run has succeeded.
+    pub fn require_success(self, fence: &FenceName) -> Result<(), Error> {
+        match self {
+            Self::Completed | Self::Returned => Ok(()),
+            Self::NotCompleted => Err(Error::NotCompleted(fence.clone())),
+            Self::OpenTransaction => Err(Error::TransactionLeftOpen(fence.clone())),
+            // Such work is reported as failed only if its lease had ended before.
+            Self::LeaseLost | Self::WorkFailed => Err(Error::LeaseLost),
+        }
+    }
+
+    /// Returns the reason as SQL and HTTP spell it.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Completed => "completed",
+            Self::Returned => "returned",
+            Self::WorkFailed => "work-failed",
+            Self::LeaseLost => "lease-lost",
+            Self::NotCompleted => "not-completed",
+            Self::OpenTransaction => "open-transaction",
+        }
+    }
+
+    pub(crate) fn from_reason(reason: &str) -> Option<Self> {
+        let all = [
+            Self::Completed,
+            Self::Returned,
+            Self::WorkFailed,
+            Self::LeaseLost,
+            Self::NotCompleted,
+            Self::OpenTransaction,
+        ];
+        all.into_iter().find(|verdict| verdict.reason() == reason)
+    }
+
+    /// Returns the verdict of an older server, which gives no reason, or of a newer one, whose reason is unknown.
+    pub(crate) fn without_reason(has_succeeded: bool, reported: Outcome) -> Self {
+        match (has_succeeded, reported) {
+            (true, Outcome::Succeeded) => Self::Returned,
+            (true, Outcome::Failed { .. }) => Self::Completed,
+            (false, Outcome::Succeeded) => Self::LeaseLost,
+            (false, Outcome::Failed { .. }) => Self::WorkFailed,
+        }
+    }
+}
+
+/// The result of [`Fences::end_run`](super::Fences::end_run).
+#[derive(Debug, Clone, Copy)]
+pub struct RunEnd {
+    /// The verdict.
+    pub verdict: Verdict,
+    /// Whether the lease lasted until this request.
+    pub was_held: bool,
 }
 
 /// A transaction in which [`Lease::complete`](crate::Lease::complete) can store the success of a job: a

@@ -30,8 +30,8 @@ use uuid::Uuid;
 
 use super::{
     AcquireRequest, Acquisition, Database, Fence, FenceAdmin, FenceState, FencedTransaction, Fences, Holding,
-    Isolation, Outcome, Refusal, RefusalReason, Release, RunRequest, RunState, ScheduledTime, TakeCondition,
-    TakeRequest, TroubledFence,
+    Isolation, Outcome, Refusal, RefusalReason, Release, RunEnd, RunRequest, RunState, ScheduledTime,
+    TakeCondition, TakeRequest, TroubledFence, Verdict,
     rejections::{Rejection, StoredRejection},
 };
 use crate::{
@@ -128,6 +128,55 @@ impl SqliteFences {
             service: row.try_get::<Option<_>, _>("service")?.unwrap_or_default(),
             reserved_for: reserved_for(&row)?,
         })
+    }
+
+    /// Releases a lease of any kind, and writes its history.
+    async fn end_lease(&self, fence: &FenceName, token: &Token, release: Release) -> Result<RunEnd, Error> {
+        let mut transaction = self.file.begin().await?;
+        let present = history::present(&mut transaction, self.file.run(), fence).await?;
+        // The token may be from before a restore of the file, which has lost its last writes.
+        let is_broken = self.read(&mut transaction, fence).await?.holder.is_none();
+        let released = sqlx::query("update current_token set holder = null, ttl_ms = null, expires_at = null where name = $1 and holder = $2")
+            .bind(fence.as_str())
+            .bind(&token.digest().hash[..])
+            .execute(&mut *transaction)
+            .await?;
+        transaction.count_change().await?;
+        let was_current = released.rows_affected() == 1;
+        let was_held = was_current && !is_broken;
+        let outcome = match release {
+            Release::Plain => Outcome::Succeeded,
+            Release::Unused => Outcome::FAILED,
+            Release::Job(outcome) => outcome,
+        };
+        let is_scheduled_run = present
+            .as_ref()
+            .is_some_and(|lease| lease.scheduled_for.is_some());
+        let verdict = if is_scheduled_run || matches!(release, Release::Job(_)) {
+            schedule::decide_verdict(&mut transaction, fence, &token.digest(), outcome, was_held).await?
+        } else {
+            Verdict::without_reason(was_held, outcome)
+        };
+        let ended = match was_current {
+            true => present,
+            false => history::remove_overtaken(&mut transaction, fence, token).await?,
+        };
+        if let Some(lease) = ended {
+            let release = match release {
+                Release::Plain | Release::Job(Outcome::Succeeded)
+                    if was_current && !verdict.has_succeeded() =>
+                {
+                    Release::Job(Outcome::FAILED)
+                }
+                release => release,
+            };
+            history::record_release(&mut transaction, lease, &token.digest(), release).await?;
+        }
+        if release == Release::Unused && was_current {
+            end_reservation(&mut transaction, fence).await?;
+        }
+        transaction.commit().await?;
+        Ok(RunEnd { verdict, was_held })
     }
 
     /// Replaces the token of a fence. Every change of hands goes through here.
@@ -336,35 +385,7 @@ impl Fences for SqliteFences {
     }
 
     async fn release(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error> {
-        let mut transaction = self.file.begin().await?;
-        let present = history::present(&mut transaction, self.file.run(), fence).await?;
-        // The token may be from before a restore of the file, which has lost its last writes.
-        let is_broken = self.read(&mut transaction, fence).await?.holder.is_none();
-        let released = sqlx::query("update current_token set holder = null, ttl_ms = null, expires_at = null where name = $1 and holder = $2")
-            .bind(fence.as_str())
-            .bind(&token.digest().hash[..])
-            .execute(&mut *transaction)
-            .await?;
-        transaction.count_change().await?;
-        let was_current = released.rows_affected() == 1;
-        let ended = match was_current {
-            true => present,
-            false => history::remove_overtaken(&mut transaction, fence, token).await?,
-        };
-        if let Some(lease) = ended {
-            let release = match release {
-                Release::Plain | Release::Job(Outcome::Succeeded) if was_current && is_broken => {
-                    Release::Job(Outcome::FAILED)
-                }
-                release => release,
-            };
-            history::record_release(&mut transaction, lease, &token.digest(), release).await?;
-        }
-        if release == Release::Unused && was_current {
-            end_reservation(&mut transaction, fence).await?;
-        }
-        transaction.commit().await?;
-        Ok(was_current && !is_broken)
+        Ok(self.end_lease(fence, token, release).await?.was_held)
     }
 
     async fn force_release(&self, fence: &FenceName, number: Option<i64>) -> Result<bool, Error> {
@@ -408,8 +429,8 @@ impl Fences for SqliteFences {
         schedule::run_state(&mut *self.file.pool().acquire().await?, fence, run).await
     }
 
-    async fn has_succeeded(&self, fence: &FenceName, token: &Token) -> Result<bool, Error> {
-        schedule::has_succeeded(&mut *self.file.pool().acquire().await?, fence, &token.digest()).await
+    async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {
+        self.end_lease(fence, token, Release::Job(outcome)).await
     }
 
     async fn begin_run(&self, fence: &FenceName, token: &Token, run: RunRequest) -> Result<bool, Error> {
@@ -420,7 +441,7 @@ impl Fences for SqliteFences {
         {
             return Ok(false);
         }
-        schedule::begin(&mut transaction, fence, token.number, run.time).await?;
+        schedule::begin(&mut transaction, fence, &token.digest(), run).await?;
         transaction.commit().await?;
         Ok(true)
     }

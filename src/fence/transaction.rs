@@ -53,7 +53,7 @@ pub trait Database: Sync {
 /// A transaction that only the current holder of its fences can commit. It derefs to sqlx's connection, so `&mut *transaction` executes
 /// queries, and `transaction.begin()` makes a savepoint. Dropping it rolls back.
 pub struct FencedTransaction<T> {
-    transaction: T,
+    pub(super) transaction: T,
     pub(super) claims: Claims,
     #[cfg(feature = "postgres-base")]
     pub(super) server: Option<std::sync::Arc<sqlx::postgres::PgConnectOptions>>,

@@ -1,7 +1,6 @@
 //! Leases: holding a fence for a limited time.
 
 mod acquisition;
-mod completion;
 pub(crate) mod context;
 mod database_request;
 mod external_lock;
@@ -10,13 +9,12 @@ mod jobs;
 mod keeper;
 mod kind;
 mod label;
+mod leader;
 mod locks;
+mod outages;
 #[cfg(feature = "postgres-base")]
 mod pool;
 mod renewal;
-mod run_options;
-mod scheduled_run;
-mod skip;
 mod slots;
 mod state_cache;
 mod status;
@@ -33,9 +31,8 @@ use tokio::{runtime::Handle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use acquisition::{AcquireOptions, DEFAULT_TTL};
-pub use completion::StoredSuccess;
 pub use group::LeaseGroup;
-pub use jobs::Run;
+pub use jobs::{Run, RunOptions, Skip, SkipReason};
 pub use kind::LeaseKind;
 pub use label::default_label;
 #[cfg(feature = "client-base")]
@@ -43,8 +40,6 @@ pub(crate) use locks::UNLIMITED_WAIT;
 pub use locks::{LeaseGrant, Locks};
 pub use renewal::LeaseProvider;
 use renewal::RenewedLease;
-pub use run_options::RunOptions;
-pub use skip::{Skip, SkipReason};
 pub use slots::MAX_SLOTS;
 
 use crate::{
@@ -52,7 +47,7 @@ use crate::{
     clock::Moment,
     error::{Error, Refusal},
     fence::{
-        Database, FencedTransaction, Isolation, Outcome,
+        Database, FencedTransaction, Isolation, Outcome, Verdict,
         claim::{Claim, Claims, LeaseState},
     },
     lock::Term,
@@ -137,6 +132,15 @@ impl<P: LeaseProvider> Lease<P> {
     #[doc(hidden)]
     pub fn is_held_too_long(&self) -> bool {
         self.renewed.is_held_too_long()
+    }
+
+    /// What is left of the time of [`Lease::set_max_hold`].
+    #[doc(hidden)]
+    pub fn remaining_hold(&self) -> Duration {
+        self.renewed
+            .hold_until
+            .lock()
+            .map_or(Duration::MAX, |end| end.remaining())
     }
 
     /// Whether the lease is lost. After its deadline it is, and then stays lost.
@@ -297,11 +301,15 @@ impl<P: LeaseProvider> Lease<P> {
     /// It counts as failed if an open transaction of a guarded pool is not committed afterwards.
     ///
     /// # Errors
-    /// As [`Lease::release`]. For a scheduled run, [`Error::LeaseLost`] if its success was not stored.
+    /// As [`Lease::release`]. A scheduled run waits for the database's verdict, and has the errors of
+    /// [`Lease::run_job`].
     ///
     /// # Cancel safety
     /// As [`Lease::release`].
     pub async fn finish(self, outcome: Outcome) -> Result<(), P::Error> {
+        if self.is_scheduled_run() {
+            return self.finish_run(outcome).await.map_err(P::run_error);
+        }
         self.set_outcome(outcome);
         self.release().await
     }
@@ -441,8 +449,12 @@ impl LeaseProvider for Locks {
         fence: &FenceName,
         token: &Token,
         outcome: Outcome,
-    ) -> Result<bool, Error> {
-        self.finish_run(fence, token, outcome).await
+    ) -> Result<Verdict, Error> {
+        Ok(self.end_run(fence, token, outcome).await?.verdict)
+    }
+
+    fn run_error(error: Error) -> Error {
+        error
     }
 
     fn is_lost(error: &Error) -> bool {

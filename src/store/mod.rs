@@ -200,6 +200,9 @@ pub enum StoreError {
     /// A transaction completes a lease that is no scheduled run. Nothing was changed.
     #[error("this lease has no scheduled time: only a run of once_for can be completed")]
     NotScheduled,
+    /// A transaction completes a run that an earlier one has completed. Nothing was changed.
+    #[error("the job is done already: an earlier transaction of this run has completed it, so do not retry")]
+    AlreadyCompleted,
     /// The idempotency key belongs to another request. Nothing was changed.
     #[error("this idempotency key was used for another request: use a new one")]
     KeyReused,

@@ -2,6 +2,7 @@
 
 mod completion;
 mod records;
+mod verdicts;
 
 use std::time::Duration;
 
@@ -183,24 +184,6 @@ async fn each_time_succeeds_once(backend: &Backend) {
         );
     }
     assert_eq!(endings(locks).await, [Ending::Released; 10]);
-}
-
-#[tokio::test]
-async fn transaction_that_a_job_leaves_open_decides_its_outcome() {
-    let backend = Backend::postgres().await;
-    let (locks, pool) = (&backend.locks, backend.pool());
-    for commits in [false, true] {
-        let work = async |lease: &Lease| Ok::<_, Error>(lease.guard(&pool).begin().await?);
-        let Run::Ran(transaction) = locks.once_for("nightly", DAY, work).await.unwrap() else {
-            panic!("a run that was rolled back has stored its time");
-        };
-        match commits {
-            true => transaction.commit().await.unwrap(),
-            false => drop(transaction),
-        }
-        wait_for_releases().await;
-    }
-    assert_eq!(endings(locks).await, [Ending::Failed, Ending::Released]);
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ use crate::{
 on_every_store! {
     history_tells_how_each_lease_ended
     skipped_job_is_told_why
+    run_that_is_exactly_once_needs_one_complete
     transaction_stores_the_success_of_its_run
 }
 
@@ -66,7 +67,9 @@ async fn transaction_stores_the_success_of_its_run(backend: GatewayBackend) {
         .json();
     assert_json(&results["results"], &json!([{"key": ""}, {"key": "bill"}]));
     assert_eq!(skip_reason().await, "done");
-    transact("a", &token, json!([complete])).await.expect(200);
+    transact("a", &token, json!([complete]))
+        .await
+        .problem(409, "already-completed");
 
     let token = client.acquire("b").await;
     let operations = json!([{"fence": "b", "key": "bill", "value": 1}, {"op": "complete", "fence": "b"}]);
@@ -74,6 +77,33 @@ async fn transaction_stores_the_success_of_its_run(backend: GatewayBackend) {
         .await
         .problem(400, "body-malformed");
     client.get("/v1/fences/b/records/bill").await.expect(404);
+}
+
+async fn run_that_is_exactly_once_needs_one_complete(backend: GatewayBackend) {
+    let client = backend.gateway().await.client();
+    let day = json!({"once_for": "2026-12-26", "exactly_once": true});
+    let end = async |token: &str| {
+        let release = client.request("DELETE", "/v1/fences/a/lease?exit_code=0");
+        let response = release.token(token).await.expect(204);
+        ["run-succeeded", "run-reason"].map(|name| response.header(name).unwrap().to_owned())
+    };
+    let token = client.lease("a", day.clone()).await.token();
+    client.release("a", &token).await.expect(204);
+    let token = client.lease("a", day.clone()).await.token();
+    assert_eq!(end(&token).await, ["false", "not-completed"]);
+
+    let token = client.lease("a", day).await.token();
+    let bill = |key: &str| {
+        let operations = json!([{"fence": "a", "key": key, "value": 1}, {"op": "complete", "fence": "a"}]);
+        client
+            .transact(json!({"a": token}), operations)
+            .header("idempotency-key", key)
+    };
+    let first = bill("first").await.expect(200).json();
+    assert_eq!(bill("first").await.expect(200).json(), first);
+    bill("second").await.problem(409, "already-completed");
+    assert_eq!(client.text("a", "second").await, None);
+    assert_eq!(end(&token).await, ["true", "completed"]);
 }
 
 async fn skipped_job_is_told_why(backend: GatewayBackend) {
@@ -97,9 +127,9 @@ async fn skipped_job_is_told_why(backend: GatewayBackend) {
 
     let earlier = json!({"once_for": "2026-12-25"});
     assert_eq!(reason("a", &earlier).await, json!(["superseded", false]));
-    // The request of the Rust client of 0.1.3, which cannot read that reason.
-    let released = json!({"once_for": "2026-12-25", "nonce": "7".repeat(32)});
-    assert_eq!(reason("a", &released).await, json!(["done", false]));
+    // With a nonce and without `User-Agent`, as from libcurl.
+    let with_nonce = json!({"once_for": "2026-12-25", "nonce": "7".repeat(32)});
+    assert_eq!(reason("a", &with_nonce).await, json!(["superseded", false]));
     for (query, has_succeeded) in [("failed=true", "false"), ("exit_code=0", "true")] {
         let backfill = json!({"once_for": "2026-12-25", "backfill": true});
         let token = client.lease("a", backfill).await.token();
@@ -122,6 +152,7 @@ async fn skipped_job_is_told_why(backend: GatewayBackend) {
     }
     for (body, cause) in [
         (json!({"once_for": "2026-12-26 03:00"}), "no time zone"),
+        (json!({"exactly_once": true}), "exactly_once needs once_for"),
         (json!({"backfill": true}), "backfill needs once_for"),
         (
             json!({"once_for": "2026-12-26", "once": "1h"}),
@@ -251,5 +282,12 @@ async fn typed_client_repeats_a_scheduled_run_until_it_has_succeeded() {
         .await
         .unwrap();
     assert!(backfill.finish(Outcome::Succeeded).await.unwrap_err().is_lost());
+    let declared =
+        client.acquire_once_for_with("nightly", "2026-12-27", RunOptions::new().exactly_once(true));
+    let finished = declared.await.unwrap().unwrap().finish(Outcome::Succeeded).await;
+    assert!(
+        matches!(finished, Err(fencegate::client::ClientError::RunFailed(_))),
+        "{finished:?}"
+    );
     assert!(begin("2026-12-27").await.is_ok());
 }

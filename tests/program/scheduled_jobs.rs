@@ -103,6 +103,7 @@ async fn scheduled_time_is_repeated_until_a_run_has_succeeded_also_with_etcd() {
             ))
         };
         terminal.fail(7, &format!("{RUN_FOR_A_DAY} -- sh -c 'exit 7'"));
+        terminal.fail(1, &format!("{RUN_FOR_A_DAY} --exactly-once -- true"));
         terminal.fail(127, &format!("{RUN_FOR_A_DAY} -- ./missing.sh"));
         terminal.fail(76, &format!("{RUN_FOR_A_DAY} --max-hold 300ms -- sleep 600"));
         // The command ends cleanly, in the middle of its work.
@@ -252,11 +253,16 @@ async fn crontab_systemd_and_kubernetes_examples_run_the_job_once() {
     let kubernetes = cronjob
         .lines()
         .find_map(|line| line.trim().strip_prefix("- exec "));
+    let script = r#"psql -XAt "$DATABASE_URL" \
+        -c "select 'ran' from fencegate.complete('$FENCEGATE_FENCE', '$FENCING_TOKEN')""#;
+    for machine in &machines {
+        std::fs::write(machine.file("bill.sh"), script).unwrap();
+    }
     for command in [cron, systemd, kubernetes.unwrap()] {
         // Both systemd and Kubernetes read `$$` as `$`.
         let command = command
             .replace("$$", "$")
-            .replace("/opt/billing/bill.sh", "echo ran");
+            .replace("/opt/billing/bill.sh", "sh bill.sh");
         // A fixed day, in case midnight passes.
         let command = command.replace("-I)", "-I -d @1798254000)");
         let output = machines.each_ref().map(|machine| machine.run(&command));

@@ -2,17 +2,23 @@
 
 use sqlx::{PgExecutor, PgTransaction, Row, postgres::PgRow};
 
-use super::{read_time, unexpected};
+use super::{PostgresFences, read_time, unexpected};
 use crate::{
     database::{
         DatabaseError,
         postgres::{self as database, PrimaryPool},
     },
-    error::Error,
-    fence::{FencedTransaction, JobTransaction, RunRequest, RunState, ScheduledTime},
+    error::{Error, has_sqlstate},
+    fence::{
+        FencedTransaction, Fences, JobTransaction, Outcome, Release, RunEnd, RunRequest, RunState,
+        ScheduledTime, Verdict,
+    },
     name::FenceName,
     token::Token,
 };
+
+/// SQLSTATE of `fencegate.complete` for a run that an earlier transaction has completed.
+pub(crate) const ALREADY_COMPLETED: &str = "ZF008";
 
 pub(super) async fn done_for(pool: &PrimaryPool, fence: &FenceName) -> Result<Option<ScheduledTime>, Error> {
     let row = database::one(pool, || {
@@ -49,10 +55,12 @@ pub(super) async fn begin_run(
     token: &Token,
     run: RunRequest,
 ) -> Result<bool, Error> {
-    // An older schema lacks the last argument.
-    let statement = match run.backfill {
-        true => "select fencegate.begin_run($1, $2, $3::timestamptz, backfill => true)",
-        false => "select fencegate.begin_run($1, $2, $3::timestamptz)",
+    // Older schemas lack the last arguments.
+    let statement = match (run.backfill, run.exactly_once) {
+        (false, false) => "select fencegate.begin_run($1, $2, $3::timestamptz)",
+        (true, false) => "select fencegate.begin_run($1, $2, $3::timestamptz, backfill => true)",
+        (false, true) => "select fencegate.begin_run($1, $2, $3::timestamptz, exactly_once => true)",
+        (true, true) => "select fencegate.begin_run($1, $2, $3::timestamptz, true, exactly_once => true)",
     };
     let row = database::run_alone(pool, || {
         sqlx::query(statement)
@@ -63,17 +71,54 @@ pub(super) async fn begin_run(
     Ok(row.await?.try_get(0)?)
 }
 
-pub(super) async fn has_succeeded(
-    pool: &PrimaryPool,
+pub(super) async fn end_run(
+    fences: &PostgresFences,
     fence: &FenceName,
     token: &Token,
-) -> Result<bool, Error> {
-    let row = database::one(pool, || {
+    outcome: Outcome,
+) -> Result<RunEnd, Error> {
+    let row = database::run_alone(&fences.pool, || {
+        sqlx::query("select verdict, reason, lease from fencegate.end_run($1, $2, $3, $4)")
+            .bind(fence.as_str())
+            .bind(token.expose())
+            .bind(outcome != Outcome::Succeeded)
+            .bind(outcome.exit_code())
+    });
+    let row = match row.await {
+        Err(DatabaseError::NotMigrated(_)) => {
+            return end_run_in_older_schema(fences, fence, token, outcome).await;
+        }
+        row => row?,
+    };
+    let has_succeeded = row.try_get::<&str, _>("verdict")? == "succeeded";
+    Ok(RunEnd {
+        verdict: Verdict::from_reason(row.try_get("reason")?)
+            .unwrap_or(Verdict::without_reason(has_succeeded, outcome)),
+        was_held: row.try_get::<&str, _>("lease")? == "released",
+    })
+}
+
+/// Schemas before 0.1.5 lack `end_run`, and those before 0.1.4 also lack `has_succeeded`.
+async fn end_run_in_older_schema(
+    fences: &PostgresFences,
+    fence: &FenceName,
+    token: &Token,
+    outcome: Outcome,
+) -> Result<RunEnd, Error> {
+    let was_held = fences.release(fence, token, Release::Job(outcome)).await?;
+    let row = database::one(&fences.pool, || {
         sqlx::query("select fencegate.has_succeeded($1, $2)")
             .bind(fence.as_str())
             .bind(token.expose())
     });
-    Ok(row.await?.try_get(0)?)
+    let has_succeeded = was_held && outcome == Outcome::Succeeded
+        || match row.await {
+            // Such a schema cannot tell a lost lease from a release that was repeated.
+            Err(DatabaseError::NotMigrated(_)) => outcome == Outcome::Succeeded,
+            row => row?.try_get(0)?,
+        };
+    let verdict = Verdict::without_reason(has_succeeded, outcome);
+    Ok(RunEnd { verdict, was_held })
 }
 
 pub(super) async fn reopen(
@@ -98,8 +143,11 @@ pub(crate) async fn complete(
     // Behind a pooler, the next transaction has another session, which lacks the prepared statement.
     let query = sqlx::query("select fencegate.complete($1, $2)").persistent(false);
     let query = query.bind(fence.as_str()).bind(token.expose());
-    query.execute(connection).await?;
-    Ok(())
+    match query.execute(connection).await {
+        Ok(_) => Ok(()),
+        Err(error) if has_sqlstate(&error, ALREADY_COMPLETED) => Err(Error::AlreadyCompleted(fence.clone())),
+        Err(error) => Err(error.into()),
+    }
 }
 
 impl JobTransaction for PgTransaction<'_> {

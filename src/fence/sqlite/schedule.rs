@@ -4,19 +4,28 @@
 //! each change here first gives that time a record ([`adopt_latest`]), and then stores the new latest success
 //! there ([`publish_latest`]).
 
+use std::time::Duration;
+
 use sqlx::SqliteConnection;
 
 use super::{now, unexpected};
 use crate::{
     database::{DatabaseError, sqlite::SqliteTransaction},
     error::{Error, Refusal, RefusalReason},
-    fence::{FencedTransaction, JobTransaction, RunRequest, RunState, ScheduledTime},
+    fence::{FencedTransaction, JobTransaction, Outcome, RunRequest, RunState, ScheduledTime, Verdict},
     name::FenceName,
     token::{Token, TokenDigest},
 };
 
-/// The successes of one job that are kept.
-const MAX_RECORDS: i64 = 1000;
+/// How long a success is kept after it was stored, within [`MAX_RECORDS`].
+const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The latest successes of a job that are kept at any age.
+const MIN_RECORDS: i64 = 1000;
+const MAX_RECORDS: i64 = 100_000;
+
+/// Pruning reads all successes of a job, so only one in this many runs does it.
+const PRUNE_INTERVAL: i64 = 1000;
 
 pub(super) fn read_time(microseconds: Option<i64>) -> Result<Option<ScheduledTime>, Error> {
     let time = microseconds.map(|microseconds| ScheduledTime::from_microseconds(microseconds.into()));
@@ -30,7 +39,7 @@ pub(super) async fn done_for(
     let query = sqlx::query_scalar(
         "select max(time) from (select done_for as time from schedule where fence = $1
                                 union all
-                                select scheduled_for from scheduled_run where fence = $1 and is_done)",
+                                select max(scheduled_for) from scheduled_run where fence = $1 and is_done)",
     );
     read_time(query.bind(fence.as_str()).fetch_one(connection).await?)
 }
@@ -41,15 +50,17 @@ pub(super) async fn run_state(
     run: RunRequest,
 ) -> Result<RunState, Error> {
     let query = sqlx::query_scalar::<_, String>(
-        "with record as (select * from scheduled_run where fence = $1),
+        "with record as not materialized (select * from scheduled_run where fence = $1),
               latest as (select done_for from schedule where fence = $1)
          select case
              when $2 in (select done_for from latest) then 'done'
-             when $2 in (select scheduled_for from record)
+             when exists (select 1 from record where scheduled_for = $2)
              then (select iif(is_done, 'done', 'due') from record where scheduled_for = $2)
-             when exists (select 1 from record where scheduled_for > $2 and is_first)
+             when exists (select 1 from scheduled_run indexed by scheduled_run_first
+                           where fence = $1 and scheduled_for > $2 and is_first)
                or exists (select 1 from latest
-                           where done_for > $2 and done_for not in (select scheduled_for from record))
+                           where done_for > $2
+                             and not exists (select 1 from record where scheduled_for = done_for))
              then 'unknown'
              when not $3 and exists (select 1 from record where scheduled_for > $2 and is_done)
              then 'superseded'
@@ -60,24 +71,39 @@ pub(super) async fn run_state(
     Ok(RunState::from_name(&state)?)
 }
 
-/// Notes that the lease with this number is the run for a time.
+/// Notes that the lease with this token is the run for a time.
 pub(super) async fn begin(
     connection: &mut SqliteConnection,
     fence: &FenceName,
-    number: i64,
-    time: ScheduledTime,
+    token: &TokenDigest,
+    run: RunRequest,
 ) -> Result<(), Error> {
     let query = sqlx::query(
         "insert into schedule (fence, number, begun_for) values ($1, $2, $3)
          on conflict (fence) do update set number = excluded.number, begun_for = excluded.begun_for",
     );
-    let query = query.bind(fence.as_str()).bind(number).bind(time.microseconds());
-    query.execute(connection).await?;
+    let query = query
+        .bind(fence.as_str())
+        .bind(token.number)
+        .bind(run.time.microseconds());
+    query.execute(&mut *connection).await?;
+    let query = sqlx::query_scalar::<_, i64>(
+        "insert into latest_run (fence, holder, exactly_once) values ($1, $2, $3)
+         on conflict do update set holder = $2, exactly_once = $3, reason = null, run_count = run_count + 1
+         returning run_count",
+    );
+    let query = query
+        .bind(fence.as_str())
+        .bind(&token.hash[..])
+        .bind(run.exactly_once);
+    if query.fetch_one(&mut *connection).await? % PRUNE_INTERVAL == 0 {
+        prune(connection, fence).await?;
+    }
     Ok(())
 }
 
 /// Stores the success of the lease with this token. Returns `false` if that is no scheduled run.
-pub(crate) async fn succeed(
+pub(super) async fn succeed(
     connection: &mut SqliteConnection,
     fence: &FenceName,
     token: &TokenDigest,
@@ -95,34 +121,46 @@ pub(crate) async fn succeed(
     if stored.execute(&mut *connection).await?.rows_affected() == 0 {
         return Ok(false);
     }
-    prune(connection, fence).await?;
+    let query = sqlx::query(
+        "insert or replace into success_time select fence, begun_for, $2 from schedule where fence = $1",
+    );
+    query
+        .bind(fence.as_str())
+        .bind(now())
+        .execute(&mut *connection)
+        .await?;
     publish_latest(connection, fence).await?;
     Ok(true)
 }
 
-/// Stores the success of a run in a transaction that has entered its fence.
-async fn complete(
-    connection: &mut SqliteConnection,
+/// Stores the success of a run in a transaction that has entered its fence. Returns `false` if the lease is no
+/// scheduled run. After [`Error::AlreadyCompleted`], the transaction cannot commit.
+pub(crate) async fn complete(
+    transaction: &mut SqliteTransaction,
     fence: &FenceName,
     token: &TokenDigest,
-) -> Result<(), Error> {
-    match succeed(connection, fence, token).await? {
-        true => Ok(()),
-        false => Err(DatabaseError::Refused(format!(
-            "fence \"{fence}\": this lease has no scheduled time. Only a run of once_for can be completed"
-        ))
-        .into()),
+) -> Result<bool, Error> {
+    if !transaction.completed_runs.contains(&token.hash) && has_succeeded(transaction, fence, token).await? {
+        let error = Error::AlreadyCompleted(fence.clone());
+        transaction.abort_cause = Some(error.to_string());
+        return Err(error);
     }
+    transaction.completed_runs.push(token.hash);
+    succeed(transaction, fence, token).await
 }
 
 impl JobTransaction for FencedTransaction<SqliteTransaction> {
     async fn complete_run(&mut self, fence: &FenceName, token: &Token) -> Result<(), Error> {
         // The transaction may have entered only other fences.
-        let (token, connection) = (token.digest(), &mut **self);
+        let token = token.digest();
         let row = sqlx::query_as("select number, holder is $2 from current_token where name = $1");
         let row = row.bind(fence.as_str()).bind(&token.hash[..]);
-        match row.fetch_optional(&mut *connection).await? {
-            Some((_, true)) => complete(connection, fence, &token).await,
+        match row.fetch_optional(&mut **self).await? {
+            Some((_, true)) if complete(&mut self.transaction, fence, &token).await? => Ok(()),
+            Some((_, true)) => Err(DatabaseError::Refused(format!(
+                "fence \"{fence}\": this lease has no scheduled time. Only a run of once_for can be completed"
+            ))
+            .into()),
             row => Err(Error::Refused(Box::new(Refusal {
                 reason: RefusalReason::Stale,
                 fence: fence.clone(),
@@ -133,13 +171,52 @@ impl JobTransaction for FencedTransaction<SqliteTransaction> {
     }
 }
 
-pub(super) async fn has_succeeded(
+/// Decides the verdict on a job whose lease this transaction ends, as `sql/jobs/end_run.sql` does. No write can
+/// be open, because this transaction has the file to itself.
+pub(super) async fn decide_verdict(
+    connection: &mut SqliteConnection,
+    fence: &FenceName,
+    token: &TokenDigest,
+    outcome: Outcome,
+    is_held: bool,
+) -> Result<Verdict, Error> {
+    let query =
+        sqlx::query_as("select exactly_once, reason from latest_run where fence = $1 and holder = $2");
+    let query = query.bind(fence.as_str()).bind(&token.hash[..]);
+    let (exactly_once, reason): (bool, Option<String>) =
+        query.fetch_optional(&mut *connection).await?.unwrap_or_default();
+    if let Some(first) = reason.as_deref().and_then(Verdict::from_reason) {
+        return Ok(first);
+    }
+    let verdict = if has_succeeded(connection, fence, token).await? {
+        Verdict::Completed
+    } else if outcome != Outcome::Succeeded {
+        Verdict::WorkFailed
+    } else if !is_held {
+        Verdict::LeaseLost
+    } else if exactly_once {
+        Verdict::NotCompleted
+    } else {
+        Verdict::Returned
+    };
+    let query = sqlx::query("update latest_run set reason = $3 where fence = $1 and holder = $2");
+    let query = query
+        .bind(fence.as_str())
+        .bind(&token.hash[..])
+        .bind(verdict.reason());
+    query.execute(connection).await?;
+    Ok(verdict)
+}
+
+async fn has_succeeded(
     connection: &mut SqliteConnection,
     fence: &FenceName,
     token: &TokenDigest,
 ) -> Result<bool, Error> {
-    let query =
-        sqlx::query_scalar("select exists (select 1 from scheduled_run where fence = $1 and holder = $2)");
+    let query = sqlx::query_scalar(
+        "select exists (select 1 from scheduled_run indexed by scheduled_run_holder
+                         where fence = $1 and holder = $2)",
+    );
     let query = query.bind(fence.as_str()).bind(&token.hash[..]);
     Ok(query.fetch_one(connection).await?)
 }
@@ -174,12 +251,17 @@ pub(super) async fn forget_future(connection: &mut SqliteConnection, fence: &Fen
 async fn prune(connection: &mut SqliteConnection, fence: &FenceName) -> Result<(), Error> {
     let first = sqlx::query_scalar::<_, i64>(
         "update scheduled_run set is_first = true
-          where fence = $1 and scheduled_for = (select scheduled_for from scheduled_run
-                                                 where fence = $1 and is_done
-                                                 order by scheduled_for desc limit 1 offset $2)
+          where fence = $1 and scheduled_for = (
+              select max(scheduled_for)
+                from (select scheduled_for, row_number() over (order by scheduled_for desc) as rank
+                        from scheduled_run where fence = $1 and is_done)
+               where rank > $2
+                  or rank > $3 and (scheduled_for >= (select min(scheduled_for) from success_time
+                                                       where fence = $1 and stored_at > $4)) is not true)
          returning scheduled_for",
     );
-    let first = first.bind(fence.as_str()).bind(MAX_RECORDS);
+    let first = first.bind(fence.as_str()).bind(MAX_RECORDS).bind(MIN_RECORDS);
+    let first = first.bind(now() - super::milliseconds(RETENTION));
     if let Some(first) = first.fetch_optional(&mut *connection).await? {
         let query =
             sqlx::query("delete from scheduled_run where fence = $1 and scheduled_for < $2 and is_done");

@@ -7,7 +7,7 @@ use std::{
 
 use axum::{
     extract::State,
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    http::{HeaderValue, StatusCode},
     response::{IntoResponse, Response},
 };
 use serde::{Deserialize, Deserializer};
@@ -24,8 +24,8 @@ use crate::{
         openapi::*,
         problem::{ApiError, types::*},
     },
-    http_api::{LeaseResponse, RUN_SUCCEEDED, milliseconds},
-    lease::{AcquireOptions, LeaseGrant, LeaseKind, SkipReason},
+    http_api::{LeaseResponse, RUN_REASON, RUN_SUCCEEDED, milliseconds},
+    lease::{AcquireOptions, LeaseGrant, LeaseKind},
     name::FenceName,
     token::Nonce,
 };
@@ -45,12 +45,14 @@ pub(super) struct LeaseRequest {
     #[schema(inline, example = "10m")]
     once: Option<JsonDuration>,
     /// The scheduled time of a job: a date, a time with its zone, or seconds since 1970. The request is refused
-    /// once a run for this time or a later one has succeeded: its release without a failure stores the time.
+    /// once a run for this time or a later one has succeeded.
     #[serde(default, deserialize_with = "scheduled_time")]
     #[schema(value_type = Option<String>, example = "2026-12-26T03:00Z")]
     once_for: Option<ScheduledTime>,
     /// With `once_for`: also grants the lease if a later time has succeeded, unless this time has.
     backfill: Option<bool>,
+    /// With `once_for`: the run succeeds only if a transaction with the operation `complete` commits.
+    exactly_once: Option<bool>,
     /// At most this many holders: acquires the first free one of the fences `NAME.slot-1` to `NAME.slot-LIMIT`.
     /// The answer names that fence. Only one of `once`, `once_for` and `limit` may be given.
     #[serde(default, deserialize_with = "limit")]
@@ -69,7 +71,12 @@ pub(super) struct LeaseRequest {
 impl LeaseRequest {
     fn kind(&self) -> Result<LeaseKind, ApiError> {
         let backfill = self.backfill.unwrap_or_default();
-        let run = self.once_for.map(|time| RunRequest { time, backfill });
+        let exactly_once = self.exactly_once.unwrap_or_default();
+        let run = self.once_for.map(|time| RunRequest {
+            time,
+            backfill,
+            exactly_once,
+        });
         let kinds = [
             ("limit", self.limit.map(LeaseKind::Slot)),
             ("once", self.once.as_ref().map(|once| LeaseKind::Once(once.0))),
@@ -83,6 +90,9 @@ impl LeaseRequest {
             _ if backfill && run.is_none() => {
                 Err(malformed_body("backfill needs once_for: add the scheduled time"))
             }
+            _ if exactly_once && run.is_none() => Err(malformed_body(
+                "exactly_once needs once_for: add the scheduled time",
+            )),
             (only, _) => Ok(only.map_or(LeaseKind::Plain, |(_, kind)| kind)),
         }
     }
@@ -169,11 +179,9 @@ pub(super) async fn acquire(
     client: Principal,
     LeasableFence(fence): LeasableFence,
     NoQuery: NoQuery,
-    headers: HeaderMap,
     OptionalJson(request): OptionalJson<LeaseRequest>,
 ) -> Result<Response, ApiError> {
     let kind = request.kind()?;
-    let rejects_new_reasons = is_older_rust_client(&headers, &request);
     if let Some(limit) = kind.slots() {
         for slot in fence.slots(limit)? {
             client.require(&[Right::Lease], &slot)?;
@@ -210,10 +218,7 @@ pub(super) async fn acquire(
         acquired = tokio::time::timeout(timeout, acquisition) => acquired,
     };
     match acquired {
-        Ok(Ok(Err(mut skip))) => {
-            if rejects_new_reasons && skip.reason == SkipReason::Superseded {
-                skip.reason = SkipReason::Done;
-            }
+        Ok(Ok(Err(skip))) => {
             let (fence, holder) = (fence.clone(), None);
             gateway
                 .telemetry
@@ -236,15 +241,6 @@ pub(super) async fn acquire(
             Err(ApiError::new(LOCK_SERVICE_UNAVAILABLE, detail))
         }
     }
-}
-
-/// Recognizes the Rust client and the CLI of release 0.1.3, which cannot read a response with the reason
-/// `superseded`. For them, `done` means that this time or a later one has succeeded. They send a nonce and
-/// `Accept: */*`, and unlike later releases no `User-Agent`.
-fn is_older_rust_client(headers: &HeaderMap, request: &LeaseRequest) -> bool {
-    request.nonce.is_some()
-        && !headers.contains_key(header::USER_AGENT)
-        && headers.get(header::ACCEPT).is_some_and(|accept| accept == "*/*")
 }
 
 /// Completes when a gateway that shuts down has to refuse a lease request.
@@ -322,7 +318,9 @@ fn redirect_or_error(error: Error, fence: &FenceName) -> Result<Response, ApiErr
     params(parameters::Fence, parameters::TokenUnlessForced, ReleaseQuery),
     responses((status = 204, description = "The lease is over",
                headers(("Run-Succeeded" = bool, description = "With `exit_code` or `failed`: whether the database has \
-                        the job's success. For a run of `once_for`, a repeated request gets the same value"))),
+                        the job's success. For a run of `once_for`, a repeated request gets the same value"),
+                       ("Run-Reason" = String, description = "The reason for `Run-Succeeded`: `completed`, `returned`, \
+                        `work-failed`, `lease-lost`, `not-completed` or `open-transaction`"))),
               responses::Release),
 )]
 pub(super) async fn release(
@@ -354,27 +352,27 @@ pub(super) async fn release(
     }
     let LeaseToken(token) = token?;
     let release = async move {
-        let released = match outcome {
-            Some(outcome) => shared.locks.finish(&fence, &token, outcome).await,
-            None => shared.locks.release_as(&fence, &token, unused).await,
-        }?;
-        if released {
+        let (was_held, verdict) = match outcome {
+            Some(outcome) => {
+                let end = shared.locks.end_run(&fence, &token, outcome).await?;
+                (end.was_held, Some(end.verdict))
+            }
+            None => (shared.locks.release_as(&fence, &token, unused).await?, None),
+        };
+        if was_held {
             shared.telemetry.lease_released(&client, &fence, &token);
         }
-        match outcome {
-            Some(outcome) => shared
-                .locks
-                .has_succeeded(&fence, &token, outcome, released)
-                .await
-                .map(Some),
-            None => Ok(None),
-        }
+        Ok(verdict)
     };
     let advice = "repeat the request, which is safe";
     match gateway.run_to_completion(release, advice).await? {
-        Ok(has_succeeded) => {
-            let header = has_succeeded.map(|has_succeeded| [(RUN_SUCCEEDED, has_succeeded.to_string())]);
-            Ok((StatusCode::NO_CONTENT, header, ()).into_response())
+        Ok(None) => Ok(StatusCode::NO_CONTENT.into_response()),
+        Ok(Some(verdict)) => {
+            let headers = [
+                (RUN_SUCCEEDED, verdict.has_succeeded().to_string()),
+                (RUN_REASON, verdict.reason().to_owned()),
+            ];
+            Ok((StatusCode::NO_CONTENT, headers).into_response())
         }
         Err(error @ Error::LockServiceUnavailable { .. }) => {
             let detail = "the lock service is unavailable: the token writes nothing any more, but the lock may last until its TTL is \

@@ -94,6 +94,7 @@ impl From<StoreError> for ApiError {
             StoreError::Condition { .. } => Self::new(VERSION_MISMATCH, detail),
             StoreError::TokenMissing(fence) => Self::new(TOKEN_REQUIRED, detail).fence(&fence),
             StoreError::NotScheduled => Self::new(BODY_MALFORMED, detail),
+            StoreError::AlreadyCompleted => Self::new(ALREADY_COMPLETED, detail),
             StoreError::KeyReused => Self::new(KEY_REUSED, detail),
             StoreError::KeyInFlight => Self::new(KEY_IN_FLIGHT, detail),
             StoreError::Distributed(_) => Self::new(NOT_READY, &detail).cause(detail),

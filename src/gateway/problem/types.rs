@@ -44,6 +44,7 @@ problem_types! {
     ROW_REFUSED, CONFLICT, false, "row-refused", "A constraint, a trigger or a function refused the write";
     ROW_FORBIDDEN, FORBIDDEN, false, "row-forbidden", "A grant or a policy of the table does not allow this";
     FENCE_MISMATCH, FORBIDDEN, false, "fence-mismatch", "The row belongs to another fence";
+    ALREADY_COMPLETED, CONFLICT, false, "already-completed", "An earlier transaction has completed the job";
     KEY_REUSED, UNPROCESSABLE_ENTITY, false, "idempotency-key-reused", "The idempotency key belongs to another request";
     KEY_IN_FLIGHT, CONFLICT, true, "idempotency-key-in-flight", "A request with this idempotency key is running";
     OUTCOME_UNKNOWN, SERVICE_UNAVAILABLE, false, "outcome-unknown", "The write may have happened or not";

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use super::AcquireOptions;
+use crate::{
+    fence::{RunRequest, ScheduledTime},
+    lease::AcquireOptions,
+};
 
-/// Options of [`Locks::once_for_with`](super::Locks::once_for_with).
+/// Options of [`Locks::once_for_with`](crate::Locks::once_for_with).
 ///
 /// ```
 /// # use std::time::Duration;
@@ -13,13 +16,21 @@ use super::AcquireOptions;
 #[derive(Debug, Clone, Default)]
 pub struct RunOptions {
     pub(crate) lease: AcquireOptions,
-    pub(crate) backfill: bool,
+    pub(super) backfill: bool,
+    pub(super) exactly_once: bool,
 }
 
 impl RunOptions {
-    /// Returns the options of [`Locks::once_for`](super::Locks::once_for).
+    /// Returns the options of [`Locks::once_for`](crate::Locks::once_for).
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Declares that the work calls [`Lease::complete`](crate::Lease::complete) in its last transaction. The run
+    /// then succeeds if and only if that transaction commits, so its writes happen exactly once.
+    #[must_use]
+    pub fn exactly_once(self, exactly_once: bool) -> Self {
+        Self { exactly_once, ..self }
     }
 
     /// Also runs a time that is earlier than the latest success, unless that time itself has succeeded.
@@ -48,6 +59,14 @@ impl RunOptions {
         self.lease.label = label.into();
         self
     }
+
+    pub(crate) fn request(&self, time: ScheduledTime) -> RunRequest {
+        RunRequest {
+            time,
+            backfill: self.backfill,
+            exactly_once: self.exactly_once,
+        }
+    }
 }
 
 impl From<AcquireOptions> for RunOptions {
@@ -55,6 +74,7 @@ impl From<AcquireOptions> for RunOptions {
         Self {
             lease,
             backfill: false,
+            exactly_once: false,
         }
     }
 }

@@ -7,12 +7,13 @@
 
 use std::time::Duration;
 
-use super::{AcquireOptions, Lease, LeaseGrant, Locks, RunOptions, Skip, context};
+use super::{RunOptions, Skip};
 use crate::{
     background_release::{self, UndoGuard},
     clock::Moment,
     error::Error,
     fence::{RunRequest, ScheduledTime, ScheduledTimeError},
+    lease::{AcquireOptions, Lease, LeaseGrant, Locks, context, outages::is_outage},
     name::{FenceName, NameError},
     retry::pauses,
 };
@@ -43,7 +44,7 @@ impl Locks {
         Box::pin(self.acquire_once_for_with(fence, time, options.into())).await
     }
 
-    /// Like [`Locks::acquire_once_for`], with the option [`RunOptions::backfill`].
+    /// Like [`Locks::acquire_once_for`], with all [`RunOptions`].
     ///
     /// # Errors
     /// As [`Locks::acquire_once_for`].
@@ -57,10 +58,7 @@ impl Locks {
         options: RunOptions,
     ) -> Result<Result<Lease, Skip>, Error> {
         let fence: FenceName = fence.try_into().map_err(Into::into)?;
-        let run = RunRequest {
-            time: time.try_into().map_err(Into::into)?,
-            backfill: options.backfill,
-        };
+        let run = options.request(time.try_into().map_err(Into::into)?);
         // A caller that chose the nonce may ask for its own lease again.
         if options.lease.nonce.is_none() {
             self.require_not_held_by_caller(&fence).await?;
@@ -85,7 +83,7 @@ impl Locks {
     }
 
     /// Fails in work that runs under this fence. A job would otherwise be skipped as running elsewhere.
-    pub(super) async fn require_not_held_by_caller(&self, fence: &FenceName) -> Result<(), Error> {
+    pub(in crate::lease) async fn require_not_held_by_caller(&self, fence: &FenceName) -> Result<(), Error> {
         for token in context::held_tokens(fence) {
             let name = fence.clone();
             let is_current = self.call(move |locks| async move { locks.is_current(&name, &token).await });
@@ -97,7 +95,7 @@ impl Locks {
     }
 
     /// Takes the three steps, and repeats them until the wait is over.
-    pub(super) async fn acquire_run(
+    pub(in crate::lease) async fn acquire_run(
         &self,
         fence: &FenceName,
         run: RunRequest,
@@ -153,7 +151,14 @@ impl Locks {
                 background_release::retry_until(&grant.fence, grant.term.deadline, release).await;
             })
         });
-        let has_begun = self.fences.begin_run(fence, &grant.token, run).await?;
+        let has_begun = match self.fences.begin_run(fence, &grant.token, run).await {
+            // For example, the schema is too old for the options. No retry will ask for this lease again.
+            Err(error) if !is_outage(&error) => {
+                let _ = self.release_as(fence, &grant.token, true).await;
+                return Err(error);
+            }
+            has_begun => has_begun?,
+        };
         if !has_begun {
             self.release_as(fence, &grant.token, true).await?;
         }

@@ -4,10 +4,10 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::Locks;
 use crate::{
     error::{Error, LockHolder},
     fence::{Ending, RunRequest, RunState, ScheduledTime},
+    lease::Locks,
     name::FenceName,
 };
 
@@ -131,7 +131,7 @@ impl Locks {
     }
 
     /// Returns why the fence is not free, for a run with this scheduled time or with `once`.
-    pub(super) async fn read_skip_reason(
+    pub(in crate::lease) async fn read_skip_reason(
         &self,
         fence: &FenceName,
         time: Option<ScheduledTime>,

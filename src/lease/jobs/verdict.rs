@@ -1,27 +1,26 @@
-//! The success of a scheduled run: how it is stored, and how the holder learns whether it was.
+//! The end of a scheduled run. The holder reports how its work has ended, and the database gives the verdict.
 
-use std::sync::{Arc, OnceLock, atomic::Ordering};
+use std::{sync::atomic::Ordering, time::Duration};
 
-use super::{Lease, LeaseProvider, Locks};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::MAX_JOB_OUTAGE;
 use crate::{
-    database::DatabaseError,
+    background_release,
+    clock::Moment,
     error::Error,
-    fence::{JobTransaction, Outcome},
+    fence::{JobTransaction, Outcome, RunEnd, Verdict, claim::LeaseState},
+    lease::{DEFAULT_TTL, Lease, LeaseProvider, Locks, OPEN_TRANSACTION_TIMEOUT},
     name::FenceName,
     token::Token,
 };
 
-/// Whether the database has the success of a scheduled run. It outlives the lease, whose release may follow in
-/// the background.
-#[derive(Debug, Clone, Default)]
-pub struct StoredSuccess(pub(super) Arc<OnceLock<bool>>);
+/// How long a run whose work has failed waits for its verdict. Its caller gets an error in any case.
+const MAX_OUTAGE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-impl StoredSuccess {
-    /// Returns `None` until the database has responded to the release.
-    pub fn get(&self) -> Option<bool> {
-        self.0.get().copied()
-    }
-}
+/// How long a verdict waits for the release of the lock in another service.
+const LOCK_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<P: LeaseProvider> Lease<P> {
     /// Stores the success of a scheduled run in the job's last transaction, so that its effect happens exactly
@@ -36,12 +35,14 @@ impl<P: LeaseProvider> Lease<P> {
     ///     lease.complete(&mut transaction).await?;
     ///     transaction.commit().await
     /// };
-    /// locks.once_for("nightly", "2026-12-26", bill).await?;
+    /// let options = fencegate::RunOptions::new().exactly_once(true);
+    /// let run = locks.once_for_with("nightly", "2026-12-26", options, bill).await?;
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
+    /// [`Error::AlreadyCompleted`] if an earlier transaction of this run has committed it: roll this one back.
     /// An error for which [`Error::needs_new_lease`] holds if the token may not write. The database also
     /// rejects a lease that has no scheduled time.
     ///
@@ -52,47 +53,101 @@ impl<P: LeaseProvider> Lease<P> {
         transaction.complete_run(self.fence(), self.token()).await
     }
 
-    /// Marks the lease as that of a scheduled run. Only a release as [`Outcome::Succeeded`] reports a success,
-    /// and that release fails if the database does not store it.
-    #[doc(hidden)]
-    pub fn mark_as_scheduled_run(&self) -> StoredSuccess {
+    /// Marks the lease as that of a scheduled run, which fails unless its holder reports a success.
+    pub(crate) fn mark_as_scheduled_run(&self) {
         self.set_outcome(Outcome::FAILED);
-        self.renewed.stored_success.get_or_init(Default::default).clone()
+        self.renewed.is_scheduled_run.store(true, Ordering::Relaxed);
+    }
+
+    pub(in crate::lease) fn is_scheduled_run(&self) -> bool {
+        self.renewed.is_scheduled_run.load(Ordering::Relaxed)
+    }
+
+    /// Ends a scheduled run. Fails if its work has succeeded, and the run has not.
+    pub(in crate::lease) async fn finish_run(&self, outcome: Outcome) -> Result<(), Error> {
+        if outcome != Outcome::Succeeded {
+            return self.end_run(outcome, MAX_OUTAGE_AFTER_FAILURE).await.map(drop);
+        }
+        let verdict = self.end_run(outcome, MAX_JOB_OUTAGE).await?;
+        verdict.require_success(self.fence())
+    }
+
+    /// Releases the lease of a scheduled run, and returns its verdict. Transactions that are still open get a
+    /// second to finish, and are then terminated.
+    ///
+    /// # Errors
+    /// [`Error::VerdictUnknown`] if no request has succeeded within `max_outage`.
+    #[doc(hidden)]
+    pub async fn end_run(&self, outcome: Outcome, max_outage: Duration) -> Result<Verdict, Error> {
+        // After a call of `complete`, only its commit may count. Reporting a failure says that to a gateway or
+        // a schema of any release.
+        let needs_completion =
+            outcome == Outcome::Succeeded && self.renewed.has_called_complete.load(Ordering::Relaxed);
+        self.set_outcome(if needs_completion {
+            Outcome::FAILED
+        } else {
+            outcome
+        });
+        if self.end() == LeaseState::Released {
+            let _ = timeout(OPEN_TRANSACTION_TIMEOUT, self.renewed.transactions.wait()).await;
+        }
+        // A failure, if one of those transactions was rolled back.
+        let reported = self.renewed.outcome.lock().unwrap_or(Outcome::FAILED);
+        let verdict = Box::pin(self.request_verdict(reported, max_outage)).await?;
+        self.released.store(true, Ordering::Relaxed);
+        Ok(match verdict {
+            Verdict::WorkFailed if needs_completion => Verdict::NotCompleted,
+            Verdict::WorkFailed if reported != outcome => Verdict::OpenTransaction,
+            verdict => verdict,
+        })
+    }
+
+    /// Retries after any error, because a repeated request gets the same verdict.
+    async fn request_verdict(&self, outcome: Outcome, max_outage: Duration) -> Result<Verdict, Error> {
+        let cause = Mutex::new("no response".to_owned());
+        let request = || async {
+            let lease = self.renewed.clone();
+            let request = async move {
+                lease
+                    .provider
+                    .finish_scheduled_run(&lease.fence, &lease.token, outcome)
+                    .await
+            };
+            let verdict = background_release::run_on(self.provider().runtime(), request).await;
+            verdict.inspect_err(|error| *cause.lock() = format!("{error:#}"))
+        };
+        let retries = background_release::retry(self.fence(), Moment::now() + max_outage, request);
+        match timeout(max_outage, retries).await {
+            Ok(Ok(verdict)) => Ok(verdict),
+            _ => Err(Error::VerdictUnknown {
+                fence: self.fence().clone(),
+                cause: cause.lock().clone(),
+            }),
+        }
     }
 }
 
 impl Locks {
-    /// Like [`Locks::finish`], but returns whether the job has succeeded as far as the database knows. For a
-    /// scheduled run, a repeated call returns the same.
+    /// Releases the lease of a job, and returns the database's verdict. For a scheduled run, a repeated call
+    /// returns the same verdict.
     ///
     /// # Errors
-    /// As [`Locks::release`].
+    /// As the database fails. A failure of the lock service does not hide the verdict: the release of that lock
+    /// is retried in the background.
     #[doc(hidden)]
-    pub async fn finish_run(
-        &self,
-        fence: &FenceName,
-        token: &Token,
-        outcome: Outcome,
-    ) -> Result<bool, Error> {
-        let was_unbroken = self.finish(fence, token, outcome).await?;
-        self.has_succeeded(fence, token, outcome, was_unbroken).await
-    }
-
-    /// Returns whether a job has succeeded, after its release has returned `was_unbroken`.
-    pub(crate) async fn has_succeeded(
-        &self,
-        fence: &FenceName,
-        token: &Token,
-        outcome: Outcome,
-        was_unbroken: bool,
-    ) -> Result<bool, Error> {
-        if was_unbroken && outcome == Outcome::Succeeded {
-            return Ok(true);
+    pub async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {
+        // The database first, because the next holder of the lock has to see the verdict.
+        let end = self.fences.end_run(fence, token, outcome).await?;
+        if let Some(service) = self.service.clone() {
+            let fence = fence.clone();
+            let owner = token.secret.owner();
+            let release = background_release::complete(async move {
+                let release = || async { service.release(&fence, &owner).await.map(drop) };
+                background_release::retry_until(&fence, Moment::now() + DEFAULT_TTL, release).await;
+            });
+            let _ = timeout(LOCK_RELEASE_TIMEOUT, release).await;
         }
-        match self.fences.has_succeeded(fence, token).await {
-            // An older schema cannot tell a lost lease from a release that was repeated.
-            Err(Error::Database(DatabaseError::NotMigrated(_))) => Ok(outcome == Outcome::Succeeded),
-            has_succeeded => has_succeeded,
-        }
+        self.queues.released(fence);
+        Ok(end)
     }
 }

@@ -9,6 +9,7 @@ use super::{idempotency, now};
 use crate::{
     database::DatabaseError,
     database::sqlite::SqliteFile,
+    error::Error,
     fence::sqlite::{enter, schedule},
     store::{
         IdempotencyKey, Operation, StoreError, Transaction, TransactionOutcome, Value, Version, WriteResult,
@@ -62,10 +63,14 @@ pub(super) async fn run(
     }
     for (index, operation) in transaction.operations.iter().enumerate() {
         if let Operation::Complete(fence) = operation {
-            if !schedule::succeed(&mut connection, fence, &transaction.tokens[fence]).await? {
-                return Err(transaction.failed(index, StoreError::NotScheduled));
+            match schedule::complete(&mut connection, fence, &transaction.tokens[fence]).await {
+                Ok(true) => written.insert(index, WriteResult::new(None, false)),
+                Ok(false) => return Err(transaction.failed(index, StoreError::NotScheduled)),
+                Err(Error::AlreadyCompleted(_)) => {
+                    return Err(transaction.failed(index, StoreError::AlreadyCompleted));
+                }
+                Err(error) => return Err(error.into()),
             }
-            written.insert(index, WriteResult::new(None, false));
         }
     }
     if let Some(key) = key {

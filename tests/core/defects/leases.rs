@@ -258,6 +258,18 @@ defects! {
     "broken lease stores its time" release: "if is_broken and outcome = 'released'" => "if false",
         "scheduled_runs::completion::run_whose_write_a_failover_has_lost_is_not_done"
         fails "the run of nightly gave Ok";
+    "second transaction completes again" complete_run: "strpos(completed, encode(hash, 'hex')) = 0" => "false",
+        "scheduled_runs::verdicts::retry_is_rolled_back_if_the_first_transaction_commits"
+        fails "bills after a commit left: \"2\"";
+    "batch ignores exactly_once" record_lease: "ended.holder) is not null" => "ended.holder) = ''",
+        "scheduled_runs::verdicts::no_kind_of_release_is_a_success_of_a_run_that_is_exactly_once"
+        fails "left: [Failed, Released]";
+    "old snapshot hides the verdict" complete_run: " for share" => "",
+        "scheduled_runs::verdicts::failure_beside_a_reader_that_stays_connected_is_final"
+        fails "a failed run was completed";
+    "open write is a success" open_access: "then 'write'" => "then 'read'",
+        "scheduled_runs::verdicts::open_transaction_fails_its_job_only_if_it_has_written"
+        fails "a lost write was a success";
     "fast release of a broken lease" release_idle: " and t.server_run = fencegate.server_run()" => "",
         "scheduled_runs::completion::run_whose_write_a_failover_has_lost_is_not_done"
         fails "a broken lease was released cleanly";

@@ -228,6 +228,7 @@ async fn bill(locks: &Locks, pool: &PgPool, time: i64, dies: bool) -> Result<(),
     let run = RunRequest {
         time: time_of_run,
         backfill: true,
+        exactly_once: true,
     };
     let token = match locks
         .acquire_grant_as(&fence, LeaseKind::OnceFor(run), options)
@@ -242,7 +243,13 @@ async fn bill(locks: &Locks, pool: &PgPool, time: i64, dies: bool) -> Result<(),
     insert.execute(&mut *transaction).await?;
     transaction.complete_run(&fence, &token).await?;
     transaction.commit().await?;
-    match !dies && locks.finish_run(&fence, &token, Outcome::Succeeded).await? {
+    match !dies
+        && locks
+            .end_run(&fence, &token, Outcome::Succeeded)
+            .await?
+            .verdict
+            .has_succeeded()
+    {
         true => Ok(()),
         false => Err(Error::LeaseLost),
     }

@@ -84,29 +84,69 @@ async fn force_release_forgets_only_times_in_the_future() {
     }
 }
 
+/// Stores successes for the times from 1,000,000,001 on, so many days ago. The next run prunes them.
+async fn fill(backend: &Backend, count: u32, days: u32) {
+    if backend.postgres.is_some() {
+        let fill = format!(
+            "truncate fencegate.scheduled_run, fencegate.schedule, fencegate.latest_run;
+             insert into fencegate.scheduled_run
+             select 'nightly', to_timestamp(1e9 + n), now() - interval '{days} days'
+               from generate_series(1, {count}) n;
+             insert into fencegate.latest_run values ('nightly', '', false, null, 999)"
+        );
+        backend.session().await.must(&fill).await;
+    } else {
+        let fill = format!(
+            "delete from scheduled_run; delete from schedule;
+             with recursive s (n) as (values (1) union all select n + 1 from s where n < {count})
+             insert into scheduled_run select 'nightly', (1e9 + n) * 1e6, true, false, null from s;
+             insert into success_time
+             select fence, scheduled_for, unixepoch('now', '-{days} days') * 1000 from scheduled_run;
+             insert or replace into latest_run values ('nightly', x'', false, null, 999)"
+        );
+        let pool = sqlx::SqlitePool::connect(&backend.url).await.unwrap();
+        sqlx::raw_sql(sqlx::AssertSqlSafe(fill))
+            .execute(&pool)
+            .await
+            .unwrap();
+    }
+}
+
 #[tokio::test]
-async fn time_before_the_newest_thousand_is_not_run_again() {
+async fn success_is_kept_for_30_days_and_a_forgotten_time_is_not_run_again() {
     for backend in backends().await {
         let locks = &backend.locks;
-        if backend.postgres.is_some() {
-            let fill = "insert into fencegate.scheduled_run
-                        select 'nightly', to_timestamp(1e9 + n), '2020-01-01' from generate_series(1, 1005) n;
-                        insert into fencegate.latest_run values ('nightly', '', false, null, 999)";
-            backend.session().await.must(fill).await;
-        } else {
-            let fill = "with recursive s (n) as (values (1) union all select n + 1 from s where n < 1005)
-                        insert into scheduled_run select 'nightly', (1e9 + n) * 1e6, true, false, null from s";
-            let pool = sqlx::SqlitePool::connect(&backend.url).await.unwrap();
-            sqlx::query(fill).execute(&pool).await.unwrap();
-        }
+        fill(&backend, 1005, 29).await;
         assert_eq!(run(locks, DAY).await, None);
-        assert_eq!(run(locks, "1000000006").await, Some(SkipReason::Done));
-        let skip = attempt(locks, "1000000002", backfill()).await;
-        assert!(
-            skip.starts_with("superseded") && skip.contains("is not known"),
-            "{skip}"
-        );
+        assert_eq!(attempt(locks, "1000000000", backfill()).await, "ran");
+        assert_eq!(run(locks, "1000000001").await, Some(SkipReason::Done));
+
+        for (count, days) in [(1005, 31), (100_005, 0)] {
+            fill(&backend, count, days).await;
+            assert_eq!(run(locks, DAY).await, None);
+            assert_eq!(run(locks, "1000000006").await, Some(SkipReason::Done));
+            let skip = attempt(locks, "1000000002", backfill()).await;
+            assert!(
+                skip.starts_with("superseded") && skip.contains("is not known"),
+                "{skip}"
+            );
+        }
     }
+}
+
+#[tokio::test]
+async fn run_reads_few_of_the_successes_of_its_job() {
+    let backend = Backend::postgres().await;
+    fill(&backend, 5000, 0).await;
+    assert_eq!(run(&backend.locks, DAY).await, None);
+    let mut session = backend.session().await;
+    let run = "begin;
+        select fencegate.end_run('nightly', fencegate.acquire_once_for('nightly', '2026-12-27Z'))";
+    session.must(run).await;
+    let read =
+        "select sum(pg_stat_get_xact_tuples_returned(oid)) from pg_class where relname ~ '^scheduled_run'";
+    let read: u32 = session.text(read).await.parse().unwrap();
+    assert!(read < 20, "{read} successes were read");
 }
 
 #[tokio::test]

@@ -74,7 +74,7 @@ async fn deliver(terminal: &Terminal, times: impl IntoIterator<Item = u32>) {
     let worker = async |_| {
         while let Some((time, fault, failures)) = next() {
             let options = format!(
-                "--backfill --wait 1m --ttl {}",
+                "--exactly-once --backfill --wait 1m --ttl {}",
                 if fault.starts_with("kill") { "300ms" } else { "20s" }
             );
             let attempt = attempt(terminal, time, &options, fault, COMPLETE).await;
@@ -189,4 +189,19 @@ async fn every_time_is_done_or_reported() {
         check(time, "--backfill --wait 1m", "none").await;
         assert!(is_billed(time).await, "time {time}");
     }
+}
+
+#[tokio::test]
+async fn completed_command_goes_on_after_the_loss_of_its_lease() {
+    let backend = Backend::postgres().await;
+    let terminal = prepare(&backend.url).await;
+    let has_verdict = "select reason from fencegate.latest_run";
+    let job = format!(
+        r#"psql -Xq "$DATABASE_URL" -c "{COMPLETE}" -c "select fencegate.force_release('nightly')" > /dev/null
+           until psql -X "$DATABASE_URL" -c '{has_verdict}' | grep -q completed; do sleep 0.1; done
+           echo mailed"#
+    );
+    std::fs::write(terminal.file("job.sh"), job).unwrap();
+    let output = terminal.run("fencegate run nightly --once-for 2026-12-26 --exactly-once -- sh job.sh");
+    assert_eq!(output, "mailed\n");
 }

@@ -7,7 +7,7 @@ use fencegate::{
     client::{Client, FenceInfo, FenceStatus, HistoryEntry, RecordEntry, RejectionInfo, WriteOptions},
     internal::{
         fence::{
-            ProtectedTable,
+            ProtectedTable, Verdict,
             rejections::{RejectionLog, RejectionSource},
         },
         lease::{LeaseGrant, LeaseKind, LeaseProvider},
@@ -441,11 +441,15 @@ impl LeaseProvider for Backend {
         fence: &FenceName,
         token: &Token,
         outcome: Outcome,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<Verdict> {
         Ok(match self {
             Self::Gateway(client) => client.finish_scheduled_run(fence, token, outcome).await?,
             Self::Servers { locks, .. } => locks.finish_scheduled_run(fence, token, outcome).await?,
         })
+    }
+
+    fn run_error(error: Error) -> anyhow::Error {
+        error.into()
     }
 
     fn is_lost(error: &anyhow::Error) -> bool {

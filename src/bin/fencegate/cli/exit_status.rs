@@ -84,6 +84,7 @@ impl ExitStatus {
             None => match (cause.downcast_ref::<Error>(), cause.downcast_ref::<StoreError>()) {
                 (Some(Error::Held { .. }), _) => Self::Held,
                 (Some(Error::LeaseLost), _) => Self::LeaseLost,
+                (Some(Error::VerdictUnknown { .. }), _) => Self::OutcomeUnknown,
                 (Some(Error::LockServiceUnavailable { .. }), _) => Self::Unavailable,
                 (Some(Error::Refused(_)), _) | (_, Some(StoreError::Refused(_))) => Self::Refused,
                 (_, Some(StoreError::Condition { .. })) => Self::ConditionFailed,

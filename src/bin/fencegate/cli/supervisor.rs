@@ -10,10 +10,7 @@ use std::{
 use anyhow::Context;
 use fencegate::{
     Lease, Outcome,
-    internal::{
-        clock::Moment,
-        lease::{LeaseProvider, StoredSuccess},
-    },
+    internal::{clock::Moment, fence::Verdict, lease::LeaseProvider},
     wait_for_releases,
 };
 use futures::FutureExt;
@@ -21,7 +18,12 @@ use rustix::process::Signal;
 use tokio::{process::Command, sync::mpsc};
 
 use super::{
-    args::values::format_duration, backend::Backend, exit_status::ExitStatus, job::Job, output::note,
+    acquisition::{MAX_OUTAGE_OF_SCHEDULED_RUN, RELEASE_TIMEOUT},
+    args::values::format_duration,
+    backend::Backend,
+    exit_status::ExitStatus,
+    job::Job,
+    output::note,
     signals::shell_status,
 };
 
@@ -62,19 +64,20 @@ pub struct Supervisor {
     pub max_hold: Option<Duration>,
     /// Whether the command is started again after a loss. Then none of its processes may be left.
     pub restarts: bool,
-    /// How long a release that has failed is repeated.
-    pub release_timeout: Duration,
-    /// Whether the command runs for a scheduled time, whose success the database has to store.
+    /// Whether the command runs for a scheduled time, so that the database gives a verdict on it.
     pub is_scheduled_run: bool,
 }
 
 impl Supervisor {
     /// Runs the command under the lease of an outer `fencegate run`, which ends this process if the lease is lost.
     pub async fn run_in_outer_lease(&mut self, command: Command) -> anyhow::Result<JobEnd> {
-        let (mut job, max_hold) = (
-            Job::start(command, self.grace)?,
-            self.max_hold.unwrap_or(Duration::MAX),
-        );
+        let job = Job::start(command, self.grace)?;
+        self.wait_without_lease(job, self.max_hold.unwrap_or(Duration::MAX))
+            .await
+    }
+
+    /// Waits for the end of a command whose lease this process does not watch, and ends it after `limit`.
+    async fn wait_without_lease(&mut self, mut job: Job, limit: Duration) -> anyhow::Result<JobEnd> {
         let exited = async {
             loop {
                 match job.wait(&mut self.signals).await? {
@@ -83,12 +86,12 @@ impl Supervisor {
                 }
             }
         };
-        if let Ok(end) = tokio::time::timeout(max_hold, exited).await {
+        if let Ok(end) = tokio::time::timeout(limit, exited).await {
             return end;
         }
         note(&format!(
             "--max-hold {} is over: ending the command",
-            format_duration(max_hold)
+            format_duration(self.max_hold.unwrap_or_default())
         ));
         job.end(self.grace).await?;
         // The lease is not this process's to acquire again.
@@ -97,25 +100,10 @@ impl Supervisor {
 
     /// Runs the command, and releases the lease at its end.
     pub async fn run(&mut self, command: Command, lease: Lease<Backend>) -> anyhow::Result<JobEnd> {
-        let (fence, mut stored) = (lease.fence().clone(), StoredSuccess::default());
-        let end = run_to_release(self.release_timeout, self.supervise(command, lease, &mut stored)).await?;
-        if matches!(end, JobEnd::Exited(status) if status.success()) && stored.get() == Some(false) {
-            note(&format!(
-                "the lease of {fence} was lost before its release, for example in a failover. The last writes \
-                    of the command may be lost, so this run has not succeeded"
-            ));
-            return Ok(JobEnd::LeaseLost { may_restart: false });
-        }
-        Ok(end)
+        run_to_release(RELEASE_TIMEOUT, self.supervise(command, lease)).await
     }
 
-    /// `stored` learns whether the release of a scheduled run has stored its success.
-    async fn supervise(
-        &mut self,
-        command: Command,
-        mut lease: Lease<Backend>,
-        stored: &mut StoredSuccess,
-    ) -> anyhow::Result<JobEnd> {
+    async fn supervise(&mut self, command: Command, mut lease: Lease<Backend>) -> anyhow::Result<JobEnd> {
         let (fence, backend) = (lease.fence().clone(), lease.provider().clone());
         let refusals = match backend.can_protect_tables() {
             true => "the log of Postgres",
@@ -124,6 +112,11 @@ impl Supervisor {
         if let Some(max_hold) = self.max_hold {
             lease.set_max_hold(max_hold)?;
         }
+        if self.is_scheduled_run {
+            // A lease that is dropped after an error must not store a success.
+            lease.set_outcome(Outcome::FAILED);
+        }
+        let lost = Outcome::of_exit_code(ExitStatus::LeaseLost as i32);
         let mut job = match Job::start(command, self.grace) {
             Ok(job) => job,
             Err(error) => {
@@ -146,16 +139,20 @@ impl Supervisor {
                     ),
                 };
                 if self.is_scheduled_run {
-                    *stored = lease.mark_as_scheduled_run();
+                    return report_verdict(&lease, outcome, status, end).await;
                 }
                 finish(lease, outcome).await;
                 return Ok(end);
             }
-            Some(_) => {
+            Some(status) => {
                 note(&format!(
                     "the lease of {fence} was lost before the command ended. Another client may have worked \
                         meanwhile: check the result. Refused writes are in {refusals}",
                 ));
+                if self.is_scheduled_run {
+                    return report_verdict(&lease, lost, status, JobEnd::LeaseLost { may_restart: false })
+                        .await;
+                }
                 if self.restarts {
                     job.end(self.grace).await?;
                 }
@@ -167,6 +164,16 @@ impl Supervisor {
                 ));
                 job.end(self.grace).await?;
             }
+            None if self.is_scheduled_run
+                && lease
+                    .end_run(lost, RESUME_TIMEOUT)
+                    .await
+                    .is_ok_and(Verdict::has_succeeded) =>
+            {
+                // A completed run goes on to its end, because no other client will do the rest of its work.
+                job.wake();
+                return self.wait_without_lease(job, lease.remaining_hold()).await;
+            }
             None => {
                 // The command may end before it prints its error.
                 note(&format!(
@@ -177,7 +184,7 @@ impl Supervisor {
             }
         }
         // The lease may still be current, and the history must not show a success. The loss was reported.
-        let failed = lease.finish(Outcome::of_exit_code(ExitStatus::LeaseLost as i32));
+        let failed = lease.finish(lost);
         let _ = tokio::time::timeout(RESUME_TIMEOUT, failed).await;
         Ok(JobEnd::LeaseLost {
             // SIGHUP asks many services only to reload.
@@ -214,6 +221,38 @@ impl Supervisor {
             job.wake();
         }
     }
+}
+
+/// Ends a scheduled run whose command has exited with `status`. Returns `end`, unless the verdict contradicts it.
+async fn report_verdict(
+    lease: &Lease<Backend>,
+    outcome: Outcome,
+    status: process::ExitStatus,
+    end: JobEnd,
+) -> anyhow::Result<JobEnd> {
+    let fence = lease.fence();
+    match lease.end_run(outcome, MAX_OUTAGE_OF_SCHEDULED_RUN).await {
+        Ok(verdict) if verdict.has_succeeded() => {
+            if outcome != Outcome::Succeeded {
+                note(&format!(
+                    "the command has completed its run of {fence}, so this time is done all the same"
+                ));
+            }
+            return Ok(JobEnd::Exited(status));
+        }
+        Ok(_) if outcome != Outcome::Succeeded => {}
+        Ok(Verdict::LeaseLost) => {
+            note(&format!(
+                "the lease of {fence} was lost before its release, for example in a failover. The last writes \
+                    of the command may be lost, so this run has not succeeded"
+            ));
+            return Ok(JobEnd::LeaseLost { may_restart: false });
+        }
+        Ok(verdict) => verdict.require_success(fence)?,
+        Err(unknown) if status.success() => return Err(unknown.into()),
+        Err(unknown) => note(&unknown.to_string()),
+    }
+    Ok(end)
 }
 
 /// Releases a lease with the outcome of its command, and reports a failure to do so.

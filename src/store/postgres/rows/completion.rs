@@ -3,6 +3,7 @@
 use super::{RowWriter, classify};
 use crate::{
     error::has_sqlstate,
+    fence::postgres::schedule::ALREADY_COMPLETED,
     name::FenceName,
     store::{StoreError, WriteResult},
 };
@@ -23,6 +24,7 @@ impl RowWriter<'_> {
         match self.session.fetch(query).await {
             Ok(_) => Ok(WriteResult::new(None, false)),
             Err(error) if has_sqlstate(&error, NOT_SCHEDULED) => Err(StoreError::NotScheduled),
+            Err(error) if has_sqlstate(&error, ALREADY_COMPLETED) => Err(StoreError::AlreadyCompleted),
             Err(error) => Err(classify(error)),
         }
     }

@@ -18,7 +18,7 @@ use signal_hook::low_level::signal_name;
 use tokio::process::Command;
 
 use crate::cli::{
-    acquisition::{Acquired, Acquisition, MAX_OUTAGE_OF_SCHEDULED_RUN, RELEASE_TIMEOUT},
+    acquisition::{Acquired, Acquisition},
     args::{BackendArgs, WrittenTime, unread_database_hint, values},
     backend::Backend,
     exit_status::{ExitStatus, Failure},
@@ -39,7 +39,8 @@ use crate::cli::{
         tables. All processes that can read its environment can write as the holder.\n\nExit status: that \
         of the command, or 128 and the number of the signal that ended it; 75 if the lock could not be \
         acquired in time; 76 if the lease was lost, or --max-hold was over, before the command ended; 1 and 2 \
-        for errors before the command was started.\n\nIf the command cannot connect to Postgres through PgBouncer (unsupported startup parameter: options), start it \
+        for errors before the command was started. With --once-for, after a command that exited with 0: 1 if \
+        the run has failed all the same, and 74 if its outcome is unknown.\n\nIf the command cannot connect to Postgres through PgBouncer (unsupported startup parameter: options), start it \
         without PGOPTIONS: fencegate run billing -- env -u PGOPTIONS ./bill.sh. It then needs fencegate.enter() to write to protected tables."
 )]
 pub struct RunCommand {
@@ -56,15 +57,18 @@ pub struct RunCommand {
     #[arg(long, value_name = "DURATION", default_value = values::format_duration(DEFAULT_TTL),
           value_parser = values::duration)]
     ttl: Duration,
-    /// How long to wait while another client holds the fence, or a server does not answer [default: as long as it takes]
+    /// How long to wait while another client holds the fence, or a server does not answer [default: as long as it takes. With --once-for: not at all for a holder, and 30s for a server]
     #[arg(long, value_name = "DURATION", value_parser = values::duration, alias = "timeout")]
     wait: Option<Duration>,
-    /// Run the command unless a run for this scheduled time, or a later one, has succeeded: "$(date +%F)", a time with its zone, or seconds since 1970. A skip exits with 0. With --wait, wait for a run elsewhere, repeat it if it fails, and exit with 0 only if this time is done
+    /// Run the command unless a run for this scheduled time, or a later one, has succeeded: "$(date -I)", a time with its zone, or seconds since 1970. A skip exits with 0. With --wait, wait for a run elsewhere, repeat it if it fails, and exit with 0 only if this time is done
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with_all = ["once", "lead", "limit"])]
     once_for: Option<WrittenTime>,
     /// With --once-for: also run the command if a later time has succeeded, unless this time has
     #[arg(long, requires = "once_for")]
     backfill: bool,
+    /// With --once-for: the run succeeds only if the command commits a transaction that calls fencegate.complete
+    #[arg(long, requires = "once_for", conflicts_with_all = ["once", "lead", "limit"])]
+    exactly_once: bool,
     /// Start the command once in this time, on all machines together, and do not repeat it if it fails. If another machine runs it or has run it, exit with 0
     #[arg(long, value_name = "DURATION", value_parser = values::positive_duration, allow_hyphen_values = true,
           conflicts_with = "wait")]
@@ -97,10 +101,6 @@ impl RunCommand {
             grace: self.grace,
             max_hold: self.max_hold,
             restarts: self.lead,
-            release_timeout: self
-                .once_for
-                .as_ref()
-                .map_or(RELEASE_TIMEOUT, |_| MAX_OUTAGE_OF_SCHEDULED_RUN),
             is_scheduled_run: self.once_for.is_some(),
         };
         if let Some(warning) = self.once_for.as_ref().and_then(WrittenTime::warning) {
@@ -212,6 +212,7 @@ impl RunCommand {
         let run = self.once_for.as_ref().map(|written| RunRequest {
             time: written.time,
             backfill: self.backfill,
+            exactly_once: self.exactly_once,
         });
         let job = self.once.map(LeaseKind::Once).or(run.map(LeaseKind::OnceFor));
         job.or(self.limit.map(LeaseKind::Slot))

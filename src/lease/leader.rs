@@ -1,0 +1,79 @@
+//! Leader election: a loop around a lease.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use super::{
+    Lease, Locks,
+    jobs::{outcome_of, warn_of_failed_release},
+    locks::UNLIMITED_WAIT,
+    outages::despite_outages,
+};
+use crate::{
+    error::Error,
+    fence::Outcome,
+    name::{FenceName, NameError},
+};
+
+impl Locks {
+    /// Waits for the fence, and runs the work as its one leader. Returns when the work does.
+    ///
+    /// If the lease is lost, the work is dropped, and this client waits for the fence again. The same happens
+    /// if the work fails after a guarded connection has, or while the lease cannot be renewed. Tasks that the
+    /// work has spawned are not dropped with it: give them [`Lease::cancelled`], or keep them in a `JoinSet`.
+    ///
+    /// A candidate outlasts an outage of the database or the lock service.
+    ///
+    /// For `tokio::spawn`, write the work as `async move |lease|`, and let it own what it uses, such as a
+    /// clone of the pool. If it borrows, the compiler says that "`Send` is not general enough".
+    ///
+    /// # Errors
+    /// That of the work, while it still holds the fence. Errors of [`Locks::acquire`] that are not temporary.
+    ///
+    /// # Cancel safety
+    /// Yes: the lease is released in the background. To hand over at once at an exit, drop the future, and
+    /// call [`wait_for_releases`](crate::wait_for_releases).
+    pub async fn lead<N, T, E>(
+        &self,
+        fence: N,
+        ttl: Duration,
+        mut work: impl AsyncFnMut(&Lease) -> Result<T, E>,
+    ) -> Result<T, E>
+    where
+        N: TryInto<FenceName>,
+        N::Error: Into<NameError>,
+        E: From<Error>,
+    {
+        let fence = fence.try_into().map_err(|error| Error::Name(error.into()))?;
+        loop {
+            let lease = despite_outages(&fence, UNLIMITED_WAIT, || self.acquire(&fence, ttl)).await?;
+            match lease.run_unbroken(work(&lease)).await {
+                Ok(Err(_)) if lease.is_cut_off().await => lease.set_outcome(Outcome::FAILED),
+                Ok(result) => {
+                    if let Err(error) = lease.finish(outcome_of(&result)).await {
+                        warn_of_failed_release(&fence, &error);
+                    }
+                    return result;
+                }
+                Err(_) => {}
+            }
+            tracing::warn!(%fence, "leadership lost: waiting for the fence again");
+        }
+    }
+}
+
+impl Lease {
+    /// Like [`Lease::run`]. Work that has noticed the loss by itself, and has returned, is not done either.
+    async fn run_unbroken<F: Future>(&self, work: F) -> Result<F::Output, Error> {
+        let output = self.run_work(work).await?;
+        match self.is_lost() {
+            true => Err(Error::LeaseLost),
+            false => Ok(output),
+        }
+    }
+
+    /// Returns whether an outage or the loss of the lease may be why the work has failed. A write may be
+    /// refused before a renewal has noticed the loss.
+    async fn is_cut_off(&self) -> bool {
+        self.renewed.has_seen_outage.load(Ordering::Relaxed) || self.renew().await.is_err()
+    }
+}
