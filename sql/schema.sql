@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 28;
+    revision constant int := 29;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -676,7 +676,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 28$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 29$$;
 
 
 -- sql/leases/lease_end.sql
@@ -930,7 +930,7 @@ execute $file$
 -- Adds a lease to the history, in the transaction that ends it. `ended` is the fence's row from before. It
 -- does nothing if that has no holder, or if there is no outcome. It also stores the scheduled time of a run
 -- that has succeeded. A run that fencegate.complete has stored has succeeded, however its lease ends. A run
--- with `exactly_once` succeeds in no other way, not even by a release in a batch.
+-- with `exactly_once` succeeds in no other way, whichever function releases it.
 --
 -- `successor` is the lock service of the client that has taken the fence over, or '' if it named none.
 create or replace function fencegate.record_lease(
@@ -2878,7 +2878,9 @@ begin
                                  and (fencegate.reserved_until(t) > clock_timestamp()) is not true
                                  and (w.ttl is null or fencegate.is_ttl(w.ttl)
                                                        and not fencegate.is_held_elsewhere(t, w.service))
-                            else t.holder = fencegate.token_hash(w.released) and t.server_run = run end
+                            else t.holder = fencegate.token_hash(w.released) and t.server_run = run
+                                 -- A scheduled run needs its verdict.
+                                 and not fencegate.is_scheduled_run(t) end
                    for update of t skip locked) l
         )
         update fencegate.current_token t

@@ -1,7 +1,7 @@
 -- Adds a lease to the history, in the transaction that ends it. `ended` is the fence's row from before. It
 -- does nothing if that has no holder, or if there is no outcome. It also stores the scheduled time of a run
 -- that has succeeded. A run that fencegate.complete has stored has succeeded, however its lease ends. A run
--- with `exactly_once` succeeds in no other way, not even by a release in a batch.
+-- with `exactly_once` succeeds in no other way, whichever function releases it.
 --
 -- `successor` is the lock service of the client that has taken the fence over, or '' if it named none.
 create or replace function fencegate.record_lease(

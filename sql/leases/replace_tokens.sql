@@ -43,7 +43,9 @@ begin
                                  and (fencegate.reserved_until(t) > clock_timestamp()) is not true
                                  and (w.ttl is null or fencegate.is_ttl(w.ttl)
                                                        and not fencegate.is_held_elsewhere(t, w.service))
-                            else t.holder = fencegate.token_hash(w.released) and t.server_run = run end
+                            else t.holder = fencegate.token_hash(w.released) and t.server_run = run
+                                 -- A scheduled run needs its verdict.
+                                 and not fencegate.is_scheduled_run(t) end
                    for update of t skip locked) l
         )
         update fencegate.current_token t

@@ -261,7 +261,7 @@ defects! {
     "second transaction completes again" complete_run: "strpos(completed, encode(hash, 'hex')) = 0" => "false",
         "scheduled_runs::verdicts::retry_is_rolled_back_if_the_first_transaction_commits"
         fails "bills after a commit left: \"2\"";
-    "batch ignores exactly_once" record_lease: "ended.holder) is not null" => "ended.holder) = ''",
+    "old release ignores exactly_once" record_lease: "ended.holder) is not null" => "ended.holder) = ''",
         "scheduled_runs::verdicts::no_kind_of_release_is_a_success_of_a_run_that_is_exactly_once"
         fails "left: [Failed, Released]";
     "old snapshot hides the verdict" complete_run: " for share" => "",

@@ -110,10 +110,12 @@ async fn no_kind_of_release_is_a_success_of_a_run_that_is_exactly_once() {
     let token = begin_in_sql(&mut session, "nightly").await;
     assert_eq!(session.call("release", "nightly", &token).await, Ok(false));
     let token = begin_in_sql(&mut session, "nightly").await.expose();
-    let batch = format!(
-        "select fencegate.replace_tokens('{{nightly}}', '{{{token}}}', null, null, null, null, null, null)"
-    );
-    assert_eq!(session.text(&batch).await, "{1}");
+    // The `release` of early versions calls this, and a user's function may still depend on it.
+    session
+        .must(&format!(
+            "select fencegate.release_as_owner('nightly', '{token}', true, false)"
+        ))
+        .await;
     assert_eq!(endings(&backend.locks).await, [Ending::Failed; 2]);
     assert_eq!(run(&backend.locks, DAY).await, None);
 }
