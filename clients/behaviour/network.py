@@ -12,6 +12,12 @@ from contextlib import suppress
 from urllib.parse import urlsplit
 
 
+def fatal_error(sqlstate: str) -> bytes:
+    """The message with which a pooler ends a connection whose server it has lost."""
+    fields = f"SFATAL\0VFATAL\0C{sqlstate}\0Munable to read data from the server\0\0".encode()
+    return b"E" + (len(fields) + 4).to_bytes(4, "big") + fields
+
+
 class Network:
     def __init__(self) -> None:
         self.listeners: list[socket.socket] = []
@@ -23,6 +29,8 @@ class Network:
         self.down_until = 0.0
         # Called before an answer of a server is passed on. True closes its connection instead.
         self.loses_answer: Callable[[], bool] = lambda: False
+        # What the client gets in place of that answer.
+        self.replacement = b""
 
     def proxy(self, url: str) -> str:
         """Returns the URL that leads to the same server through this network."""
@@ -53,7 +61,10 @@ class Network:
         while True:
             for source in select.select([client, server], [], [])[0]:
                 data = source.recv(65536)
-                if not data or client in self.silent or (source is server and self.loses_answer()):
+                if not data or client in self.silent:
+                    return
+                if source is server and self.loses_answer():
+                    client.sendall(self.replacement)
                     return
                 (client if source is server else server).sendall(data)
 

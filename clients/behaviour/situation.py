@@ -19,6 +19,7 @@ from typing import Any
 from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
+from network import fatal_error
 from process import TIMEOUT, Failure, Process
 from psql import Psql
 
@@ -183,6 +184,8 @@ class Situation:
             case [who, "connections", "go", "silent"]:
                 network = self.process(who).network
                 network.silent = set(network.connections)
+            case [who, "gets", "FATAL", sqlstate, "for", "a", "lost", "answer"]:
+                self.process(who).network.replacement = fatal_error(sqlstate)
             case [who, "is", "cut", "off"]:
                 self.process(who).network.go_down()
             case [who, "is", "cut", "off", "for", seconds, "s"]:

@@ -3,6 +3,7 @@ package fencepgx
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"fencegate.invalid/fencegate/internal/guard"
@@ -43,7 +44,13 @@ func (p *Pool) sendAfterEnter(ctx context.Context, queries ...*pgx.QueuedQuery) 
 		batch.Queue(query.SQL, query.Arguments...).Fn = query.Fn
 	}
 	results := p.pool.SendBatch(ctx, batch)
-	finish := func(err error) error { return p.policy.Observe(ctx, err) }
+	finish := func(err error) error {
+		// The batch commits by itself, and a pooler may have dropped all of its results.
+		if lease.IsFatal(err) {
+			err = fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
+		}
+		return p.policy.Observe(ctx, err)
+	}
 	if _, err := results.Exec(); err != nil {
 		// The connection's guard renews the lease after a restart of Postgres, or reports the refusal.
 		if err = closeBatch(results, err); lease.IsRefusal(err) {

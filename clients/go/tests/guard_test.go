@@ -1,6 +1,7 @@
 package tests
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -17,6 +18,7 @@ import (
 	"fencegate.invalid/fencegate/fencepgx"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/jackc/pgx/v5/tracelog"
 	"github.com/lib/pq"
 )
@@ -124,7 +126,11 @@ func TestErrorOfTheCommitReachesTheCaller(t *testing.T) {
 }
 
 // lossyNetwork breaks a connection instead of delivering the answer to the first commit.
-type lossyNetwork struct{ hasBroken atomic.Bool }
+type lossyNetwork struct {
+	hasBroken atomic.Bool
+	// fatalFor is a text of the answer that a pooler's fatal error replaces, if it is not empty.
+	fatalFor string
+}
 
 type lossyConn struct {
 	net.Conn
@@ -142,10 +148,33 @@ func (n *lossyNetwork) DialTimeout(network, address string, timeout time.Duratio
 
 func (c lossyConn) Read(buffer []byte) (int, error) {
 	count, err := c.Conn.Read(buffer)
-	if strings.Contains(string(buffer[:count]), "COMMIT") && !c.network.hasBroken.Swap(true) {
+	isAwaited := strings.Contains(string(buffer[:count]), cmp.Or(c.network.fatalFor, "COMMIT"))
+	if !isAwaited || c.network.hasBroken.Swap(true) {
+		return count, err
+	} else if c.network.fatalFor == "" {
 		return 0, io.EOF
 	}
-	return count, err
+	return copy(buffer, "E\x00\x00\x00\x19SFATAL\x00CXX000\x00Mgone\x00\x00"), c.Close()
+}
+
+func TestFatalErrorAfterTheCommitIsAnUnknownOutcome(t *testing.T) {
+	f := parallel(t)
+	configure := func(fatalFor string) *pgxpool.Config {
+		config, lossy := must(pgxpool.ParseConfig(directURL)), &lossyNetwork{fatalFor: fatalFor}
+		config.ConnConfig.DialFunc = func(_ context.Context, kind, address string) (net.Conn, error) {
+			return lossy.Dial(kind, address)
+		}
+		return config
+	}
+	f.db = sql.OpenDB(f.locks.Guard(stdlib.GetConnector(*configure("COMMIT").ConnConfig)))
+	expect(t, f.locks.Do(t.Context(), f.name, f.write), fencegate.ErrOutcomeUnknown)
+
+	pool := must(pgxpool.NewWithConfig(t.Context(), configure("INSERT")))
+	defer pool.Close()
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		return only(fencepgx.Guard(f.locks, pool).Exec(ctx, f.sql(insertValue), 1))
+	}), fencegate.ErrOutcomeUnknown)
+	equal(t, f.written(), 2)
 }
 
 // lib/pq calls this driver.ErrBadConn, after which database/sql repeats a statement.

@@ -89,6 +89,8 @@ class Network:
         self.is_down = False
         # The connection is closed in place of the answer to the next request with this text.
         self.loses_answer_to: bytes | None = None
+        # What the client gets in place of that answer.
+        self.replacement = b""
         threading.Thread(target=self._serve, daemon=True).start()
 
     def silence(self) -> None:
@@ -118,6 +120,7 @@ class Network:
                 source = select.select([near, far], [], [])[0][0]
                 data = source.recv(65536)
                 if not data or (loses_answer and source is far):
+                    near.sendall(self.replacement)
                     return
                 if self.loses_answer_to and self.loses_answer_to in data:
                     loses_answer, self.loses_answer_to = True, None

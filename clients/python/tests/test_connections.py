@@ -20,7 +20,7 @@ from conftest import URL, eventually
 from support import Network, Sql, make_engine, python
 
 import fencegate
-from fencegate import Client, LockHeld
+from fencegate import Client, LeaseLost, LockHeld
 from fencegate._connection.connection import Connection
 from fencegate._service import acquisition
 
@@ -317,3 +317,32 @@ except fencegate.LeaseLost:
 """
     assert python(program).communicate()[0] == "True\n"
     assert sql("select sum(count) from fencegate.rejections where fence = %s", fence) == 1
+
+
+FATAL = b"E\0\0\0\x20SFATAL\0VFATAL\0C%s\0Mgone\0\0"
+
+
+# Without the severity, 42883 would mean that the schema is old.
+@pytest.mark.parametrize("state", [b"XX000", b"42883"])
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_fatal_error_of_a_pooler_is_a_lost_answer(driver: str, state: bytes, fence: str, sql: Sql) -> None:
+    network = Network()
+    network.replacement, network.loses_answer_to = FATAL % state, fence.encode()
+    lease = Client(make_engine(driver, url=network.url)).lock(fence, wait=0).acquire()
+    assert network.loses_answer_to is None
+    network.loses_answer_to = fence.encode()
+    assert lease.release()
+    assert (network.loses_answer_to, sql(HELD, fence)) == (None, 0)
+
+
+def test_loss_does_not_hide_a_commit_without_an_answer(fence: str, sql: Sql, unpaid: None) -> None:
+    network = Network()
+    network.replacement, network.loses_answer_to = FATAL % b"XX000", b"COMMIT"
+    with pytest.raises(LeaseLost, match="may have succeeded"), Client(URL).lock(fence) as lease:
+        try:
+            with psycopg.connect(network.url) as connection:
+                lease.enter(connection)
+                connection.execute("update invoice set paid = true where id = 7")
+        finally:
+            sql("select fencegate.force_release(%s)", fence)
+    assert sql("select paid from invoice where id = 7")

@@ -3,6 +3,8 @@ import { connect, createServer, type AddressInfo, type Socket } from 'node:net'
 import { Transform } from 'node:stream'
 import type { TestContext } from 'node:test'
 
+const FATAL = 'E\0\0\0\x20SFATAL\0VFATAL\0CXX000\0Mgone\0\0'
+
 export interface Proxy {
   url: string
   /** Drops all data of the open connections from now on, as a firewall that has forgotten them. */
@@ -11,6 +13,8 @@ export interface Proxy {
   cut(isCut: boolean): void
   /** Lets the next request with this text through, and cuts in place of its response. */
   cutAfter(text: string): void
+  /** Replaces the next response with this text by a pooler's fatal error, once `event` has happened. */
+  failResponse(text: string, event: () => Promise<void>): void
   /** Holds back each piece of data from the server for this time. */
   delay(milliseconds: number): void
   /** Returns how many connections were closed at once. */
@@ -26,6 +30,7 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
   let refused = 0
   let delay = 0
   let lastRequest: string | undefined
+  let fault: { text: string; event: () => Promise<void> } | undefined
   const proxy = createServer({ allowHalfOpen: true }, (client) => {
     const server = connect(port, host)
     if (refuses) refused++
@@ -34,7 +39,13 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
       if (refuses) socket.destroy()
     }
     const responses = new Transform({
-      transform: (data, _, pass) => (delay ? setTimeout(pass, delay, null, data) : pass(null, data)),
+      transform(data: Buffer, _, pass) {
+        if (fault && data.includes(fault.text)) {
+          void fault.event().then(() => client.end(FATAL))
+          fault = undefined
+        } else if (delay) setTimeout(pass, delay, null, data)
+        else pass(null, data)
+      },
     })
     client.pipe(server).pipe(responses).pipe(client)
     client.on('data', (data) => {
@@ -60,5 +71,6 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
     delay: (milliseconds) => (delay = milliseconds),
     refused: () => refused,
     cutAfter: (text) => (lastRequest = text),
+    failResponse: (text, event) => (fault = { text, event }),
   }
 }

@@ -86,6 +86,10 @@ func (p *Pool) send(
 	row, hasReturned, err := Within(ctx, timeout,
 		func(ctx context.Context) ([]string, error) { return conn.request(ctx, sql, args) },
 		func([]string) { conn.Discard() })
+	if lease.IsFatal(err) && !lease.IsDisconnection(err) {
+		// Not wrapped, so that no caller acts on the SQLSTATE.
+		err = fmt.Errorf("the connection was closed: %v", err)
+	}
 	switch state := lease.SQLState(err); {
 	case err == nil, strings.HasPrefix(state, "ZF") && !conn.needsBegin:
 		p.keep(conn)

@@ -44,7 +44,7 @@ func (g *Guard) commit(ctx context.Context, statementErr error) error {
 	switch {
 	case err == nil:
 		return statementErr
-	case lease.SQLState(err) != "" && !lease.IsDisconnection(err):
+	case lease.SQLState(err) != "" && !lease.IsDisconnection(err) && !lease.IsFatal(err):
 		if statementErr != nil {
 			return errors.Join(statementErr, err)
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"reflect"
 	"strings"
 )
 
@@ -37,6 +38,26 @@ func IsDisconnection(err error) bool {
 	state := SQLState(err)
 	return strings.HasPrefix(state, "08") || strings.HasPrefix(state, "57P") ||
 		state == "53300" || state == "25P03"
+}
+
+// IsFatal reports whether Postgres or a pooler has ended the session with this error. A pooler sends a
+// SQLSTATE of its own, also after the commit, so the code does not tell what has happened.
+func IsFatal(err error) bool {
+	var coded interface{ SQLState() string }
+	if !errors.As(err, &coded) {
+		return false
+	}
+	// The drivers have no method for it. Severity is in the server's language, but some poolers send no other.
+	fields := reflect.Indirect(reflect.ValueOf(coded))
+	if fields.Kind() != reflect.Struct {
+		return false
+	}
+	for _, name := range []string{"Severity", "SeverityUnlocalized"} {
+		if severity := fields.FieldByName(name).String(); severity == "FATAL" || severity == "PANIC" {
+			return true
+		}
+	}
+	return false
 }
 
 // IsOutage reports whether a connection broke, or could not be made. The error does not say which connection.

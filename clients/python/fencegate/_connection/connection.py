@@ -18,7 +18,7 @@ from contextlib import closing, suppress
 from typing import Any, TypeVar
 
 from .._drivers import Secret, plain_cursor, unwrap
-from .._lease.errors import NoAnswer, sqlstate
+from .._lease.errors import NoAnswer, is_fatal, lost_answer, message, sqlstate
 from .._threads import PerProcess, Worker, clock, in_thread
 
 Result = TypeVar("Result")
@@ -104,9 +104,12 @@ class Connection(ABC):
                 raise
             self._execute("commit", None)
             return rows
-        except Exception:
+        except Exception as error:
             if self._is_cut:
                 raise NoAnswer(f"the database did not answer within {timeout:.1f} seconds") from None
+            if is_fatal(error) and not lost_answer(error):
+                # A pooler sends a SQLSTATE of its own, also after the commit. No caller may act on that code.
+                raise NoAnswer(f"the database closed the connection: {message(error)}") from None
             raise
         finally:
             watchdog.forget(self)

@@ -39,9 +39,9 @@ class BadTime(Error, ValueError):
 
 
 class LeaseLost(Error):
-    """The lock was lost, and the transaction that noticed it changed nothing.
+    """The lock was lost. Begin again: acquire the lock, then read, then write.
 
-    Begin again: acquire the lock, then read, then write.
+    A transaction that was refused has changed nothing. One whose connection broke may have committed.
     """
 
     # The names of the locks that were lost.
@@ -98,6 +98,17 @@ def is_database_error(error: BaseException) -> bool:
     """Whether a driver raised it. All of them use the class names of PEP 249, except asyncpg."""
     names = {base.__name__ for base in type(error).__mro__}
     return bool(names & {"DatabaseError", "InterfaceError", "PostgresError"})
+
+
+def is_fatal(error: BaseException) -> bool:
+    """Whether Postgres or a pooler has ended the session with this error."""
+    error = getattr(error, "orig", None) or error
+    fields = getattr(error, "diag", error)
+    # `severity` is in the server's language, but some poolers send no other.
+    severities = {
+        getattr(fields, name, None) for name in ("severity", "severity_nonlocalized", "severity_en")
+    }
+    return bool(severities & {"FATAL", "PANIC"} or (error.__cause__ and is_fatal(error.__cause__)))
 
 
 def lost_answer(error: BaseException) -> bool:

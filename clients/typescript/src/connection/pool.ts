@@ -2,7 +2,7 @@
 import type { EventEmitter } from 'node:events'
 import { AS_TEXT, type Connection, type PostgresJs } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
-import { isLostAnswer, sqlstate, surviveErrors } from '../lease/errors.ts'
+import { isFatal, isLostAnswer, sqlstate, surviveErrors } from '../lease/errors.ts'
 import type { CreatePool } from './settings.ts'
 
 export const REQUEST_TIMEOUT = 10_000
@@ -144,7 +144,7 @@ export class PgConnections extends Connections {
     const connection = await this.lend()
     const run = async (text: string, values?: Values) => {
       const query = { text, values, rowMode: 'array', types: AS_TEXT, query_timeout: timeout }
-      const { rows } = await connection.query(query)
+      const { rows } = await connection.query(query).catch(rethrowFatalAsLost)
       return rows[0] ?? []
     }
     try {
@@ -210,6 +210,10 @@ export class PostgresJsConnections extends Connections {
   protected async run(text: string, values: Values, timeout: number): Promise<readonly unknown[]> {
     const [row] = await within(timeout, this.#sql.unsafe(text, values as never[]), () => {
       throw new Error(`Postgres did not answer within ${timeout} ms`)
+    }).catch((error: unknown) => {
+      // This driver connects inside the query. 28 and 3D: the server has rejected the login.
+      if (/^(28|3D)/.test(sqlstate(error) ?? '')) throw error
+      return rethrowFatalAsLost(error)
     })
     return Object.values(row ?? {}) as unknown[]
   }
@@ -233,6 +237,12 @@ class Semaphore {
     if (next) next()
     else this.#free++
   }
+}
+
+/** A pooler sends a SQLSTATE of its own, also after the commit. No caller may act on that code. */
+function rethrowFatalAsLost(error: unknown): never {
+  if (!isFatal(error) || isLostAnswer(error)) throw error
+  throw new Error(`the database closed the connection: ${String(error)}`)
 }
 
 /** For a role that by default has another isolation level, only reads, or has a short timeout. */

@@ -9,6 +9,7 @@ import org.postgresql.util.PSQLException;
 final class Errors {
   static final System.Logger LOG = System.getLogger("fencegate");
 
+  static final String CONNECTION_FAILURE = "08006";
   static final String HELD_ELSEWHERE = "ZF007";
   static final String IN_USE = "55006";
   static final String UNDEFINED_FUNCTION = "42883";
@@ -42,6 +43,14 @@ final class Errors {
   /** Whether the connection broke, or the server stops, starts, or has too many connections. */
   static boolean isDisconnection(SQLException error) {
     return hasState(error, "08", "57P", "53300", "25P03");
+  }
+
+  /** Whether Postgres or a pooler has ended the session with this error. */
+  static boolean isFatal(SQLException error) {
+    return error instanceof PSQLException e
+        && e.getServerErrorMessage() != null
+        && Stream.of("FATAL", "PANIC")
+            .anyMatch(s -> s.equals(e.getServerErrorMessage().getSeverity()));
   }
 
   static RuntimeException translate(SQLException error) {

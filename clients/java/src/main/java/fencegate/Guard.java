@@ -416,9 +416,8 @@ final class Guard implements Grant.Transaction {
           grants.forEach(Grant::verify);
         } catch (LeaseLostException lost) {
           if (!lost.isRenewable()) {
-            lost.addSuppressed(e);
-            refusal = lost;
-            throw lost;
+            refusal = lost.afterBrokenConnection(e);
+            throw refusal;
           }
         } catch (FencegateException unknown) {
           e.addSuppressed(unknown);

@@ -122,6 +122,11 @@ final class Pool {
       isUsable = true;
       return row;
     } catch (SQLException e) {
+      // The driver has the severity only in the server's language.
+      if ((Errors.isFatal(e) || connection.isClosed()) && !Errors.isDisconnection(e)) {
+        // A pooler sends a SQLSTATE of its own, also after the commit. No caller may act on it.
+        throw new SQLException(Errors.message(e), Errors.CONNECTION_FAILURE, e);
+      }
       isUsable = Errors.hasState(e, "ZF", Errors.IN_USE) && !session.isBehindPooler;
       throw e;
     } finally {
