@@ -179,6 +179,27 @@ def test_complete_needs_a_transaction_and_a_scheduled_time(fence: str, sql: Sql)
             lease.complete(connection)
 
 
+def test_exactly_once_needs_complete_also_beside_a_reader(fence: str, sql: Sql) -> None:
+    with psycopg.connect(URL) as reader, pytest.raises(fencegate.Error, match="complete"):
+        Client(URL).once_for(fence, DAY, lambda lease: lease.enter(reader), exactly_once=True)
+    eventually(lambda: sql(OUTCOMES, fence) == ["failed"])
+
+
+@pytest.mark.parametrize("driver", ["psycopg_async", "asyncpg"])
+def test_second_complete_has_an_error_of_its_own(driver: str, fence: str) -> None:
+    engine = make_engine(driver)
+
+    async def work(lease: Lease) -> None:
+        async with engine.begin() as connection:
+            await lease.complete(connection)
+        with pytest.raises(fencegate.AlreadyCompleted):
+            async with engine.begin() as connection:
+                await lease.complete(connection)
+        await engine.dispose()
+
+    assert asyncio.run(Client(engine).once_for(fence, DAY, work, exactly_once=True))
+
+
 def test_only_a_completion_that_commits_is_a_success_beside_a_reader(fence: str, sql: Sql) -> None:
     locks = Client(URL)
 
@@ -210,7 +231,8 @@ def test_async_completion_that_is_not_committed_is_no_success(fence: str, sql: S
     assert sql(OUTCOMES, fence) == ["failed"]
 
 
-def test_completion_that_no_server_confirms_is_an_error(fence: str) -> None:
+def test_completion_that_no_server_confirms_is_an_error(fence: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fencegate._client.client.OUTAGE_TIMEOUT", 0.5)
     network = Network()
 
     def work(lease: Lease) -> None:
@@ -219,7 +241,7 @@ def test_completion_that_no_server_confirms_is_an_error(fence: str) -> None:
             connection.rollback()
         network.refuse()
 
-    with pytest.raises(fencegate.Error, match="no server confirmed the commit"):
+    with pytest.raises(fencegate.OutcomeUnknown, match=r"outcome .* is unknown"):
         Client(network.url).once_for(fence, DAY, work, ttl=3)
 
 

@@ -30,6 +30,7 @@ from .._service.acquisition import Acquisition
 from .._service.external import ExternalGrant, prepare_take, take
 from .._service.postgres import Postgres
 from .._service.service import AdoptedGrant, LockService, Options, OwnGrant
+from .._service.verdict import end_run
 from .._threads import wait_in_thread
 from .watch import Watch
 
@@ -184,31 +185,26 @@ class Lock(Block):
         return cast(Function, call_async if inspect.iscoroutinefunction(function) else call)
 
     def _finish(self, lease: Lease, error: Raised) -> None:
-        if error is None and isinstance(lease._grant, OwnGrant) and lease._grant.is_scheduled:
-            return self._finish_scheduled_run(lease, lease._grant)
+        if error is None and self._options.once_for is not None:
+            return self._end_run(lease)
         super()._finish(lease, error)
         # `once` would skip a repetition, so work that was only told to stop gets no error.
         if error is None and self._options.is_job and lease._was_refused():
             raise lease._loss()
 
-    def _finish_scheduled_run(self, lease: Lease, grant: OwnGrant) -> None:
-        """Raises an error unless the success is stored, by `Lease.complete` or by the release."""
-        is_unbroken = not lease._was_interrupted()
-        try:
-            super()._finish(lease, None)
-        except LeaseLost:
-            is_unbroken = False
-        # The process may exit next, and without its release a success would be repeated.
-        timeout = self._options.outage_timeout if is_unbroken else 0
-        is_settled = self._service.releaser.get().outlast_outage(grant, timeout)
-        has_succeeded = grant.has_succeeded()
-        if not (has_succeeded or is_unbroken):
+    def _end_run(self, lease: Lease) -> None:
+        """Raises an error unless the database's verdict on the run is a success."""
+        report = lease._run_report()
+        if report is None:
+            return
+        verdict = end_run(cast(OwnGrant, lease._grant), report, self._options.outage_timeout)
+        if verdict.has_succeeded:
+            return
+        if report.failed:
             raise lease._loss()
-        if lease._depends_on_completion() and not has_succeeded:
-            raise _completion_error(lease.name, is_known=has_succeeded is not None)
-        if has_succeeded is False and is_settled:
-            text = f'the lock "{lease.name}" ended before a success was stored: run the job again'
-            raise LeaseLost(text, fences=self._names)
+        if verdict.reason in ("not-completed", "open-transaction"):
+            raise OpenTransaction(verdict.detail)
+        raise LeaseLost(verdict.detail, fences=self._names)
 
     def _with_options(self, **changes: Any) -> Lock:
         return Lock(self._service, self._names, self._options._replace(**changes))
@@ -235,13 +231,6 @@ class Lock(Block):
             )
 
         return lock
-
-
-def _completion_error(name: str, *, is_known: bool) -> Exception:
-    called = f'job "{name}" called complete, but'
-    if is_known:
-        return OpenTransaction(f"{called} that transaction did not commit: commit it before the work returns")
-    return NoAnswer(f"{called} no server confirmed the commit: retry the job, which is skipped if done")
 
 
 class Taken(Block):

@@ -185,18 +185,22 @@ class Client:
         scheduled_time: a date, a datetime with a time zone, either of them as text, or seconds since 1970.
 
         Without `work`, it is a decorator. `scheduled_time` is then a function, which gets the arguments of
-        each call. The rest is as with `once`, with two more options:
+        each call. The rest is as with `once`, with three more options:
 
+        exactly_once: the run succeeds only if the work commits a transaction with `Lease.complete`.
         backfill: also runs a time that is earlier than one which has succeeded, unless it has itself.
         wait: how long to wait for a run elsewhere, which is repeated here if it fails. If it still runs
             after that, the call raises LockHeld. By default such a call is skipped at once.
+
+        If the work returns, the call raises an error unless the database confirms the run's success.
         """
-        require_job_options("once_for", options, "backfill", "wait")
-        backfill = options.pop("backfill", False)
-        if not isinstance(backfill, bool):
-            raise TypeError(f"backfill is True or False, not {backfill!r}")
+        require_job_options("once_for", options, "exactly_once", "backfill", "wait")
+        flags = {flag: options.pop(flag, False) for flag in ("exactly_once", "backfill")}
+        for flag, value in flags.items():
+            if not isinstance(value, bool):
+                raise TypeError(f"{flag} is True or False, not {value!r}")
         lock = self.lock(name, **{"wait": 0, **options})
-        lock = lock._with_options(may_skip=True, outage_timeout=OUTAGE_TIMEOUT, backfill=backfill)
+        lock = lock._with_options(may_skip=True, outage_timeout=OUTAGE_TIMEOUT, **flags)
         if work is not None:
             return _run_job(jobs.for_time(lock, scheduled_time), work)
         if not callable(scheduled_time):

@@ -60,8 +60,9 @@ class Answer:
     body: dict[str, Any]
     retry_after: float | None
     location: str | None
-    # The header Run-Succeeded of a release.
+    # The headers Run-Succeeded and Run-Reason of a release.
     run_succeeded: bool | None
+    run_reason: str | None
 
     @property
     def problem(self) -> str:
@@ -156,7 +157,12 @@ class Transport:
         retry_after = float(pause) if pause.isascii() and pause.isdigit() else None
         succeeded = {"true": True, "false": False}.get(response.getheader("Run-Succeeded", ""))
         return Answer(
-            response.status, _object(content), retry_after, response.getheader("Location"), succeeded
+            response.status,
+            _object(content),
+            retry_after,
+            response.getheader("Location"),
+            succeeded,
+            response.getheader("Run-Reason"),
         )
 
     def _reuse(self, address: Address) -> http.client.HTTPConnection | None:

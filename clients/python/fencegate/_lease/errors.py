@@ -52,12 +52,23 @@ class LeaseLost(Error):
         self.fences = fences
 
 
+class AlreadyCompleted(Error):
+    """An earlier transaction of this run has committed `complete`, so the job has succeeded.
+
+    Let the error roll the present transaction back, and do not retry it.
+    """
+
+
 class OpenTransaction(Error, RuntimeError):
-    """A transaction has written under a lock, or has called `complete`, and has not committed."""
+    """A transaction has written under a lock and has not committed, or a run has committed no `complete`."""
 
 
 class NoAnswer(Error, ConnectionError):
     """A server did not respond in time. The request may have been executed all the same."""
+
+
+class OutcomeUnknown(NoAnswer):
+    """The work may have succeeded or not: no server has told which."""
 
 
 class OldSchema(Error):

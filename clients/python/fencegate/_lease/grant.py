@@ -6,7 +6,7 @@ import enum
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from .._threads import clock
 
@@ -18,6 +18,16 @@ class State(enum.Enum):
     LOST = enum.auto()
     # Its holder has ended it, and no other client had the lock before that.
     RELEASED = enum.auto()
+
+
+class RunReport(NamedTuple):
+    """What the client has seen of a scheduled run whose work has returned."""
+
+    # The work was told to stop, so it may have returned before it was done.
+    failed: bool
+    called_complete: bool
+    # A connection that has entered the fence has an open transaction.
+    may_be_in_use: bool
 
 
 class Store(Protocol):

@@ -19,14 +19,15 @@ from .._drivers import is_in_transaction
 from .._threads import clock, wait_in_thread
 from .context import held, holding
 from .enter import AsyncConnection, call, driver_connection
-from .errors import LeaseLost, message
-from .grant import Grant, State, Store
+from .errors import AlreadyCompleted, LeaseLost, message, sqlstate
+from .grant import Grant, RunReport, State, Store
 from .refusal_reasons import refusal_reason
 from .token import Token
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 _AFTER_THE_BLOCK = "Its block has ended: lock again, or run lockless work in `fencegate.unguarded()`"
+_ALREADY_COMPLETED = "ZF008"
 
 
 class Lease:
@@ -127,18 +128,22 @@ class Lease:
 
         Call it in the job's last transaction. If that commits, the scheduled time is done, even if the
         process dies before the release. If it does not commit, the run fails. `connection` is as for `enter`.
+
+        Raises AlreadyCompleted if an earlier transaction of this run has committed its call.
         """
         self._has_called_complete = True
         if hasattr(connection, "run_sync"):
             return connection.run_sync(self.complete)
         if entering := self._enter(connection):
             return self._complete_async(connection, entering)
-        call(connection, "complete", self.tokens)
+        with _completing():
+            call(connection, "complete", self.tokens)
         return None
 
     async def _complete_async(self, connection: Any, entering: Awaitable[None]) -> None:
         await entering
-        await call(connection, "complete", self.tokens)
+        with _completing():
+            await call(connection, "complete", self.tokens)
 
     def _enter(self, connection: Any) -> Awaitable[None] | None:
         # It raises no error, which would abort the transaction: after a restart, a renewal is the remedy.
@@ -184,11 +189,13 @@ class Lease:
     def _release(self, *, failed: bool = False, unused: bool = False) -> bool:
         if self._process != os.getpid():  # After a fork it belongs to the parent.
             return True
-        connections = (reference() for reference in self._connections.keyrefs())
-        may_be_in_use = any(is_in_transaction(known) for known in connections if known is not None)
         # Only the transaction with `complete` may store the success. Once stored, it outweighs this failure.
         failed = failed or self._has_called_complete
-        return self._grant.release(failed=failed, unused=unused, may_be_in_use=may_be_in_use)
+        return self._grant.release(failed=failed, unused=unused, may_be_in_use=self._may_be_in_use())
+
+    def _may_be_in_use(self) -> bool:
+        connections = (reference() for reference in self._connections.keyrefs())
+        return any(is_in_transaction(known) for known in connections if known is not None)
 
     def _release_later(self, *, failed: bool) -> None:
         self._grant.release_later(failed=failed)
@@ -220,9 +227,11 @@ class Lease:
         """Whether the database has refused a write before the release. The work may have ignored that."""
         return self._has_refused_write
 
-    def _depends_on_completion(self) -> bool:
-        """Whether the work has called `complete`, so that the release stores no success."""
-        return self._has_called_complete
+    def _run_report(self) -> RunReport | None:
+        """None after a fork: the run belongs to the parent."""
+        if self._process != os.getpid():
+            return None
+        return RunReport(self._was_interrupted(), self._has_called_complete, self._may_be_in_use())
 
     def _renew_after_restart(self) -> bool:
         """Returns whether a refused token may be admitted now."""
@@ -260,3 +269,14 @@ class Lease:
         elif self._was_given_back() and not (self._was_seen_lost or self._has_refused_write):
             text = f'the lock "{self.name}" was released. {_AFTER_THE_BLOCK}'
         return LeaseLost(text, fences=tuple(self.tokens))
+
+
+@contextmanager
+def _completing() -> Iterator[None]:
+    """A loop that retries the driver's errors must not retry this one."""
+    try:
+        yield
+    except Exception as error:
+        if sqlstate(error) == _ALREADY_COMPLETED:
+            raise AlreadyCompleted(message(error)) from error
+        raise

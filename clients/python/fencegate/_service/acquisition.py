@@ -181,7 +181,6 @@ class Acquisition:
     def _acquire_own(self) -> OwnGrant:
         grant = self._resume() or self._ask_in_turn()
         grant.caller, grant.is_job = self._caller, self._is_block and self.options.is_job
-        grant.is_scheduled = self.options.once_for is not None
         return grant
 
     def _resume(self) -> OwnGrant | None:

@@ -129,7 +129,7 @@ class Database:
 
     def skip_reason(self, fence: str, once_for: str | None, *, backfill: bool) -> Skipped:
         """Returns why a job did not get its fence."""
-        sql = _SKIP_REASON % backfill_argument(backfill)
+        sql = _SKIP_REASON % flag_arguments(backfill=backfill)
         return Skipped(*self.ask(sql, {"fence": fence, "once_for": once_for}))
 
     def wait_for_interrupted_requests(self) -> None:
@@ -196,6 +196,6 @@ class Database:
         return error
 
 
-def backfill_argument(backfill: bool) -> str:
-    """Older schemas lack this argument, so it is sent only if it is true."""
-    return ", backfill => true" if backfill else ""
+def flag_arguments(**flags: bool) -> str:
+    """Older schemas lack these arguments, so each is sent only if it is true."""
+    return "".join(f", {name} => true" for name, is_set in flags.items() if is_set)

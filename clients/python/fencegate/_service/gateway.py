@@ -163,8 +163,10 @@ class Gateway(LockService):
         )
         if options.once_for is not None:
             body["once_for"] = options.once_for
-        if options.backfill:  # Older gateways refuse this member.
+        if options.backfill:  # Older gateways refuse these members.
             body["backfill"] = True
+        if options.exactly_once:
+            body["exactly_once"] = True
         sent, timeout = clock(), wait + min(wait + REQUEST_TIMEOUT, ANSWER_TIMEOUT)
         try:
             answer = self._requests.get().request(
@@ -209,7 +211,7 @@ class Gateway(LockService):
         for fence, token in zip(grant.fences, grant.tokens, strict=True):
             try:
                 answer = self._release_one(fence, token, query, 1 if at_exit else REQUEST_TIMEOUT)
-                grant.reported_success = answer.run_succeeded
+                grant.run_succeeded, grant.run_reason = answer.run_succeeded, answer.run_reason
             except Error as error:
                 failure = error
         if failure and was_held:

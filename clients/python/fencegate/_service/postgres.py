@@ -24,7 +24,7 @@ from .._lease.errors import (
 )
 from .._threads import PerProcess, clock
 from .acquisition import Acquisition
-from .database import Database, backfill_argument
+from .database import Database, flag_arguments
 from .service import LONGEST_SILENCE, LockService, Options, OwnGrant
 
 _OPTIONS = "{ttl}::interval, {label}, {nonce}::uuid, {waits}::boolean"
@@ -178,7 +178,9 @@ class Postgres(LockService):
 
 def _acquire_statement(options: Options) -> str:
     if options.once_for is not None:
-        return _ACQUIRE_ONCE_FOR % backfill_argument(options.backfill)
+        return _ACQUIRE_ONCE_FOR % flag_arguments(
+            backfill=options.backfill, exactly_once=options.exactly_once
+        )
     return _ACQUIRE_SLOT if options.limit else _ACQUIRE_ONCE if options.once else _ACQUIRE
 
 

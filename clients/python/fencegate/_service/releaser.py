@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from .._connection.connection import REQUEST_TIMEOUT
-from .._lease.errors import LockHeld, OldSchema, OpenTransaction, logger, lost_answer, message, sqlstate
+from .._lease.errors import LockHeld, OpenTransaction, logger, lost_answer, message, sqlstate
 from .._lease.grant import State
 from .._threads import clock, in_thread
 from .database import Usage
@@ -34,7 +34,7 @@ MIN_PAUSE, MAX_PAUSE = 0.01, 0.5
 OWN_TRANSACTION_TIMEOUT = 2.0
 EXIT_TIMEOUT = 5.0
 
-_OBJECT_IN_USE = "55006"
+OBJECT_IN_USE = "55006"
 
 _services: weakref.WeakSet[LockService] = weakref.WeakSet()
 exiting = threading.Event()
@@ -72,7 +72,7 @@ class Releaser:
                 if may_be_in_use and grant.is_job and grant.service.disconnects_writers:
                     # The rollback must not pass for a success.
                     if usage is Usage.WRITTEN:
-                        raise _open_transaction(grant)
+                        raise open_transaction(grant)
                     if grant.store is None:
                         logger.warning("the job %r counts as failed: it left a transaction open", grant.name)
                         failed = True
@@ -117,16 +117,6 @@ class Releaser:
                 )
             time.sleep(0.05)
 
-    def outlast_outage(self, grant: OwnGrant, seconds: float) -> bool:
-        """Waits while an outage keeps a release postponed. Returns false if it still does."""
-        end = clock() + seconds
-        # With another usage, a transaction delays the release.
-        while (postponed := self._postponed.get(grant)) and postponed.usage in (None, Usage.NONE):
-            if clock() >= end:
-                return False
-            time.sleep(0.05)
-        return True
-
     def release_all(self, held: Sequence[OwnGrant], end: float) -> None:
         """Releases the postponed and the held leases, and disconnects their transactions."""
         has_crashed = hasattr(sys, "last_value")
@@ -142,18 +132,16 @@ class Releaser:
         try:
             return self._send(grant, failed, unused)
         except Exception as error:
-            if sqlstate(error) != _OBJECT_IN_USE:
+            if sqlstate(error) != OBJECT_IN_USE:
                 raise
             if _usage(grant) is not Usage.WRITTEN:
                 return self._release_after_reader(grant, failed)
-            raise _open_transaction(grant) from error
+            raise open_transaction(grant) from error
 
     def _release_after_reader(self, grant: OwnGrant, failed: bool) -> bool:
         if grant.service.renewer.get().confirm(grant, REQUEST_TIMEOUT):
             grant.state = State.RELEASED
         self.postpone(grant, failed=failed)
-        if grant.state is State.RELEASED and grant.is_scheduled and not failed:
-            _complete(grant)
         return grant.state is State.RELEASED
 
     def _send(self, grant: OwnGrant, failed: bool, unused: bool) -> bool:
@@ -194,7 +182,7 @@ class Releaser:
                     return False
             except Exception as error:
                 postponed.usage = None
-                may_pass = lost_answer(error) or sqlstate(error) == _OBJECT_IN_USE
+                may_pass = lost_answer(error) or sqlstate(error) == OBJECT_IN_USE
                 if not may_pass or clock() >= grant.deadline:
                     logger.warning("gave up the release of the lock %r: %s", grant.name, message(error))
                     del self._postponed[grant]
@@ -210,20 +198,11 @@ class Releaser:
             return postponed.usage is not None
 
 
-def _open_transaction(grant: OwnGrant) -> OpenTransaction:
+def open_transaction(grant: OwnGrant) -> OpenTransaction:
     return OpenTransaction(
         f'commit before you release the lock "{grant.name}": a transaction that has written under it '
         "is still open"
     )
-
-
-def _complete(grant: OwnGrant) -> None:
-    """Stores a run's success before its release: the lease may expire before the reader ends."""
-    assert grant.store  # It has found the reader.
-    try:
-        grant.store.complete(grant.fences[0], grant.tokens[0])
-    except OldSchema as error:
-        logger.warning("the job %r has succeeded only once its open transaction ends: %s", grant.name, error)
 
 
 def _usage(grant: OwnGrant) -> Usage:

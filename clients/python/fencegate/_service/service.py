@@ -7,7 +7,6 @@ import threading
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._connection.connection import REQUEST_TIMEOUT
@@ -37,6 +36,7 @@ class Options(NamedTuple):
     # The scheduled time, as text for fencegate.scheduled_time.
     once_for: str | None = None
     backfill: bool = False
+    exactly_once: bool = False
     # For how long failed requests are repeated, even if `wait` is over.
     outage_timeout: float = 0
     # A refusal is a skipped run, and has to tell its reason.
@@ -59,10 +59,9 @@ class OwnGrant(Grant):
         self.caller: object = None
         # The lease of a job's block: an exit in the middle of it is a failure.
         self.is_job = False
-        # A run of `once_for`.
-        self.is_scheduled = False
-        # What a gateway has answered to its release: whether the success of the run is stored.
-        self.reported_success: bool | None = None
+        # The verdict on a scheduled run, from a gateway's response to its release.
+        self.run_succeeded: bool | None = None
+        self.run_reason: str | None = None
         # The lease that the application has. Without it, renewal ends.
         self.owner: weakref.ref[object] | None = None
         # One release at a time, by the caller or in the background.
@@ -93,13 +92,6 @@ class OwnGrant(Grant):
 
     def release_later(self, *, failed: bool) -> None:
         self.service.releaser.get().postpone(self, failed=failed)
-
-    def has_succeeded(self) -> bool | None:
-        """Whether the success of this scheduled run is stored. None in an outage, or with an old schema."""
-        if self.reported_success is None and self.store:
-            with suppress(Exception):
-                return self.store.has_succeeded(self.fences[0], self.tokens[0])
-        return self.reported_success
 
 
 class AdoptedGrant(Grant):
