@@ -29,8 +29,14 @@ class Reports {
   @Cron('* * * * * *', { timeZone: 'UTC' })
   async send(): Promise<void> {
     await sleep(Number(DELAY))
-    const today = (await pool.query<{ today: string }>('select today::text from calendar')).rows[0]!.today
-    await this.locks.onceFor(FENCE, today, { ttl: 2000 }, (lease) => sendReport(today, lease))
+    const { rows } = await pool.query<{ today: string }>('select today::text from calendar')
+    const now = Date.parse(rows[0]!.today)
+    for (let age = 6; age >= 0; age--) {
+      const day = new Date(now - age * 86_400_000).toISOString().slice(0, 10)
+      await this.locks
+        .onceFor(FENCE, day, { backfill: true, ttl: 2000 }, (lease) => sendReport(day, lease))
+        .catch(console.error)
+    }
   }
 }
 

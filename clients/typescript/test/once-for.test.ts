@@ -16,6 +16,7 @@ import {
   until,
   url,
   warningsOf,
+  type Program,
 } from './setup.js'
 
 const pool = new pg.Pool({ connectionString: url })
@@ -110,7 +111,7 @@ test('only a completion that commits is a success, also beside a transaction tha
   await until(async () => (await outcomes(name)).join() === 'failed,released')
 })
 
-test('a completed job waits through an outage, and an unknown outcome is an error', async (t) => {
+test('a completed job waits through an outage', async (t) => {
   const proxy = await startProxy(t, url)
   const client = new Client(new pg.Pool({ connectionString: proxy.url }))
   t.after(() => client.close())
@@ -123,8 +124,6 @@ test('a completed job waits through an outage, and an unknown outcome is an erro
   await until(() => proxy.refused() >= 5)
   proxy.cut(false)
   assert.equal((await patient).ran, true)
-  const unconfirmed = run(() => proxy.cutAfter('has_succeeded'))
-  await assert.rejects(unconfirmed, /no server confirmed the commit/)
 })
 
 test('a run whose lease a failover has broken is no success', async () => {
@@ -220,10 +219,11 @@ test('onceFor under `fencegate run` of the same fence names the remedy', async (
   assert.match(job.output, /TypeError: .*pass --once-for/)
 })
 
-test('three instances of NestJS have one success a day, though runs fail and are killed', async (t) => {
-  const [FENCE, days] = [fence(), Number(process.env['DAYS'] ?? 3)]
+test('three instances of NestJS have one success a day, through failures, kills and a pause', async (t) => {
+  const FENCE = fence()
+  const apps = new Map<string, Program>()
   await other.query(`drop table if exists calendar, report;
-    create table calendar as select date '2026-01-01' as today;
+    create table calendar as select date '2026-01-07' as today;
     create table report (day date, number bigint)`)
   const isRunning = { now: true }
   t.after(() => (isRunning.now = false))
@@ -231,22 +231,24 @@ test('three instances of NestJS have one success a day, though runs fail and are
   const keepRunning = async (DELAY: string) => {
     while (isRunning.now) {
       const app = startNode(t, ['build/nest-app.js'], { FENCE, DELAY })
+      apps.set(DELAY, app)
       assert.equal(await app.exit, null, app.output)
       kills++
     }
   }
   for (const delay of ['0', '200', '400']) void keepRunning(delay)
-  for (let day = 1; day <= days; day++) {
-    await until(() =>
-      one("select fencegate.done_for($1) = today::timestamp at time zone 'UTC' from calendar", [FENCE]),
-    )
-    if (day < days) await other.query('update calendar set today = today + 1')
-  }
+  const areDone = (days: number) =>
+    one('select count(*) = $2 from fencegate.scheduled_runs where fence = $1', [FENCE, days])
+  await until(() => areDone(7))
+  for (const app of apps.values()) app.process.kill('SIGSTOP')
+  await other.query('update calendar set today = today + 3')
+  for (const app of apps.values()) app.process.kill('SIGCONT')
+  await until(() => areDone(10))
   const { rows } = await other.query(
     `select count(*) > 1 as repeated, count(*) filter (where outcome = 'released')::int as successes
        from report left join fencegate.history h on h.fence = $1 and h.number = report.number group by day`,
     [FENCE],
   )
-  assert.deepEqual(rows, Array(days).fill({ repeated: true, successes: 1 }))
+  assert.deepEqual(rows, Array(10).fill({ repeated: true, successes: 1 }))
   assert.ok(kills > 0)
 })

@@ -1,6 +1,14 @@
 /** Runs work under a lease: once with `hold`, and again after every loss with `lead`. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { ignore, isOutage, LeaseLost, OpenTransactionError, warn } from '../lease/errors.ts'
+import {
+  AlreadyCompleted,
+  ignore,
+  isOutage,
+  LeaseLost,
+  OpenTransactionError,
+  OutcomeUnknown,
+  warn,
+} from '../lease/errors.ts'
 import { beginTerm, resign } from '../lease/leaders.ts'
 import type { Lease } from '../lease/lease.ts'
 import { isTransient } from '../service/acquisition.ts'
@@ -21,12 +29,28 @@ export interface Election {
 
 /** Runs `work` with guarded writes, then releases the lease. */
 export async function hold<T>(lease: Lease, work: Work<T>): Promise<T> {
+  return release(lease, await settle(lease, work))
+}
+
+/** The same for a scheduled time. If the work returns, the database's verdict decides. */
+export async function holdScheduledRun<T>(lease: Lease, work: Work<T>): Promise<T> {
+  const outcome = await settle(lease, work)
+  if (outcome.status === 'rejected') return release(lease, outcome)
+  await lease.endRun()
+  return outcome.value
+}
+
+async function settle<T>(lease: Lease, work: Work<T>): Promise<PromiseSettledResult<T>> {
   const [outcome] = await Promise.allSettled([
     failAtExit(
       lease,
       lease.wrap(async () => work(lease)),
     ),
   ])
+  return outcome
+}
+
+async function release<T>(lease: Lease, outcome: PromiseSettledResult<T>): Promise<T> {
   const wasHeld = await lease.release({ failed: outcome.status === 'rejected' }).catch((error: unknown) => {
     if (!(error instanceof OpenTransactionError)) {
       warn(`could not release the lock "${lease.name}" yet: ${String(error)}`)
@@ -34,9 +58,9 @@ export async function hold<T>(lease: Lease, work: Work<T>): Promise<T> {
     return !lease.signal.aborted
   })
   const error: unknown = outcome.status === 'rejected' ? outcome.reason : undefined
+  if (error instanceof OutcomeUnknown || error instanceof AlreadyCompleted) throw error
   // Whatever `work` found out without the lock may be wrong, so this hides its other errors.
-  if (!wasHeld)
-    throw error instanceof LeaseLost ? error : new LeaseLost(`the lock "${lease.name}" was lost`, error)
+  if (!wasHeld) throw error instanceof LeaseLost ? error : lease.lossError(error)
   if (outcome.status === 'rejected') throw error
   return outcome.value
 }

@@ -15,6 +15,8 @@ export interface OnceOptions {
 }
 
 export interface OnceForOptions extends OnceOptions {
+  /** The run succeeds only if the work commits a transaction with `lease.complete`. */
+  exactlyOnce?: boolean
   /** Also runs a time that is earlier than one which has succeeded, unless this time has succeeded itself. */
   backfill?: boolean
   /**
@@ -62,7 +64,7 @@ const KNOWN_OPTIONS: Record<Call, string[]> = {
   Client: ['gateway', 'apiKey', 'tls'],
   lock: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'once', 'limit'],
   once: ['ttl', 'label', 'signal', 'maxHold'],
-  onceFor: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'backfill'],
+  onceFor: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'backfill', 'exactlyOnce'],
   lead: ['ttl', 'label', 'signal', 'maxHold', 'wholeProcess'],
   take: ['renew', 'number', 'label'],
 }

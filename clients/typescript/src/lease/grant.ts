@@ -4,10 +4,24 @@ import type { Fence } from './token.ts'
 /** How a lease ends, for the history. */
 export interface Ending {
   failed?: boolean
-  /** With `failed`: the work has returned after `complete`, so its caller waits to learn the outcome. */
-  isAwaited?: boolean
   /** The work never began, so `once` reserves nothing. */
   unused?: boolean
+}
+
+/** What the client has seen of a scheduled run whose work has returned. */
+export interface RunReport {
+  /** The work was told to stop, or has not committed its writes. */
+  failed: boolean
+  calledComplete: boolean
+  /** Transactions that have only read are open. They stay connected, and the caller releases after them. */
+  hasReaders: boolean
+}
+
+/** A row of `fencegate.end_run`. */
+export interface Verdict {
+  hasSucceeded: boolean
+  reason: string
+  detail: string
 }
 
 /** A lease as its provider has granted it. */
@@ -19,10 +33,10 @@ export interface Grant {
   readonly isAdopted?: boolean
   /** Returns the new deadline, or undefined if the lease is over. Throws if that is not known. */
   renew(timeout: number): Promise<number | undefined>
-  /** Returns false if another client has had the lock since, or a run's success was not stored. */
+  /** Returns false if another client has had the lock since. */
   release(ending: Ending): Promise<boolean>
-  /** For a run of `onceFor`, after its release: whether its success is stored. Undefined if not known. */
-  hasSucceeded?(): Promise<boolean | undefined>
+  /** Ends a run of `onceFor` through a gateway. An old one may have no verdict. */
+  endRun?(report: RunReport): Promise<Verdict | undefined>
   /** Sends the release without waiting for anything, if it can: the process is about to end. */
   releaseAtExit?(ending: Ending): void
 }

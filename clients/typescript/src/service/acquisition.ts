@@ -13,7 +13,7 @@ export interface LeaseRequest {
   once: number | undefined
   limit: number | undefined
   /** Set by `once` and `onceFor`. They get JobSkipped in place of LockHeld, and may repeat the request. */
-  job?: { nonce: string; scheduledTime?: string; backfill?: boolean } | undefined
+  job?: { nonce: string; scheduledTime?: string; backfill?: boolean; exactlyOnce?: boolean } | undefined
 }
 
 /**

@@ -7,6 +7,7 @@ import type { Ending, Grant } from '../lease/grant.ts'
 import { REFUSAL_REASONS } from '../lease/refusal-reasons.ts'
 import { isToken, type Fence } from '../lease/token.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
+import { verdictOfRelease } from './verdict.ts'
 import type { Waiter } from './waiter.ts'
 
 const REQUEST_TIMEOUT = 10_000
@@ -115,31 +116,35 @@ export class GatewayLeases implements LeaseProvider {
     await this.#release({ name: String(body['fence']), token: String(body['token']) }, { unused: true })
   }
 
-  #grant({ job, ttl }: LeaseRequest, fences: readonly Fence[], deadline: number): Grant {
+  #grant({ names, job, ttl }: LeaseRequest, fences: readonly Fence[], deadline: number): Grant {
     // A last renewal that hangs has to leave time for another one.
     const timeout = Math.min(Math.max(ttl / 4, 1000), REQUEST_TIMEOUT)
-    let released: Promise<(boolean | undefined)[]> = Promise.resolve([])
-    const hasSucceeded = async () => (await released)[0]
+    const release = async (ending: Ending) => {
+      // A release succeeds with a stale token, too. Only a renewal tells whether the lease has lasted.
+      const renew = () => this.#renewAll(fences, timeout, false)
+      const isRenewed = await renew().catch(renew).then(Boolean, ignore)
+      const failed = ending.failed || isRenewed === false
+      const storesTime = job?.scheduledTime !== undefined
+      const [response] = await this.#releaseAll(fences, { ...ending, failed, storesTime })
+      return { wasHeld: isRenewed ?? now() < deadline, headers: response?.headers ?? {} }
+    }
     return {
       fences,
       deadline,
-      hasSucceeded,
       renew: async (timeout) => {
         const renewed = await this.#renewAll(fences, timeout, false)
         deadline = renewed ?? deadline
         return renewed
       },
-      release: async (ending) => {
-        // A release succeeds with a stale token, too. Only a renewal tells whether the lease has lasted.
-        const renew = () => this.#renewAll(fences, timeout, false)
-        const renewal = renew().catch(renew).then(Boolean, ignore)
-        const storesTime = job?.scheduledTime !== undefined
-        released = renewal.then((wasHeld) =>
-          this.#releaseAll(fences, { ...ending, failed: ending.failed || wasHeld === false, storesTime }),
-        )
-        const succeeded = await hasSucceeded()
-        if (storesTime && !ending.failed && succeeded !== undefined) return succeeded
-        return (await renewal) ?? now() < deadline
+      release: async (ending) => (await release(ending)).wasHeld,
+      endRun: async (report) => {
+        const { wasHeld, headers } = await release({ failed: report.failed || report.calledComplete })
+        // The gateway of 0.1.3 sends no verdict.
+        const verdict = headers['run-succeeded']
+        if (!verdict && report.calledComplete) return undefined
+        const hasSucceeded = verdict ? verdict === 'true' : wasHeld && !report.failed
+        const reason = headers['run-reason']?.toString()
+        return verdictOfRelease(names.join(), report, { hasSucceeded, wasHeld, reason })
       },
     }
   }
@@ -161,21 +166,19 @@ export class GatewayLeases implements LeaseProvider {
     }
   }
 
-  #releaseAll(fences: readonly Fence[], ending: Release): Promise<(boolean | undefined)[]> {
+  #releaseAll(fences: readonly Fence[], ending: Release): Promise<(Response | undefined)[]> {
     return Promise.all(fences.map((fence) => this.#release(fence, ending)))
   }
 
-  /** Returns whether the success of a scheduled run is stored. An older gateway does not tell. */
-  async #release(fence: Fence, { failed, unused, storesTime }: Release): Promise<boolean | undefined> {
+  async #release(fence: Fence, { failed, unused, storesTime }: Release): Promise<Response | undefined> {
     const query = unused ? 'unused=true' : failed ? 'failed=true' : storesTime ? 'exit_code=0' : ''
     const request = { method: 'DELETE', path: `${pathOf(fence.name)}/lease`, query, token: fence.token }
     try {
-      const { headers } = await this.#gateways.repeat(() => ({
+      return await this.#gateways.repeat(() => ({
         ...request,
         lane: 'release',
         timeout: REQUEST_TIMEOUT,
       }))
-      return { true: true, false: false }[String(headers['run-succeeded'])]
     } catch (error) {
       // An older gateway does not know `failed`.
       if (failed && isProblem(error, ['query-malformed'])) return this.#release(fence, {})
@@ -201,8 +204,9 @@ function acquisition(
       nonce,
       once: once && once / 1000,
       once_for: job?.scheduledTime,
-      // Older gateways refuse this member.
+      // Older gateways refuse these members.
       backfill: job?.backfill || undefined,
+      exactly_once: job?.exactlyOnce || undefined,
       limit,
     },
     lane: wait > 0 ? 'wait' : 'acquire',

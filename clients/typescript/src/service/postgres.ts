@@ -5,11 +5,12 @@ import { isOldSchema, REQUEST_TIMEOUT, type Connections, type Query } from '../c
 import { arrayOf } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { ignore, isLostAnswer, LockHeld, OpenTransactionError, sqlstate, warn } from '../lease/errors.ts'
-import type { Ending, Grant } from '../lease/grant.ts'
+import type { Ending, Grant, RunReport, Verdict } from '../lease/grant.ts'
 import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Fence } from '../lease/token.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
 import { RenewalBatches } from './renewal-batches.ts'
+import { verdictOfRelease } from './verdict.ts'
 import type { Waiter } from './waiter.ts'
 
 /** The pause of a waiter that Postgres has told none. */
@@ -25,6 +26,9 @@ const HOLDERS_TIMEOUT = 2000
 const HOLDERS = `select json_agg(holder)::text from (
   select label, service, expires_at is null as has_no_end from fencegate.fences
   where name = any ($1::text::text[]) and held order by has_no_end desc, name limit 3) holder`
+
+const END_RUN = `select verdict, reason, detail from fencegate.end_run($1, $2,
+  failed => $3::text::bool, called_complete => $4::text::bool, end_writers => $5::text::bool)`
 
 /** Of several fences, a failed one matters most. One that is free counts as `running`, so these come last. */
 const skipReasonQuery = (job: LeaseRequest['job']) => `select reason, detail
@@ -140,26 +144,19 @@ export class PostgresLeases implements LeaseProvider {
     await this.#connections.queryWithRetry({ text, values: [name, token], lane: 'acquire' })
   }
 
-  /** Stores the success of a scheduled run, in its own transaction. Returns false if the lease is over. */
-  async complete(fences: readonly Fence[]): Promise<boolean> {
+  /** Ends a scheduled run, whichever provider has granted its lease. */
+  async endRun(fence: Fence, report: RunReport): Promise<Verdict> {
+    const { failed, calledComplete, hasReaders } = report
+    const values = [fence.name, fence.token, ...[failed, calledComplete, !hasReaders].map(String)]
     try {
-      await this.#connections.queryWithRetry(forEach(fences, 'fencegate.complete(fence, token)'))
+      const { row } = await this.#connections.queryWithRetry({ text: END_RUN, values, lane: 'release' })
+      return { hasSucceeded: row[0] === 'succeeded', reason: String(row[1]), detail: String(row[2]) }
     } catch (error) {
-      if (refusalReason(error)) return false
-      if (!isOldSchema(error)) throw error
-      warn(`the job "${fences[0]?.name}" has succeeded only once its open transaction ends: ${String(error)}`)
-    }
-    return true
-  }
-
-  /** Returns whether the success of a scheduled run is stored. An older schema does not tell. */
-  async hasSucceeded(fences: readonly Fence[]): Promise<boolean | undefined> {
-    try {
-      const query = forEach(fences, 'fencegate.has_succeeded(fence, token)')
-      return (await this.#connections.queryWithRetry(query)).row[0] === 'yes'
-    } catch (error) {
-      if (!isOldSchema(error)) throw error
-      return undefined
+      if (isOldSchema(error)) return this.#endRunOnOldSchema(fence, report)
+      // There is no verdict while a transaction that the guard has not seen may still commit.
+      if (hasReaders && sqlstate(error) === '55006')
+        return this.endRun(fence, { ...report, hasReaders: false })
+      throw error
     }
   }
 
@@ -190,8 +187,7 @@ export class PostgresLeases implements LeaseProvider {
       if (typeof tokens !== 'string') return { pause: Number(pause) }
       const names = typeof slot === 'string' ? [slot] : request.names
       const fences = tokens.split(' ').map((token, place) => ({ name: names[place] ?? '', token }))
-      const grant = this.#grant(fences, request.ttl, sentAt)
-      return request.job?.scheduledTime === undefined ? grant : this.#scheduled(grant)
+      return this.#grant(fences, request.ttl, sentAt)
     } catch (error) {
       if (sqlstate(error) === '22007' && request.job) throw badScheduledTime(error)
       if (sqlstate(error) !== 'ZF007') throw error
@@ -233,14 +229,28 @@ export class PostgresLeases implements LeaseProvider {
     }
   }
 
-  /** The release of a run's success answers whether that success is stored, also when it is repeated. */
-  #scheduled(grant: Grant): Grant {
-    const hasSucceeded = () => this.hasSucceeded(grant.fences)
-    const release = async (ending: Ending) => {
-      const wasHeld = await grant.release(ending)
-      return ending.failed || ending.unused ? wasHeld : ((await hasSucceeded()) ?? wasHeld)
+  async #endRunOnOldSchema(fence: Fence, report: RunReport): Promise<Verdict> {
+    // The schema of 0.1.3 has neither function.
+    const call = async (name: 'complete' | 'has_succeeded') => {
+      try {
+        const { row } = await this.#connections.queryWithRetry(
+          forEach([fence], `fencegate.${name}(fence, token)`),
+        )
+        return row[0] === 'yes'
+      } catch (error) {
+        if (isOldSchema(error) || refusalReason(error)) return undefined
+        throw error
+      }
     }
-    return { ...grant, release, hasSucceeded }
+    // #release turns this into a failure if it finds an open transaction. A retry must not undo that.
+    const ending = { failed: report.failed || report.calledComplete }
+    // The lease may expire before the readers end, and the job would then run again.
+    if (report.hasReaders && !ending.failed) await call('complete')
+    const wasHeld =
+      report.hasReaders ||
+      (await this.#release([fence], ending).finally(() => (report.failed = ending.failed)))
+    const hasSucceeded = (await call('has_succeeded')) ?? (wasHeld && !ending.failed)
+    return verdictOfRelease(fence.name, report, { hasSucceeded, wasHeld })
   }
 
   async #release(fences: readonly Fence[], ending: Ending): Promise<boolean> {
@@ -271,8 +281,9 @@ export class PostgresLeases implements LeaseProvider {
 function acquisition(request: LeaseRequest, nonce: string, waits: boolean): Query {
   const { names, ttl, label, once, limit, job } = request
   if (job?.scheduledTime !== undefined) {
+    const flags = backfillArgument(job) + (job.exactlyOnce ? ', exactly_once => true' : '')
     const text = `select fencegate.acquire_once_for(
-      $1, fencegate.scheduled_time($2), $3, $4, $5${backfillArgument(job)})`
+      $1, fencegate.scheduled_time($2), $3, $4, $5${flags})`
     return { text, values: [names[0] ?? '', job.scheduledTime, `${ttl} ms`, label, nonce], lane: 'acquire' }
   }
   const pause = 'extract(epoch from pause)::float8 * 1000 as pause'

@@ -1,8 +1,7 @@
 /** Repeats the releases that fail in an outage. Otherwise the next holder would wait for the whole ttl. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { now, within } from '../lease/clock.ts'
+import { now } from '../lease/clock.ts'
 import { unguarded } from '../lease/context.ts'
-import { ignore } from '../lease/errors.ts'
 import type { Ending, Grant } from '../lease/grant.ts'
 import { isTransient } from './acquisition.ts'
 
@@ -14,11 +13,8 @@ export class Releaser {
   readonly #sending = new Set<Promise<unknown>>()
   #closing = new AbortController()
 
-  /**
-   * Returns the grant with a release that goes on in the background after a transient error. The release of a
-   * success waits up to `patience` for that.
-   */
-  repeating(grant: Grant, patience = 0): Grant {
+  /** Returns the grant with a release that goes on in the background after a transient error. */
+  repeating(grant: Grant): Grant {
     let { deadline } = grant
     return {
       ...grant,
@@ -29,19 +25,13 @@ export class Releaser {
       },
       release: (ending) => {
         const released = grant.release(ending)
-        let repeated = Promise.resolve<boolean | undefined>(undefined)
         const sending = released
           .catch((error: unknown) => {
-            if (isTransient(error)) repeated = unguarded(() => this.#repeat(grant, ending, deadline))
+            if (isTransient(error)) void unguarded(() => this.#repeat(grant, ending, deadline))
           })
           .finally(() => this.#sending.delete(sending))
         this.#sending.add(sending)
-        if ((ending.failed && !ending.isAwaited) || patience === 0) return released
-        return released.catch(async (error: unknown) => {
-          const answer = await within(patience, repeated, ignore)
-          if (answer === undefined) throw error
-          return answer
-        })
+        return released
       },
     }
   }
@@ -53,21 +43,18 @@ export class Releaser {
     this.#closing = new AbortController()
   }
 
-  /**
-   * Returns the result of the release, or undefined without a response. After its deadline a lease keeps no
-   * client waiting. The pauses do not keep the process alive.
-   */
-  async #repeat(grant: Grant, ending: Ending, deadline: number): Promise<boolean | undefined> {
+  /** After its deadline a lease keeps no client waiting. The pauses do not keep the process alive. */
+  async #repeat(grant: Grant, ending: Ending, deadline: number): Promise<void> {
     const { signal } = this.#closing
     for (let backoff = FIRST_BACKOFF; now() < deadline; backoff = Math.min(2 * backoff, MAX_BACKOFF)) {
       await sleep(backoff, undefined, { ref: false })
       if (signal.aborted) break
       try {
-        return await grant.release(ending)
+        await grant.release(ending)
+        break
       } catch (error) {
         if (!isTransient(error)) break
       }
     }
-    return undefined
   }
 }
