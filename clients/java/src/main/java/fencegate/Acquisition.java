@@ -51,6 +51,7 @@ final class Acquisition {
    * @param once for how long the fence stays reserved, or null
    * @param scheduledFor the time of a job as text, which the database parses, or null
    * @param backfills whether that time runs although a later one has succeeded
+   * @param isExactlyOnce whether its run succeeds only by a committed {@code complete}
    */
   record Terms(
       Duration ttl,
@@ -60,7 +61,8 @@ final class Acquisition {
       int limit,
       Duration once,
       String scheduledFor,
-      boolean backfills) {
+      boolean backfills,
+      boolean isExactlyOnce) {
     boolean isJob() {
       return once != null || scheduledFor != null;
     }
@@ -68,6 +70,10 @@ final class Acquisition {
     /** It is left out unless it is true, because an older schema does not have it. */
     String backfillArgument() {
       return backfills ? ", backfill => true" : "";
+    }
+
+    String flagArguments() {
+      return backfillArgument() + (isExactlyOnce ? ", exactly_once => true" : "");
     }
   }
 
@@ -263,7 +269,7 @@ final class Acquisition {
     if (terms.scheduledFor != null) {
       return service.pool.query(
           timeout,
-          ACQUIRE_ONCE_FOR.formatted(terms.backfillArgument()),
+          ACQUIRE_ONCE_FOR.formatted(terms.flagArguments()),
           names.get(0),
           terms.scheduledFor,
           ttl,

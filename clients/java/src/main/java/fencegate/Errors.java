@@ -11,6 +11,8 @@ final class Errors {
 
   static final String CONNECTION_FAILURE = "08006";
   static final String HELD_ELSEWHERE = "ZF007";
+  static final String ALREADY_COMPLETED = "ZF008";
+  static final String LOCK_NOT_AVAILABLE = "55P03";
   static final String IN_USE = "55006";
   static final String UNDEFINED_FUNCTION = "42883";
 

@@ -99,6 +99,7 @@ public final class Fencegate implements AutoCloseable {
    * @param scheduled an {@code Instant}, a time with a zone or an offset, a {@code LocalDate} or a
    *     {@code YearMonth}. It is never compared with a clock
    * @throws IllegalStateException if this thread, or its open transaction, already holds the lock
+   * @throws NoAnswerException if the database is out of reach. After a run, its outcome is unknown
    */
   public <E extends Exception> JobResult onceFor(String name, Temporal scheduled, Job<E> job)
       throws E {

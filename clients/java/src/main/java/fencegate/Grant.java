@@ -347,15 +347,6 @@ final class Grant {
     }
   }
 
-  boolean isReleasePutOffByOutage() {
-    lock.lock();
-    try {
-      return release == null && !isInUse() && unseenWriter == null;
-    } finally {
-      lock.unlock();
-    }
-  }
-
   /** Releases the fence while its holder may still work. The holder's thread stays guarded. */
   void revoke() {
     lock.lock();

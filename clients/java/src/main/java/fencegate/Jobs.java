@@ -22,8 +22,11 @@ final class Jobs {
    * Runs a job, and closes its lease. The history shows a success only if the job has returned
    * without an interrupt, its lease was unbroken, and no transaction that it left open was rolled
    * back. A success that {@link Lease#complete} has stored counts in any case.
+   *
+   * @param afterReturn runs before the lease is closed, unless the job has thrown
    */
-  static <E extends Exception> JobResult run(Lease lease, Job<E> job) throws E {
+  static <E extends Exception> JobResult run(Lease lease, Job<E> job, Runnable afterReturn)
+      throws E {
     // A job that closes its own lease may still fail, so the release waits as for a transaction.
     lease.grants().forEach(grant -> grant.addTransaction(job));
     try (lease) {
@@ -41,12 +44,13 @@ final class Jobs {
         }
         lease.grants().forEach(grant -> grant.removeTransaction(job, false));
       }
+      afterReturn.run();
     }
     return resultOf(lease);
   }
 
   /** Returns how the job of a closed lease has ended, as far as that is known yet. */
-  static JobResult resultOf(Lease lease) {
+  private static JobResult resultOf(Lease lease) {
     if (lease.grants().stream().noneMatch(Jobs::hasFailed)) {
       return JobResult.RAN;
     }
@@ -55,7 +59,11 @@ final class Jobs {
   }
 
   private static boolean hasFailed(Grant grant) {
-    return !grant.outcome.isSuccessStored() && (grant.outcome.hasFailed() || grant.isLost());
+    Outcome outcome = grant.outcome;
+    if (outcome.verdict() != null) {
+      return !outcome.verdict().hasSucceeded();
+    }
+    return outcome.hasFailed() || grant.isLost();
   }
 
   /** Runs the job whenever the campaign has won the lock, and interrupts it at a loss. */

@@ -143,6 +143,7 @@ public final class Lease implements AutoCloseable {
    * before the release. If it does not commit, the job has failed, even if it returns normally.
    *
    * @throws IllegalStateException if the connection is in autocommit
+   * @throws AlreadyCompletedException if an earlier transaction of this run has committed its call
    */
   public void complete(Connection connection) throws SQLException {
     Grant grant = grants.get(0);
@@ -159,6 +160,9 @@ public final class Lease implements AutoCloseable {
     } catch (SQLException e) {
       if (RefusalReason.isRefusal(e)) {
         throw grant.refusal(e);
+      }
+      if (Errors.hasState(e, Errors.ALREADY_COMPLETED)) {
+        throw new AlreadyCompletedException(Errors.message(e), e);
       }
       throw e;
     }

@@ -14,7 +14,7 @@ public final class LockOptions {
   private static final int MAX_LIMIT = 1000;
   private static final LockOptions DEFAULTS =
       new LockOptions(
-          Duration.ofSeconds(30), FOREVER, FOREVER, null, 0, false, false, Duration.ZERO);
+          Duration.ofSeconds(30), FOREVER, FOREVER, null, 0, false, false, false, Duration.ZERO);
 
   private final Duration ttl;
   private final Duration wait;
@@ -26,6 +26,7 @@ public final class LockOptions {
 
   private final boolean guardsAllThreads;
   private final boolean backfills;
+  private final boolean isExactlyOnce;
   private final Duration waitForRun;
 
   private LockOptions(
@@ -36,6 +37,7 @@ public final class LockOptions {
       int limit,
       boolean guardsAllThreads,
       boolean backfills,
+      boolean isExactlyOnce,
       Duration waitForRun) {
     this.ttl = ttl;
     this.wait = wait;
@@ -44,6 +46,7 @@ public final class LockOptions {
     this.limit = limit;
     this.guardsAllThreads = guardsAllThreads;
     this.backfills = backfills;
+    this.isExactlyOnce = isExactlyOnce;
     this.waitForRun = waitForRun;
   }
 
@@ -58,21 +61,21 @@ public final class LockOptions {
         ttl.compareTo(MIN_TTL) >= 0 && ttl.compareTo(MAX_TTL) <= 0,
         "ttl is from 100 ms to one day, not " + ttl);
     return new LockOptions(
-        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
   /** For how long the caller waits for the lock. With zero it asks once. Jobs ignore it. */
   public LockOptions withWait(Duration wait) {
     require(!wait.isNegative(), "wait is zero or more, not " + wait);
     return new LockOptions(
-        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
   /** After this time the lease is not renewed any more, so a job that hangs frees the lock. */
   public LockOptions withMaxHold(Duration maxHold) {
     require(maxHold.compareTo(Duration.ZERO) > 0, "maxHold is more than zero, not " + maxHold);
     return new LockOptions(
-        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
   /** What other clients see of the holder. The default names program, host and process. */
@@ -85,6 +88,7 @@ public final class LockOptions {
         limit,
         guardsAllThreads,
         backfills,
+        isExactlyOnce,
         waitForRun);
   }
 
@@ -92,7 +96,7 @@ public final class LockOptions {
   public LockOptions withLimit(int limit) {
     require(limit >= 1 && limit <= MAX_LIMIT, "limit is from 1 to " + MAX_LIMIT + ", not " + limit);
     return new LockOptions(
-        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
   /**
@@ -101,12 +105,23 @@ public final class LockOptions {
    * again.
    */
   public LockOptions withAllThreads() {
-    return new LockOptions(ttl, wait, maxHold, label, limit, true, backfills, waitForRun);
+    return new LockOptions(
+        ttl, wait, maxHold, label, limit, true, backfills, isExactlyOnce, waitForRun);
   }
 
   /** Has {@code onceFor} run a time that has not succeeded even if a later one has. */
   public LockOptions withBackfill() {
-    return new LockOptions(ttl, wait, maxHold, label, limit, guardsAllThreads, true, waitForRun);
+    return new LockOptions(
+        ttl, wait, maxHold, label, limit, guardsAllThreads, true, isExactlyOnce, waitForRun);
+  }
+
+  /**
+   * Has a run of {@code onceFor} succeed only if the job commits a transaction with {@link
+   * Lease#complete} before it returns.
+   */
+  public LockOptions withExactlyOnce() {
+    return new LockOptions(
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, true, waitForRun);
   }
 
   /**
@@ -117,7 +132,7 @@ public final class LockOptions {
   public LockOptions withWaitForRun(Duration waitForRun) {
     require(!waitForRun.isNegative(), "waitForRun is zero or more, not " + waitForRun);
     return new LockOptions(
-        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, waitForRun);
+        ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
   Duration waitForRun() {
@@ -125,7 +140,8 @@ public final class LockOptions {
   }
 
   LockOptions forOneThread() {
-    return new LockOptions(ttl, wait, maxHold, label, limit, false, backfills, waitForRun);
+    return new LockOptions(
+        ttl, wait, maxHold, label, limit, false, backfills, isExactlyOnce, waitForRun);
   }
 
   boolean guardsAllThreads() {
@@ -140,6 +156,7 @@ public final class LockOptions {
   Acquisition.Terms terms(Duration once, String scheduledFor) {
     require(!guardsAllThreads, "withAllThreads is for lead: pass other leases on with lease.wrap");
     require(!backfills || scheduledFor != null, "withBackfill is for onceFor");
+    require(!isExactlyOnce || scheduledFor != null, "withExactlyOnce is for onceFor");
     require(waitForRun.isZero() || scheduledFor != null, "withWaitForRun is for onceFor");
     return new Acquisition.Terms(
         ttl,
@@ -149,6 +166,7 @@ public final class LockOptions {
         limit,
         once,
         scheduledFor,
-        backfills);
+        backfills,
+        isExactlyOnce);
   }
 }

@@ -51,18 +51,18 @@ final class Once {
 
   <E extends Exception> JobResult run(Function<List<Grant>, Lease> begin, Job<E> job) throws E {
     requireNotOwnLock();
+    if (terms.isExactlyOnce() && SpringTransaction.isOpen()) {
+      throw new IllegalStateException(
+          "withExactlyOnce cannot report its verdict inside an open transaction: begin the transaction inside the job");
+    }
     Deadline end = Deadline.after(wait);
     for (Duration pause = FIRST_POLL_PAUSE; ; ) {
       boolean isLast = end.hasPassed();
       Optional<List<Grant>> granted = acquire();
       if (granted.isPresent()) {
         Lease lease = begin.apply(granted.get());
-        JobResult result = Jobs.run(lease, job);
-        if (result == JobResult.RAN && terms.scheduledFor() != null) {
-          storeSuccess(granted.get().get(0));
-          return Jobs.resultOf(lease);
-        }
-        return result;
+        return Jobs.run(
+            lease, job, terms.scheduledFor() == null ? () -> {} : () -> awaitVerdict(lease));
       }
       Skip skip = querySkip();
       if (wait.isZero() || !skip.mayBeRunning()) {
@@ -100,34 +100,45 @@ final class Once {
     }
   }
 
-  /**
-   * Has the database store the success although the release was put off. The process may exit next,
-   * and the run would then be repeated.
-   */
-  private void storeSuccess(Grant grant) {
+  /** Ends a scheduled run whose job has returned, also through an outage. */
+  private void awaitVerdict(Lease lease) {
+    Deadline end = Deadline.after(MAX_OUTAGE);
+    while (true) {
+      try {
+        lease.release();
+        requestVerdict(lease.grants().get(0));
+        return;
+      } catch (FencegateException e) {
+        boolean mayPass =
+            e instanceof NoAnswerException || Errors.hasState(e, Errors.LOCK_NOT_AVAILABLE);
+        if (!mayPass || end.hasPassed() || service.isClosed() || !sleep(RETRY_PAUSE)) {
+          throw new NoAnswerException(
+              "the outcome of the job \"%s\" is unknown: %s. ".formatted(name, e.getMessage())
+                  + "Retry the job, which is skipped if it is done",
+              e);
+        }
+      }
+    }
+  }
+
+  /** Without {@code withExactlyOnce}, a transaction that may still write ends the run later. */
+  private void requestVerdict(Grant grant) {
     if (grant.isKeptOnlyByReaders()) {
       try {
-        if (grant.outcome.isCompleteCalled()) {
-          service.confirmSuccess(grant.token, grant.outcome);
-        } else {
-          service.pool.query(Lease.COMPLETE, name, grant.token.text());
-        }
+        service.verdicts.endRunBesideReaders(grant.token, grant.outcome);
       } catch (FencegateException e) {
-        if (RefusalReason.of(e) == RefusalReason.STALE) {
-          throw grant.reportLoss();
+        if (!Errors.hasState(e, Errors.IN_USE)) {
+          throw e;
         }
-        Errors.LOG.log(Level.WARNING, "success not stored before the release: " + e.getMessage());
+        grant.revoke(); // A transaction that the guard has not seen has written.
       }
-      return;
-    }
-    Deadline end = Deadline.after(MAX_OUTAGE);
-    while (grant.isReleasePutOffByOutage()) {
-      if (end.hasPassed() || service.isClosed() || !sleep(RETRY_PAUSE)) {
-        return;
+      if (grant.outcome.verdict().isLeaseLost()) {
+        grant.markLost();
       }
-    }
-    if (grant.hasEndedInLoss()) {
-      throw grant.reportLoss();
+    } else if (terms.isExactlyOnce()) {
+      grant.revoke();
+    } else {
+      grant.repeatRelease();
     }
   }
 

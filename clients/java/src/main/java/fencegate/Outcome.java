@@ -18,7 +18,7 @@ final class Outcome {
   private volatile boolean isJob;
   private volatile boolean isScheduled;
   private volatile boolean isCompleteCalled;
-  private volatile boolean isSuccessStored;
+  private volatile Verdict verdict;
 
   void markJob() {
     isJob = true;
@@ -47,9 +47,18 @@ final class Outcome {
     isCompleteCalled = true;
   }
 
-  /** Notes that the database has the success of the scheduled run, however its lease has ended. */
-  void markSuccessStored() {
-    isSuccessStored = true;
+  void setVerdict(Verdict verdict) {
+    boolean isFirst = this.verdict == null;
+    this.verdict = verdict;
+    // The caller knows of a failure that it has reported itself.
+    if (isFirst && !verdict.hasSucceeded() && !hasFailed()) {
+      Errors.LOG.log(System.Logger.Level.WARNING, verdict.detail());
+    }
+  }
+
+  /** The verdict on a scheduled run, or null as long as there is none. */
+  Verdict verdict() {
+    return verdict;
   }
 
   /** Has the job count as failed unless this transaction of the server commits. */
@@ -87,6 +96,6 @@ final class Outcome {
   }
 
   boolean isSuccessStored() {
-    return isSuccessStored;
+    return verdict != null && verdict.hasSucceeded();
   }
 }

@@ -34,6 +34,7 @@ final class Postgres implements LeaseService {
   final Pool pool;
   final Listener listener;
   final Outer outer;
+  final Verdicts verdicts;
   private final Renewer renewer;
   private final Takeovers takeovers;
   private final Releaser releaser = new Releaser();
@@ -49,6 +50,7 @@ final class Postgres implements LeaseService {
     pool = new Pool(connector, MAX_REQUEST_CONNECTIONS);
     listener = new Listener(pool);
     outer = new Outer(this, outerLeases);
+    verdicts = new Verdicts(pool);
     renewer = new Renewer(connector);
     takeovers = new Takeovers(pool);
     refusals = new Refusals(pool);
@@ -163,6 +165,29 @@ final class Postgres implements LeaseService {
         outcome.markFailed();
       }
     }
+    return outcome.isScheduled() && !outcome.isUnrecorded()
+        ? endRun(token, outcome, endsWriters)
+        : sendRelease(token, outcome, endsWriters);
+  }
+
+  private Release endRun(Token token, Outcome outcome, boolean endsWriters) {
+    // An open transaction of JTA may have only read so far, which end_run would call a success.
+    if (!endsWriters || !verdicts.endRun(token, outcome, true)) {
+      Release response = sendRelease(token, outcome, endsWriters);
+      if (response == Release.IN_USE) {
+        return response;
+      }
+      verdicts.readStored(token, outcome, response == Release.DONE);
+    }
+    Verdict verdict = outcome.verdict();
+    // The reason names a failure of the work first, also if the lease was lost.
+    boolean isLost =
+        verdict.isLeaseLost()
+            || !verdict.hasSucceeded() && outcome.hasFailed() && wasBroken(token, outcome);
+    return isLost ? Release.BROKEN : Release.DONE;
+  }
+
+  private Release sendRelease(Token token, Outcome outcome, boolean endsWriters) {
     Object[] row;
     try {
       row =
@@ -183,10 +208,7 @@ final class Postgres implements LeaseService {
       throw e;
     }
     Long newest = (Long) row[0];
-    if (newest != null || outcome.isReleasedAsFailed()) {
-      confirmSuccess(token, outcome);
-    }
-    if (newest == null || outcome.isSuccessStored()) {
+    if (newest == null) {
       return Release.DONE;
     }
     if (newest != token.number()) {
@@ -194,33 +216,6 @@ final class Postgres implements LeaseService {
     }
     // The first of two requests may have released the fence.
     return (Boolean) row[1] && !wasBroken(token, outcome) ? Release.DONE : Release.BROKEN;
-  }
-
-  /** Notes a success that the database has. A job that has called {@code complete} needs one. */
-  void confirmSuccess(Token token, Outcome outcome) {
-    if (outcome.isScheduled() && hasSucceeded(token)) {
-      outcome.markSuccessStored();
-    } else if (outcome.isCompleteCalled() && !outcome.hasFailed()) {
-      outcome.markFailed();
-      Errors.LOG.log(
-          System.Logger.Level.WARNING,
-          ("job \"%s\" called complete, but that transaction did not commit:"
-                  + " commit it before the work returns")
-              .formatted(token.fence()));
-    }
-  }
-
-  /** Whether {@code complete}, or a release whose response was lost, has stored the success. */
-  private boolean hasSucceeded(Token token) {
-    try {
-      String sql = "select fencegate.has_succeeded(?, ?)";
-      return (Boolean) pool.query(sql, token.fence(), token.text())[0];
-    } catch (FencegateException e) {
-      if (Errors.hasState(e, Errors.UNDEFINED_FUNCTION)) {
-        return false; // An older schema has no `complete` either.
-      }
-      throw e;
-    }
   }
 
   private boolean wasBroken(Token token, Outcome outcome) {

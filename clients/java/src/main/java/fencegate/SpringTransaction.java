@@ -45,7 +45,7 @@ final class SpringTransaction implements ManagedTransaction {
     return connections;
   }
 
-  private static boolean isOpen() {
+  static boolean isOpen() {
     return isManaged() && TransactionSynchronizationManager.isActualTransactionActive();
   }
 

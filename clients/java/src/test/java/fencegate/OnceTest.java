@@ -182,7 +182,7 @@ class OnceTest {
       JobResult expected = retries ? RAN : RAN_AND_FAILED;
       List<String> warnings =
           warningsOf(() -> assertEquals(expected, LOCKS.onceFor(fence, DAY, job)));
-      assertEquals(!retries, warnings.toString().contains("commit it before the work returns"));
+      assertEquals(!retries, warnings.toString().contains("that transaction did not commit"));
       connection.commit();
     }
     assertEquals(List.of(retries ? "released" : "failed"), history(fence));

@@ -2,6 +2,7 @@ package fencegate.adapter;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import fencegate.AlreadyCompletedException;
 import fencegate.Fencegate;
 import fencegate.Job;
 import fencegate.JobResult;
@@ -18,6 +19,8 @@ import java.lang.invoke.MethodType;
 import java.net.ConnectException;
 import java.net.Socket;
 import java.net.URI;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -206,6 +209,7 @@ public final class Main {
             case "max_hold" -> options.withMaxHold(time(pair[1]));
             case "wait" -> options.withWaitForRun(time(pair[1]));
             case "backfill" -> options.withBackfill();
+            case "exactly_once" -> options.withExactlyOnce();
             default -> throw new IllegalArgumentException("unknown option " + word);
           };
     }
@@ -224,12 +228,34 @@ public final class Main {
     lease = own;
     write(own, "-" + value);
     if (ending.startsWith("complete")) {
-      complete(own, value, !List.of("complete-rollback", "complete-forget").contains(ending));
+      complete(
+          own,
+          value,
+          !List.of("complete-rollback", "complete-forget", "complete-again").contains(ending));
     }
     switch (ending) {
       case "complete", "complete-forget" -> {}
       case "fail", "complete-fail", "complete-rollback" ->
           throw new UnsupportedOperationException();
+      case "complete-again" -> complete(own, value, true);
+      case "complete-twice" -> complete(own, "-" + value, true);
+      case "complete-retry" -> {
+        try {
+          complete(own, "-" + value, true);
+        } catch (AlreadyCompletedException e) {
+          System.err.println(e.getMessage());
+        }
+      }
+      case "hold", "complete-hold" -> {
+        System.out.println(write(own, value));
+        while (!Files.exists(Path.of(System.getenv("GO_FILE")))) {
+          Thread.sleep(20);
+        }
+      }
+      case "read" -> {
+        write(own, value);
+        begin(List.of("begin"));
+      }
       case "exit" -> System.exit(0);
       case "complete-exit" -> Runtime.getRuntime().halt(0);
       case "nest" -> locks.onceFor(own.name(), scheduled, inner -> {});

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.*;
 
 import fencegate.Fencegate;
 import fencegate.Lease;
+import fencegate.LockOptions;
 import jakarta.persistence.EntityManager;
 import java.util.List;
 import java.util.function.Consumer;
@@ -168,6 +169,23 @@ class TransactionalJobTest {
     boolean isPaid = sql("select paid_by from invoice where id = 7") != null;
     assertEquals(paidBy.equals("job"), isPaid);
     assertEquals(isPaid ? ALREADY_DONE : RAN, locks.onceFor(fence, DAY, lease -> {}));
+  }
+
+  @Test
+  void exactlyOnceNeedsItsTransactionInsideTheJob() {
+    var options = LockOptions.defaults().withExactlyOnce();
+    transactions.executeWithoutResult(
+        status ->
+            assertThrows(
+                IllegalStateException.class,
+                () -> locks.onceFor(fence, DAY, options, lease -> fail())));
+    assertEquals(
+        RAN,
+        locks.onceFor(
+            fence,
+            DAY,
+            options,
+            lease -> transactions.executeWithoutResult(status -> lease.complete())));
   }
 
   @Test
