@@ -13,9 +13,13 @@ var (
 	// ErrUnguardable means that the guard could not keep all writes of a statement under the lease.
 	ErrUnguardable = lease.ErrUnguardable
 	// ErrUncommitted means that the work returned while a transaction that has written was still open, or
-	// without committing the transaction with [Lease.Complete].
+	// without committing a transaction with [Lease.Complete].
 	ErrUncommitted = lease.ErrUncommitted
-	// ErrOutcomeUnknown means that a statement in autocommit may have been committed or not.
+	// ErrAlreadyCompleted means that an earlier transaction of this run has committed [Lease.Complete], so the
+	// job has succeeded. Roll the present transaction back, and do not retry it.
+	ErrAlreadyCompleted = lease.ErrAlreadyCompleted
+	// ErrOutcomeUnknown means that a statement in autocommit may have been committed or not, or that
+	// [Client.OnceFor] got no verdict on its run.
 	ErrOutcomeUnknown = lease.ErrOutcomeUnknown
 	// ErrNoAnswer means that the database did not answer a request of the client itself.
 	ErrNoAnswer = lease.ErrNoAnswer

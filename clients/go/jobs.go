@@ -1,6 +1,7 @@
 package fencegate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,34 +41,43 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 	}
 }
 
-// run runs the work, and releases the lease, also after a panic. It alone decides whether the work succeeded:
-// it returned nil, its lease was unbroken, and it left no writes uncommitted.
-func (c *Client) run(ctx context.Context, held *lease.Lease, work Work) (err error) {
+// run runs the work, and releases the lease. The work has succeeded if it returned nil, its lease was unbroken,
+// and it left no writes uncommitted.
+func (c *Client) run(ctx context.Context, held *lease.Lease, work Work) error {
+	return c.runAndEnd(ctx, held, work, func(problem error) error {
+		if problem != nil {
+			return cmp.Or(problem, held.Release(lease.Failed))
+		}
+		return held.Release(lease.Succeeded)
+	})
+}
+
+// runAndEnd releases the lease after an error or a panic of the work. Otherwise it leaves that to `end`, and
+// passes it the loss of the lease or the error for uncommitted writes, if there is one.
+func (c *Client) runAndEnd(
+	ctx context.Context, held *lease.Lease, work Work, end func(problem error) error,
+) (err error) {
 	ctx, cancel := context.WithCancelCause(held.AddTo(ctx))
 	stop := held.AfterEnd(func() { cancel(held.Err()) })
-	outcome := lease.Failed
+	hasReturnedNil := false
 	defer func() {
 		stop()
 		problem := held.Finish()
-		if problem == nil && outcome == lease.Succeeded {
+		if problem == nil && hasReturnedNil {
 			problem = c.service.RequireCommitted(held)
-		}
-		if problem != nil {
-			outcome = lease.Failed
 		}
 		// After RequireCommitted and before the release: database/sql now rolls back what is still open.
 		cancel(held.Err())
-		if releaseErr := held.Release(outcome); problem == nil {
-			problem = releaseErr
+		if hasReturnedNil {
+			err = end(problem)
+			return
 		}
-		if err == nil {
-			err = problem
-		} else if problem != nil && !errors.Is(err, ErrLeaseLost) {
+		problem = cmp.Or(problem, held.Release(lease.Failed))
+		if problem != nil && !errors.Is(err, ErrLeaseLost) {
 			err = fmt.Errorf("%w: %w", problem, err)
 		}
 	}()
-	if err = work(ctx); err == nil {
-		outcome = lease.Succeeded
-	}
+	err = work(ctx)
+	hasReturnedNil = err == nil
 	return err
 }

@@ -60,6 +60,8 @@ func (l *Lease) GoString() string { return l.String() }
 // Complete stores the success of a job of [Client.OnceFor] in the job's last transaction. If that commits,
 // the scheduled time is done, even if the process dies before the release. If it does not commit, the job
 // fails with [ErrUncommitted], even if the work returns nil. For pgx, call fencepgx.Complete.
+//
+// If an earlier transaction of this run has committed its call, the error is [ErrAlreadyCompleted].
 func (l *Lease) Complete(ctx context.Context, tx *sql.Tx) error {
 	return l.inner().Complete(func(query, fence, token string) error {
 		_, err := tx.ExecContext(ctx, query, fence, token)

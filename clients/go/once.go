@@ -37,6 +37,9 @@ const (
 // OnceFor waits up to 30 seconds for a database that is out of reach, and for a run elsewhere only with
 // [WaitForRun]. A run during which ctx ends has failed, even if the work returns nil, unless [Lease.Complete]
 // has stored its success. If ctx already has the lock, the error is [ErrLockHeld].
+//
+// After a run, the error is nil only if the database confirms its success. Without a verdict, the error is
+// [ErrOutcomeUnknown].
 func (c *Client) OnceFor(
 	ctx context.Context, name string, scheduled any, work Work, options ...Option,
 ) (Result, error) {
@@ -92,15 +95,15 @@ func (c *Client) runJob(
 	} else if held == nil {
 		return c.reportSkip(ctx, name, skip), nil
 	}
-	var workErr error
-	err = c.run(ctx, held, func(leased context.Context) error {
-		workErr = work(leased)
-		return cmp.Or(workErr, ctx.Err())
-	})
-	if workErr == nil && (settings.ScheduledFor != nil || held.IsCompleteCalled()) {
-		err = c.service.ConfirmRun(ctx, held, err)
+	if settings.ScheduledFor == nil {
+		return Ran, c.run(ctx, held, func(leased context.Context) error { return cmp.Or(work(leased), ctx.Err()) })
 	}
-	return Ran, err
+	return Ran, c.runAndEnd(ctx, held, work, func(problem error) error {
+		if problem != nil && ctx.Err() != nil {
+			problem = fmt.Errorf("%w: %w", problem, ctx.Err())
+		}
+		return c.service.EndRun(ctx, held, cmp.Or(problem, ctx.Err()))
+	})
 }
 
 func (c *Client) reportSkip(ctx context.Context, name string, skip service.Skip) Result {

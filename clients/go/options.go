@@ -57,6 +57,14 @@ func Backfill() Option {
 	}
 }
 
+// ExactlyOnce has a run of [Client.OnceFor] succeed only if it commits a transaction with [Lease.Complete].
+func ExactlyOnce() Option {
+	return func(s *settings) error {
+		s.ExactlyOnce = true
+		return require(s.ScheduledFor != nil, "ExactlyOnce is for OnceFor")
+	}
+}
+
 // Limit lets up to this many callers hold the lock, each in a slot such as "export.slot-2".
 func Limit(holders int) Option {
 	return func(s *settings) error {

@@ -15,14 +15,17 @@ var (
 	ErrLost     = errors.New("fencegate: the lease was lost")
 	ErrNoLease  = errors.New(
 		"fencegate: the statement's context has no lease: pass the context of the work, or Unguarded(ctx)")
-	ErrUnguardable    = errors.New("fencegate: the statement cannot be guarded")
-	ErrUncommitted    = errors.New("fencegate: a transaction was not committed")
-	ErrOutcomeUnknown = errors.New(
-		"fencegate: the connection broke during the commit, so its outcome is unknown")
-	ErrNoAnswer       = errors.New("fencegate: no answer from the database")
-	ErrMalformedToken = errors.New("fencegate: this is no token: pass the result of Lease.Token as it is")
-	ErrClosed         = errors.New("fencegate: the client is closed")
+	ErrUnguardable      = errors.New("fencegate: the statement cannot be guarded")
+	ErrUncommitted      = errors.New("fencegate: a transaction was not committed")
+	ErrOutcomeUnknown   = errors.New("fencegate: a commit got no answer, so its outcome is unknown")
+	ErrAlreadyCompleted = errors.New("fencegate: the run has succeeded")
+	ErrNoAnswer         = errors.New("fencegate: no answer from the database")
+	ErrMalformedToken   = errors.New("fencegate: this is no token: pass the result of Lease.Token as it is")
+	ErrClosed           = errors.New("fencegate: the client is closed")
 )
+
+// alreadyCompleted is the SQLSTATE of a complete that an earlier transaction has committed.
+const alreadyCompleted = "ZF008"
 
 // SQLState returns the code of an error from Postgres, or "".
 func SQLState(err error) string {

@@ -171,6 +171,8 @@ func (l *Lease) Complete(send func(sql, fence, token string) error) error {
 	err := send(sql, args[0], args[1])
 	if errors.Is(err, ErrLost) { // The guard has refused it.
 		return err
+	} else if SQLState(err) == alreadyCompleted {
+		return fmt.Errorf("%w: %w", ErrAlreadyCompleted, err)
 	}
 	return l.Refused(l.tokens[0], err)
 }

@@ -164,7 +164,8 @@ func (a *acquisition) query(waits bool) (sql string, args []string) {
 	args = []string{strings.Join(a.Fences, "/"), interval(a.TTL), a.Label, a.nonce}
 	switch {
 	case a.ScheduledFor != nil:
-		return fmt.Sprintf(acquireOnceFor, a.backfillArgument()), append(args, *a.ScheduledFor)
+		flags := flagArgument("backfill", a.Backfill) + flagArgument("exactly_once", a.ExactlyOnce)
+		return fmt.Sprintf(acquireOnceFor, flags), append(args, *a.ScheduledFor)
 	case a.Limit > 0:
 		return acquireSlot, append(args, strconv.FormatBool(waits), strconv.Itoa(a.Limit))
 	}

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -94,7 +93,7 @@ func (a *acquisition) tryJob(ctx context.Context) (*lease.Lease, error) {
 func (s *Service) querySkip(ctx context.Context, request *Request) Skip {
 	sql, args := selectSkipReason, []string{request.Fences[0]}
 	if request.ScheduledFor != nil {
-		sql = fmt.Sprintf(selectSkipReasonFor, request.backfillArgument())
+		sql = fmt.Sprintf(selectSkipReasonFor, flagArgument("backfill", request.Backfill))
 		args = append(args, *request.ScheduledFor)
 	}
 	row, err := s.pool.Query(ctx, connection.RequestTimeout, sql, args...)
@@ -102,57 +101,4 @@ func (s *Service) querySkip(ctx context.Context, request *Request) Skip {
 		return Skip{Detail: "unknown: " + err.Error()}
 	}
 	return Skip{row[0], row[1]}
-}
-
-// ConfirmRun returns the error of a scheduled run whose work has returned nil. `problem` is what went wrong
-// with its lease, if anything. The database has the last word: Complete may have stored the success before a
-// loss, its transaction may have been rolled back, and a release that was repeated may have found the lease
-// broken.
-func (s *Service) ConfirmRun(ctx context.Context, l *lease.Lease, problem error) error {
-	if problem == nil {
-		s.awaitRelease(ctx, l)
-	}
-	ctx = context.WithoutCancel(ctx)
-	switch byOutage, byReaders := s.releaser.delay(l); {
-	case byOutage:
-		return problem
-	case l.IsCompleteCalled():
-		return s.confirmCompletion(ctx, l, problem)
-	case byReaders:
-		// The lease may expire before these transactions end, and the run would be repeated.
-		if _, err := s.call(ctx, "complete", l); err != nil {
-			s.logger().Warn("success not stored before the release", "lock", l.Name(), "error", err)
-		}
-	case problem == nil && l.LastOutage() == nil:
-		return nil
-	}
-	// Without a response, as from an older schema, the client's own view stands.
-	if isStored, err := s.call(ctx, "has_succeeded", l); isStored {
-		return nil
-	} else if err != nil || problem != nil {
-		return problem
-	}
-	return fmt.Errorf("%w: the lock %q ended before the success was stored", lease.ErrLost, l.Name())
-}
-
-// confirmCompletion returns nil only if the transaction with Complete has committed.
-func (s *Service) confirmCompletion(ctx context.Context, l *lease.Lease, problem error) error {
-	isStored, err := s.call(ctx, "has_succeeded", l)
-	if isStored {
-		return nil
-	}
-	return cmp.Or(problem, err, fmt.Errorf(
-		"%w: job %q called Complete, but that transaction did not commit: commit it before the work returns",
-		lease.ErrUncommitted, l.Name()))
-}
-
-// awaitRelease waits while an outage puts off the release of a job. The process may exit next, and without
-// its release a success would be repeated.
-func (s *Service) awaitRelease(ctx context.Context, l *lease.Lease) {
-	for end := time.Now().Add(longestOutage); ctx.Err() == nil && time.Now().Before(end); {
-		if byOutage, _ := s.releaser.delay(l); !byOutage {
-			return
-		}
-		Sleep(ctx, releasePause, nil)
-	}
 }

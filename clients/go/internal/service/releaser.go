@@ -66,6 +66,12 @@ func (r *releaser) add(l *lease.Lease) {
 	r.granted[l] = &sync.Once{}
 }
 
+func (r *releaser) forget(l *lease.Lease) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.granted, l)
+}
+
 // Release implements part of lease.Grant. Only the first call for a lease sends a request.
 func (r *releaser) Release(l *lease.Lease, outcome lease.Outcome) (err error) {
 	r.mu.Lock()
@@ -74,9 +80,7 @@ func (r *releaser) Release(l *lease.Lease, outcome lease.Outcome) (err error) {
 	if once != nil {
 		once.Do(func() {
 			err = r.release(l, outcome)
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			delete(r.granted, l)
+			r.forget(l)
 		})
 	}
 	return err
@@ -86,10 +90,6 @@ func (r *releaser) release(l *lease.Lease, outcome lease.Outcome) error {
 	r.service.renewer.remove(l)
 	// After a success, RequireCommitted has found that open transactions have only read.
 	hasReaders := outcome == lease.Succeeded && len(l.OpenTransactions()) > 0
-	if l.IsCompleteCalled() {
-		// Postgres records a success in place of this failure if the completion has committed.
-		outcome = lease.Failed
-	}
 	var leftOpen error
 	err := r.sendTwice(l, outcome, false)
 	if lease.SQLState(err) == objectInUse {
@@ -147,14 +147,6 @@ func (r *releaser) putOff(l *lease.Lease, release pendingRelease) {
 		r.service.inBackground(r.repeat)
 	}
 	r.pending[l] = release
-}
-
-// delay reports what puts off the release of the lease. Both results are false if nothing does.
-func (r *releaser) delay(l *lease.Lease) (byOutage, byReaders bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	release, isPending := r.pending[l]
-	return isPending && release.waitUntil.IsZero(), isPending && !release.waitUntil.IsZero()
 }
 
 func (r *releaser) repeat() {

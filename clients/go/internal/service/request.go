@@ -24,6 +24,8 @@ type Request struct {
 	ScheduledFor *string
 	// Backfill runs that time even if a later one has succeeded.
 	Backfill bool
+	// ExactlyOnce lets the run for that time succeed only by a committed Complete.
+	ExactlyOnce bool
 	// WaitForRun is how long that time waits for a run elsewhere. Jobs ignore Wait.
 	WaitForRun time.Duration
 	// Limit is the number of slots of a semaphore, or zero.
@@ -41,10 +43,10 @@ func (r *Request) wants(fence string) bool {
 	return isSlot && err == nil && 1 <= slot && slot <= r.Limit
 }
 
-// backfillArgument is left out unless it is true, because an older schema does not have it.
-func (r *Request) backfillArgument() string {
-	if r.Backfill {
-		return ", backfill => true"
+// flagArgument is left out unless it is true, because an older schema does not have it.
+func flagArgument(name string, isSet bool) string {
+	if isSet {
+		return ", " + name + " => true"
 	}
 	return ""
 }

@@ -43,6 +43,8 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 			options = append(options, fencegate.WaitForRun(milliseconds(value)))
 		case "backfill":
 			options = append(options, fencegate.Backfill())
+		case "exactly_once":
+			options = append(options, fencegate.ExactlyOnce())
 		}
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
@@ -53,7 +55,7 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 			return err
 		}
 		if strings.HasPrefix(ending, "complete") {
-			commits := ending != "complete-rollback" && ending != "complete-forget"
+			commits := ending != "complete-rollback" && ending != "complete-forget" && ending != "complete-again"
 			if err := a.complete(ctx, value, commits); err != nil {
 				return err
 			}
@@ -61,6 +63,19 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 		switch ending {
 		case "complete", "complete-forget":
 			return nil
+		case "complete-again":
+			return a.complete(ctx, value, true)
+		case "complete-twice":
+			return a.complete(ctx, "-"+value, true)
+		case "complete-retry":
+			if err := a.complete(ctx, "-"+value, true); !errors.Is(err, fencegate.ErrAlreadyCompleted) {
+				return err
+			}
+			return nil
+		case "hold", "complete-hold":
+			defer awaitGoFile()
+		case "read":
+			return errors.Join(a.write(ctx, value), a.begin(nil))
 		case "fail", "complete-fail", "complete-rollback":
 			return errWorkFailed
 		case "exit", "complete-exit":
@@ -83,6 +98,14 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 		}
 		return a.write(ctx, value)
 	}, options...)
+}
+
+func awaitGoFile() {
+	for fmt.Println("written"); ; time.Sleep(20 * time.Millisecond) {
+		if _, err := os.Stat(os.Getenv("GO_FILE")); err == nil {
+			return
+		}
+	}
 }
 
 func (a *adapter) complete(ctx context.Context, value string, commits bool) error {

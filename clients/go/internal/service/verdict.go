@@ -1,0 +1,129 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"fencegate.invalid/fencegate/internal/connection"
+	"fencegate.invalid/fencegate/internal/lease"
+)
+
+const (
+	selectVerdict = `select verdict, reason, detail, lease from fencegate.end_run($1::text, $2::text,
+		failed => $3::text::boolean, called_complete => $4::text::boolean, end_writers => $5::text::boolean)`
+
+	undefinedFunction = "42883"
+	lockNotAvailable  = "55P03"
+)
+
+// runReport is what the client has seen of a scheduled run.
+type runReport struct {
+	failed, calledComplete bool
+	// Transactions that have only read are open, and should stay connected.
+	hasReaders bool
+}
+
+// verdict is a row of fencegate.end_run.
+type verdict struct {
+	hasSucceeded   bool
+	reason, detail string
+	// An open transaction puts the release off.
+	isHeld bool
+}
+
+// EndRun ends a scheduled run whose work has returned nil, and returns nil only if the database's verdict is a
+// success. `problem` is why the work may not have been done, such as the loss of its lease, or nil.
+func (s *Service) EndRun(ctx context.Context, l *lease.Lease, problem error) error {
+	s.renewer.remove(l)
+	defer s.releaser.forget(l)
+	report := &runReport{
+		failed:         problem != nil,
+		calledComplete: l.IsCompleteCalled(),
+		hasReaders:     problem == nil && len(l.OpenTransactions()) > 0,
+	}
+	v, err := s.awaitVerdict(ctx, l, report)
+	if err != nil || v.isHeld {
+		s.releaser.putOff(l, pendingRelease{report.outcome(), time.Now().Add(maxReadingTime)})
+	}
+	switch {
+	case err != nil:
+		return errors.Join(fmt.Errorf("%w: retry the job %q, which is skipped if it is done: %w",
+			lease.ErrOutcomeUnknown, l.Name(), err), problem)
+	case v.hasSucceeded:
+		if errors.Is(problem, lease.ErrUncommitted) {
+			s.logger().Warn("job completed, but left a transaction open", "lock", l.Name())
+		}
+		return nil
+	case v.reason == "not-completed" || v.reason == "open-transaction":
+		return cmp.Or(problem, fmt.Errorf("%w: %s", lease.ErrUncommitted, v.detail))
+	}
+	return cmp.Or(problem, fmt.Errorf("%w: %s", lease.ErrLost, v.detail))
+}
+
+// awaitVerdict repeats its request through an outage, until ctx ends.
+func (s *Service) awaitVerdict(ctx context.Context, l *lease.Lease, report *runReport) (verdict, error) {
+	for end := time.Now().Add(longestOutage); ; {
+		v, err := s.requestVerdict(context.WithoutCancel(ctx), l, report)
+		if lease.SQLState(err) == objectInUse && report.hasReaders {
+			// There is no verdict while a transaction that has written may still commit.
+			report.hasReaders = false
+			continue
+		}
+		mayPass := lease.IsOutage(err) || lease.SQLState(err) == lockNotAvailable
+		if !mayPass || ctx.Err() != nil || s.IsClosed() || time.Now().After(end) {
+			return v, err
+		}
+		Sleep(ctx, releasePause, nil)
+	}
+}
+
+func (s *Service) requestVerdict(ctx context.Context, l *lease.Lease, report *runReport) (verdict, error) {
+	args := append(l.Tokens().Lists(), strconv.FormatBool(report.failed),
+		strconv.FormatBool(report.calledComplete), strconv.FormatBool(!report.hasReaders))
+	row, err := s.pool.Query(ctx, connection.RequestTimeout, selectVerdict, args...)
+	if lease.SQLState(err) == undefinedFunction {
+		return s.endRunOnOldSchema(ctx, l, report)
+	} else if err != nil {
+		return verdict{}, err
+	}
+	return verdict{row[0] == "succeeded", row[1], row[2], row[3] == "held"}, nil
+}
+
+// endRunOnOldSchema does without end_run. The schema of 0.1.3 also lacks complete and has_succeeded.
+func (s *Service) endRunOnOldSchema(ctx context.Context, l *lease.Lease, report *runReport) (verdict, error) {
+	v := verdict{reason: "lease-lost", detail: "ended before a success was stored"}
+	err := s.releaser.sendTwice(l, report.outcome(), report.failed)
+	if lease.SQLState(err) == objectInUse {
+		v.isHeld, err = report.hasReaders, nil
+		if !report.hasReaders {
+			v.reason, v.detail, report.failed = "open-transaction", "left a transaction open", true
+			err = s.releaser.sendTwice(l, lease.Failed, true)
+		} else if report.outcome() == lease.Succeeded {
+			// The lease may expire before the readers end, and the run would be repeated.
+			_, err = s.call(ctx, "complete", l)
+		}
+	}
+	isLost := errors.Is(err, lease.ErrLost) || lease.IsRefusal(err)
+	if err != nil && !isLost && lease.SQLState(err) != undefinedFunction {
+		return v, err
+	} else if report.calledComplete && !isLost {
+		v.reason, v.detail = "not-completed", "called complete, but that transaction did not commit"
+	}
+	v.detail = fmt.Sprintf("the job %q %s", l.Name(), v.detail)
+	if v.hasSucceeded, err = s.call(ctx, "has_succeeded", l); lease.SQLState(err) == undefinedFunction {
+		v.hasSucceeded, err = !isLost && report.outcome() == lease.Succeeded, nil
+	}
+	return v, err
+}
+
+// outcome is for a release, which cannot report the call of complete. A committed call outweighs the failure.
+func (r *runReport) outcome() lease.Outcome {
+	if r.failed || r.calledComplete {
+		return lease.Failed
+	}
+	return lease.Succeeded
+}
