@@ -229,11 +229,11 @@ class Servers(ExitStack):
             self.run([program("openssl"), *arguments.split()])
         return {"GATEWAY_API_KEY": key, "GATEWAY_CA": str(self.folder / "ca.pem")}
 
-    def gateway(self, variable: str, store: str, locks: str, is_secure: bool) -> Variables:
+    def gateway(self, variable: str, store: str, locks: str, is_secure: bool, *flags: str) -> Variables:
         port = self.free_port()
         url = f"{'https' if is_secure else 'http'}://127.0.0.1:{port}"
         command = [fencegate(), "serve", f"--listen=127.0.0.1:{port}", f"--advertise={url}"]
-        command += [f"--store={store}", f"--locks={locks}", "--allow-force-release"]
+        command += [f"--store={store}", f"--locks={locks}", "--allow-force-release", *flags]
         if is_secure:
             command += ["--clients=clients.toml", "--tls-certificate=tls.pem", "--tls-key=tls.key"]
         self.start(f"gateway-{port}", command, lambda: accepts_connections(port))

@@ -1,9 +1,9 @@
 // The TypeScript client for run.py.
-import { readFileSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { createInterface } from 'node:readline'
 import { setTimeout } from 'node:timers/promises'
-import { Client, LeaseLost, LockHeld } from '../typescript/dist/index.js'
+import { AlreadyCompleted, Client, LeaseLost, LockHeld } from '../typescript/dist/index.js'
 
 /** @import { Lease } from '../typescript/dist/index.js' */
 
@@ -73,6 +73,16 @@ const jobEndings = {
     console.log('written')
     await setTimeout(1000)
   },
+  async hold(own, value) {
+    await writeUnder(own, value)
+    console.log('written')
+    while (!existsSync(String(process.env.GO_FILE))) await setTimeout(20)
+  },
+  async read(own, value) {
+    lease = own
+    await writeUnder(own, value)
+    await commands.begin()
+  },
   async forget(own, value) {
     lease = own
     await commands.begin(value)
@@ -88,6 +98,15 @@ const jobEndings = {
   'complete-rollback': (...job) => jobEndings['complete-forget'](...job).then(() => jobEndings.fail(...job)),
   'complete-fail': (...job) => jobEndings.complete(...job).then(() => jobEndings.fail(...job)),
   'complete-wait': (...job) => jobEndings.complete(...job).then(() => jobEndings.wait(...job)),
+  'complete-hold': (...job) => jobEndings.complete(...job).then(() => jobEndings.hold(...job)),
+  'complete-again': (...job) => jobEndings['complete-forget'](...job).then(() => jobEndings.complete(...job)),
+  async 'complete-twice'(own, value) {
+    for (const each of [value, `-${value}`]) await writeUnder(own, each, { completes: true })
+  },
+  'complete-retry': (...job) =>
+    jobEndings['complete-twice'](...job).catch((error) => {
+      if (!(error instanceof AlreadyCompleted)) throw error
+    }),
   // process.exit would send a release.
   'complete-exit': (...job) => jobEndings.complete(...job).then(() => process.kill(process.pid, 'SIGKILL')),
 }
@@ -190,6 +209,7 @@ const commands = {
       maxHold: given.max_hold && Number(given.max_hold),
       wait: given.wait && Number(given.wait),
       backfill: given.backfill === 'true',
+      exactlyOnce: given.exactly_once === 'true',
     }
     const result = await locks.onceFor(name, time, options, async (lease) => {
       await writeUnder(lease, `-${value}`)

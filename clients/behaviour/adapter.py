@@ -163,12 +163,26 @@ def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, 
         lease = own
         write(f"-{value}")
         if ending.startswith("complete"):
-            complete(value, commits=ending not in ("complete-rollback", "complete-forget"))
+            complete(value, commits=ending not in ("complete-rollback", "complete-forget", "complete-again"))
         match ending:
             case "return":
                 write(value)
             case "fail" | "complete-fail" | "complete-rollback":
                 raise WorkFailed
+            case "complete-again":
+                complete(value, commits=True)
+            case "complete-twice":
+                complete(f"-{value}", commits=True)
+            case "complete-retry":
+                with suppress(fencegate.AlreadyCompleted):
+                    complete(f"-{value}", commits=True)
+            case "hold" | "complete-hold":
+                print(write(value), flush=True)
+                while not os.path.exists(os.environ["GO_FILE"]):
+                    time.sleep(0.02)
+            case "read":
+                write(value)
+                begin()
             case "exit":
                 sys.exit(0)
             case "complete-exit":
@@ -187,9 +201,7 @@ def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, 
                 locks.once_for(name, scheduled_time, lambda: None)
 
     pairs = (word.split("=") for word in words)
-    options: dict[str, Any] = {
-        key: text == "true" if key == "backfill" else seconds(text) for key, text in pairs
-    }
+    options: dict[str, Any] = {key: text == "true" or seconds(text) for key, text in pairs}
     return outcome(locks.once_for(name, scheduled_time, job, ttl=seconds(ttl), **options))
 
 

@@ -7,6 +7,7 @@ import select
 import subprocess
 import tempfile
 from contextlib import suppress
+from pathlib import Path
 
 from network import Network
 
@@ -21,6 +22,10 @@ class Process:
     def __init__(self, adapter: list[str], database: str, gateway: str | None, **variables: str) -> None:
         self.network = Network()
         environment = {**os.environ, **variables, "DATABASE_URL": self.network.proxy(database)}
+        self.folder = tempfile.TemporaryDirectory()
+        # A job with the ending `hold` returns once this file exists.
+        self.go_file = Path(self.folder.name) / "go"
+        environment["GO_FILE"] = str(self.go_file)
         if gateway:
             environment["GATEWAY_URL"] = self.network.proxy(gateway)
         self.errors = tempfile.TemporaryFile("a+")
@@ -46,7 +51,11 @@ class Process:
         return line.decode().strip() or "the process has ended"
 
     def ask(self, command: str) -> str:
-        self.send(command)
+        if command == "returns":
+            self.go_file.touch()
+        else:
+            self.go_file.unlink(missing_ok=True)
+            self.send(command)
         return self.answer()
 
     def exit(self) -> None:
@@ -66,3 +75,4 @@ class Process:
         self.child.wait()
         self.network.close()
         self.errors.close()
+        self.folder.cleanup()
