@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Tests clients of fencegate: whether they do what situations.txt says.
+"""Tests clients of fencegate: whether they do what situations.txt and outcomes.txt say.
 
-    clients/servers.py clients/behaviour/run.py                      # Rust, Python and TypeScript
+    clients/servers.py clients/behaviour/run.py                      # Rust, Python, TypeScript, CLI, HTTP
     clients/servers.py clients/behaviour/run.py --only lead python   # some situations, one client
     clients/servers.py clients/behaviour/run.py ruby my_adapter.rb   # your client, through an adapter
     clients/servers.py --locks etcd clients/behaviour/run.py python  # through two gateways
@@ -33,22 +33,27 @@ GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
                              With the value `fail` the work ends with an error: `failed`
     once_for TTL TIME FENCE VALUE ENDING
                              runs a job for the scheduled time, which it passes on as text: `ran`, `skipped`
-                             or `failed`. max_hold=TIME, wait=TIME and backfill=true may follow. The work does
-                             `write -VALUE`, and then
+                             or `failed`. max_hold=TIME, wait=TIME, backfill=true and exactly_once=true may
+                             follow. The work does `write -VALUE`, and then
                                return: does `write VALUE`, and returns
                                fail:   ends with an error
                                exit:   ends the process with the status 0
                                wait:   waits until it is told to stop, and returns without an error
                                forget: does `begin VALUE`, and returns
                                linger: does `write VALUE`, answers `written`, and returns a second later
+                               hold:   the same, but returns once the file GO_FILE exists
+                               read:   does `write VALUE` and `begin`, and returns
                                nest:   calls once_for for the same fence and time, and lets its error pass
                                swallow: repeats `write -VALUE` until it is refused, and ignores that error. It
                                        returns if the lease says that it is lost, and otherwise fails
                                complete: commits `write VALUE` and `complete` together, and returns
-                               complete-fail, complete-wait: the same, and goes on as `fail` or `wait`
-                               complete-exit: the same, and ends the process at once, without a release
+                               complete-fail, complete-wait, complete-hold: the same, and then that ending
+                               complete-twice: the same, and again with -VALUE, whose error it lets pass
+                               complete-retry: as complete-twice, but ignores the error
+                               complete-exit: commits that transaction, and dies without a release
                                complete-rollback: rolls that transaction back, and ends with an error
                                complete-forget: rolls that transaction back, and returns
+                               complete-again: rolls that transaction back, and goes on as `complete`
     lead TTL FENCE [WORK]    campaigns in the background: `started`. The work waits for the loss of the lease,
                              or it
                                writes: does `write 1` every 100 ms, and ends with the first error
@@ -65,7 +70,7 @@ import argparse
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
 
@@ -85,8 +90,11 @@ CLIENTS = {
     "java": ["java", f"@{FOLDER.parent}/java/target/adapter"],
     "go": [str(FOLDER.parent.parent / "target/go/adapter")],
 }
+# These run only the situations of outcomes.txt.
+JOB_ADAPTERS = {name: [sys.executable, str(FOLDER / "job_adapter.py"), name] for name in ("cli", "http")}
+OUTCOMES = FOLDER / "outcomes.txt"
 # Situations mostly wait.
-SIDE_BY_SIDE = 5
+SIDE_BY_SIDE = 6
 # Begins a line that names the clients to which a situation does not apply, and the reason.
 EXCEPTION = "except "
 
@@ -130,20 +138,36 @@ def applies_to(client: str, steps: list[str]) -> bool:
     return client not in excepted and not ("GATEWAY_URL" in os.environ and "gateway" in excepted)
 
 
+def start_rows_gateway(stack: ExitStack) -> None:
+    """Starts a gateway that serves the test's table."""
+    sys.path.insert(0, str(FOLDER.parent))
+    from servers import Servers
+
+    database, table = os.environ["DATABASE_URL"], "--table=behaviour:fence-column=fence"
+    os.environ.update(
+        stack.enter_context(Servers()).gateway("ROWS_GATEWAY_URL", database, database, False, table)
+    )
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--table", type=Path, default=FOLDER / "situations.txt", help="another table")
+    parser.add_argument("--table", type=Path, help="another table")
     parser.add_argument("--only", default="", metavar="TEXT", help="the situations with this in their title")
     parser.add_argument("clients", nargs=argparse.REMAINDER, help="their names, or the command of an adapter")
     options = parser.parse_args()
     if "DATABASE_URL" not in os.environ:
         sys.exit(parser.format_help())
-    names = options.clients or list(ADAPTERS)
-    adapters = {name: CLIENTS[name] for name in names} if set(names) <= set(CLIENTS) else {names[0]: names}
+    names, known = options.clients or [*JOB_ADAPTERS, *ADAPTERS], CLIENTS | JOB_ADAPTERS
+    adapters = {name: known[name] for name in names} if set(names) <= set(known) else {names[0]: names}
+    # tools/test-released-clients runs this file beside the tables of older releases.
+    tables = (
+        [options.table] if options.table else [*filter(Path.exists, [OUTCOMES, FOLDER / "situations.txt"])]
+    )
     tests = [
         Test(client, adapter, title, [step for step in steps if not step.startswith(EXCEPTION)])
         for client, adapter in adapters.items()
-        for title, *steps in situations(options.table)
+        for table in ([OUTCOMES] if client in JOB_ADAPTERS else tables)
+        for title, *steps in situations(table)
         if options.only in title and applies_to(client, steps)
     ]
     if not tests:
@@ -151,7 +175,9 @@ def main() -> int:
     with closing(Psql()) as sql:
         sql("create table if not exists behaviour (fence text primary key, value int not null)")
         sql("select fencegate.protect('behaviour', fence_column => 'fence', operations => 'update, delete')")
-    with ThreadPoolExecutor(SIDE_BY_SIDE) as pool:
+    with ExitStack() as servers, ThreadPoolExecutor(SIDE_BY_SIDE) as pool:
+        if "http" in adapters:
+            start_rows_gateway(servers)
         results = list(pool.map(Test.run, [test for test in tests if not test.restarts_postgres()]))
     results += [test.run() for test in tests if test.restarts_postgres()]
     print(f"{results.count(True)} passed, {results.count(False)} failed")

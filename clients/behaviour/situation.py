@@ -30,6 +30,8 @@ SIGNALS = {
     "kill": signal.SIGKILL,
 }
 TURNS = 20
+# The scheduled time of a job, unless its step names another.
+DAY = "2026-12-26"
 # A late answer comes when the client has reacted to its signal. Some clients wait for the answer first.
 MIN_LATENESS, MAX_LATENESS = 0.5, 3
 
@@ -63,6 +65,8 @@ class Situation:
     def process(self, who: str, database: str | None = None, **variables: str) -> Process:
         if who not in self.processes:
             gateway = os.environ.get("GATEWAY_URL" if who == "A" else "OTHER_GATEWAY_URL")
+            if self.client == "http":
+                gateway = os.environ["ROWS_GATEWAY_URL"]
             self.processes[who] = Process(self.adapter, database or self.database, gateway, **variables)
         return self.processes[who]
 
@@ -194,6 +198,8 @@ class Situation:
                 self.process(who).network.down_until = 0
             case [fence, "history", "tells", "the", "truth"]:
                 return self.compare_history(fence)
+            case [fence, "state"]:
+                return self.sql(f"select fencegate.run_state({self.name(fence)}, '{DAY}Z')")
             case [who, "is", "the", "job", "of", holder]:
                 # What `fencegate run` passes to its command.
                 outer = self.process(holder)
@@ -232,7 +238,7 @@ class Situation:
             case "lead":
                 return " ".join([what, ttl, self.prefix + rest[0], *rest[1:]])
             case "once_for":
-                scheduled, ending = options.pop("time", "2026-12-26"), options.pop("then", "return")
+                scheduled, ending = options.pop("time", DAY), options.pop("then", "return")
                 job = [ttl, scheduled, self.prefix + rest[0], rest[1], ending]
                 return " ".join([what, *job, *map("=".join, options.items())])
             case "once":
