@@ -5,15 +5,18 @@ import re
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from datetime import date, datetime, timezone
 from pathlib import Path
+from unittest.mock import Mock
 
 import celery
+import celery.beat
 import pytest
 import sqlalchemy
 import test_django
 import test_sqlalchemy
-from conftest import URL
+from conftest import URL, eventually
 from django.http import HttpResponse
 from django.test import RequestFactory
 from fastapi import FastAPI
@@ -84,27 +87,71 @@ def test_celery(sql):
     assert sql("select paid from invoice where id = 8")
 
 
-@pytest.mark.parametrize("heading", ["APScheduler", "Celery beat"])
-def test_recipes_for_scheduled_jobs(heading, sql) -> None:
-    def bill(_day) -> None:
-        test_django.Invoice.objects.filter(id=7).update(paid=True)
+def test_apscheduler_recipe_loses_no_tick_in_a_pause(fence: str) -> None:
+    first, attempts = 1798243200, []
 
-    app = celery.Celery(broker="memory://", backend="cache+memory://")
-    app.conf.update(task_always_eager=True)
-    earlier_runs = "fencegate.scheduled_runs where fence = 'nightly'"
-    sql(f"select count(fencegate.reopen(fence, scheduled_for)) from {earlier_runs}")
-    locks = fencegate.Client(test_django.connection)
-    names = run(JOBS[heading], Invoice=test_django.Invoice, app=app, bill=bill, locks=locks)
-    if "scheduler" in names:
-        tick = names["scheduler"].get_jobs()[0].func
-    else:
-        (entry,) = app.conf.beat_schedule.values()
-        tick = app.tasks[entry["task"]].delay
-    day = datetime.now(timezone.utc).date()
-    for runs in (True, False):
-        sql("update invoice set paid = false")
-        tick()
-        assert sql("select paid from invoice where id = 7") == runs or datetime.now(timezone.utc).date() > day
+    def send_report(tick: int) -> None:
+        attempts.append((tick - first) // 900)
+        if len(attempts) == 1:
+            raise OSError
+
+    recipe = JOBS["APScheduler"].replace('"report"', f'"{fence}"')
+    names = run(recipe, send_report=send_report, locks=fencegate.Client(URL))
+    scheduler = names["scheduler"]
+    scheduler.start(paused=True)
+    try:
+        scheduler.get_jobs()[0].reschedule("interval", seconds=0.2)
+        for latest in (16, 21):
+            names["time"] = Mock(time=Mock(return_value=first + 900 * latest + 899))
+            scheduler.resume()
+            eventually(lambda count=latest + 2: len(attempts) >= count)
+            scheduler.pause()
+    finally:
+        scheduler.shutdown()
+    assert attempts == [*range(17), 0, *range(17, 22)]
+
+
+def test_celery_recipe_loses_no_day_while_beat_is_paused(fence: str) -> None:
+    app, billed = celery.Celery(broker="memory://", backend="cache+memory://"), []
+    app.conf.update(task_always_eager=True, result_expires=None)
+    app.now = Mock(return_value=datetime(2026, 12, 7, 2, tzinfo=timezone.utc))
+    recipe = JOBS["Celery beat"].replace('"nightly"', f'"{fence}"')
+    run(recipe, app=app, bill=billed.append, locks=fencegate.Client(test_django.connection))
+    beat = celery.beat.Scheduler(app)
+    for today in (7, 11):
+        app.now.return_value = datetime(2026, 12, today, 3, 1, tzinfo=timezone.utc)
+        beat.tick()
+    assert [day.day for day in billed] == [*range(1, 12)]
+
+
+def test_cron_recipe_loses_no_day_while_cron_is_paused(fence: str, tmp_path: Path) -> None:
+    (script,) = re.findall(r"```sh\n(today=.*?)```", (ROOT / "docs/scheduled-jobs.md").read_text(), re.DOTALL)
+    script = script.replace("$(date -I)", "$1").replace("fencegate run nightly", f'"$0" run {fence}')
+    bill = '#!/bin/sh\n[ "$1" = 2026-12-06 ] && mkdir failed && exit 3\necho "${1##*-}"'
+    (tmp_path / "bill.sh").write_text(bill)
+    (tmp_path / "bill.sh").chmod(0o755)
+    program = os.environ.get("FENCEGATE_TEST_PROGRAM", ROOT / "target/debug/fencegate")
+    for today, status, billed in [("07", 3, "01 02 03 04 05 07"), ("11", 0, "06 08 09 10 11")]:
+        command = ["sh", "-c", script, program, f"2026-12-{today}"]
+        ended = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True)
+        assert (ended.returncode, ended.stdout.split()) == (status, billed.split())
+
+
+def test_jobs_with_a_shared_lock_both_run_and_take_turns(sql: Sql) -> None:
+    events, closing = [], []
+
+    def import_payments() -> None:
+        with fencegate.unguarded():
+            closing.append(pool.submit(names["run_closing"], "2026-12-26"))
+        waiters = "select waiting from fencegate.fences where name = 'ledger'"
+        eventually(lambda: closing[0].done() or sql(waiters))
+        events.append("imported")
+
+    work = {"import_payments": import_payments, "close_books": lambda: events.append("closed")}
+    names = run(JOBS["Give each job its own name"], locks=fencegate.Client(URL), **work)
+    with ThreadPoolExecutor() as pool:
+        assert names["run_import"]("2026-12-26") and closing[0].result()
+    assert events == ["imported", "closed"]
 
 
 def test_job_that_runs_exactly_once(sql: Sql) -> None:

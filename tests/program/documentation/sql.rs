@@ -59,6 +59,7 @@ async fn every_statement_of_the_how_to_pages_succeeds() {
     let mut token = String::new();
     for page in [
         include_str!("../../../docs/scheduled-jobs.md"),
+        include_str!("../../../docs/history.md"),
         include_str!("../../../docs/semaphore.md"),
         include_str!("../../../docs/protected-tables.md"),
     ] {
@@ -88,15 +89,18 @@ fn table_of_errors_is_complete() {
 
 /// pg_cron sends its command as this test does.
 #[tokio::test]
-async fn recipe_for_pg_cron_bills_a_day_once() {
+async fn recipe_for_pg_cron_bills_each_day_once_through_a_failure_and_a_pause() {
     let page = include_str!("../../../docs/scheduled-jobs.md");
     let recipe = page.split("```plpgsql\n").nth(1).unwrap();
     let backend = Backend::postgres().await;
     let mut session = backend.session().await;
-    session.must("create table bill (day date)").await;
+    let create = "create table bill (day date constraint fault check (day <> '2026-12-06'))";
+    session.must(create).await;
     session.must(recipe.split("select cron.").next().unwrap()).await;
-    for _hour in 0..2 {
-        session.must("call bill('2026-12-26')").await;
-    }
-    assert_eq!(session.must("table bill").await, 1);
+    session.must("call bill('2026-12-07')").await;
+    assert_eq!(session.must("table bill").await, 6);
+    session.must("alter table bill drop constraint fault").await;
+    session.must("call bill('2026-12-11')").await;
+    assert_eq!(session.must("table bill").await, 11);
+    assert_eq!(session.must("select distinct day from bill").await, 11);
 }

@@ -4,8 +4,12 @@ import static fencegate.Fixtures.*;
 import static org.junit.jupiter.api.Assertions.*;
 
 import fencegate.Fencegate;
+import fencegate.LockOptions;
+import java.lang.System.Logger.Level;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Clock;
+import java.time.Instant;
 import java.time.LocalDate;
 import java.time.ZoneOffset;
 import java.util.List;
@@ -21,39 +25,49 @@ import org.springframework.scheduling.annotation.Scheduled;
 
 /** The recipe of docs/scheduled-jobs.md, under Spring's own scheduler. */
 class ScheduledTest {
+  private static final System.Logger LOG = System.getLogger("reports");
+
   @EnableScheduling
-  record Application(Fencegate locks, Consumer<LocalDate> billing) {
+  record Application(Fencegate locks, Clock clock, Consumer<LocalDate> reports) {
     @Scheduled(fixedDelay = 10, timeUnit = TimeUnit.MINUTES)
-    void billOncePerDay() {
-      LocalDate day = LocalDate.now(ZoneOffset.UTC);
-      locks.onceFor("daily-billing", day, lease -> billing.accept(day));
+    void sendReports() {
+      LocalDate today = LocalDate.now(clock);
+      var options = LockOptions.defaults().withBackfill();
+      for (LocalDate day : today.minusDays(6).datesUntil(today.plusDays(1)).toList()) {
+        try {
+          locks.onceFor("report", day, options, lease -> reports.accept(day));
+        } catch (RuntimeException e) {
+          LOG.log(Level.ERROR, "the report for " + day + " failed", e);
+        }
+      }
     }
   }
 
+  /** Two instances run on the 7th. Then no scheduler runs until the 11th. */
   @Test
-  void secondInstanceRepeatsAFailedRunAndTheThirdSkipsIt() throws Exception {
+  void eachDayIsSentOnceThroughAFailureAndAPause() throws Exception {
     var hasFailed = new AtomicBoolean();
-    List<LocalDate> billed = new CopyOnWriteArrayList<>();
-    Consumer<LocalDate> billing =
+    List<Integer> sent = new CopyOnWriteArrayList<>();
+    Consumer<LocalDate> reports =
         day -> {
           if (!hasFailed.getAndSet(true)) {
             throw new IllegalStateException("this run is meant to fail");
           }
-          billed.add(day);
+          sent.add(day.getDayOfMonth());
         };
-    for (int instance = 0; instance < 3; instance++) {
+    for (String today : List.of("2026-12-07", "2026-12-07", "2026-12-11")) {
+      var clock = Clock.fixed(Instant.parse(today + "T03:00:00Z"), ZoneOffset.UTC);
       var executor = new ScheduledThreadPoolExecutor(1);
       try (var context = new AnnotationConfigApplicationContext()) {
         context.registerBean(ScheduledThreadPoolExecutor.class, () -> executor);
-        context.registerBean(Application.class, () -> new Application(LOCKS, billing));
+        context.registerBean(Application.class, () -> new Application(LOCKS, clock, reports));
         context.refresh();
         eventually(() -> executor.getCompletedTaskCount() == 1);
       } finally {
         executor.shutdownNow();
       }
     }
-    assertFalse(billed.isEmpty());
-    assertEquals(billed.stream().distinct().toList(), billed); // The day may have changed.
+    assertEquals(List.of(2, 3, 4, 5, 6, 7, 1, 8, 9, 10, 11), sent);
   }
 
   @Test
