@@ -41,8 +41,8 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 	}
 }
 
-// run runs the work, and releases the lease. The work has succeeded if it returned nil, its lease was unbroken,
-// and it left no writes uncommitted.
+// run runs the work, and releases the lease. The work has succeeded if it returned nil, its lease was
+// unbroken, and it left no writes uncommitted.
 func (c *Client) run(ctx context.Context, held *lease.Lease, work Work) error {
 	return c.runAndEnd(ctx, held, work, func(problem error) error {
 		if problem != nil {

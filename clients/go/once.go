@@ -96,7 +96,9 @@ func (c *Client) runJob(
 		return c.reportSkip(ctx, name, skip), nil
 	}
 	if settings.ScheduledFor == nil {
-		return Ran, c.run(ctx, held, func(leased context.Context) error { return cmp.Or(work(leased), ctx.Err()) })
+		return Ran, c.run(ctx, held, func(leased context.Context) error {
+			return cmp.Or(work(leased), ctx.Err())
+		})
 	}
 	return Ran, c.runAndEnd(ctx, held, work, func(problem error) error {
 		if problem != nil && ctx.Err() != nil {

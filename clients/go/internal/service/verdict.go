@@ -35,7 +35,7 @@ type verdict struct {
 	isHeld bool
 }
 
-// EndRun ends a scheduled run whose work has returned nil, and returns nil only if the database's verdict is a
+// EndRun ends a scheduled run whose work has returned nil, and returns nil only if the verdict is a
 // success. `problem` is why the work may not have been done, such as the loss of its lease, or nil.
 func (s *Service) EndRun(ctx context.Context, l *lease.Lease, problem error) error {
 	s.renewer.remove(l)

@@ -55,7 +55,8 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 			return err
 		}
 		if strings.HasPrefix(ending, "complete") {
-			commits := ending != "complete-rollback" && ending != "complete-forget" && ending != "complete-again"
+			commits := ending != "complete-rollback" && ending != "complete-forget" &&
+				ending != "complete-again"
 			if err := a.complete(ctx, value, commits); err != nil {
 				return err
 			}

@@ -1,4 +1,4 @@
-/** The end of a scheduled run whose work has returned. `fencegate.end_run` decides whether it has succeeded. */
+/** The end of a scheduled run whose work has returned. `fencegate.end_run` gives the verdict. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { now } from '../lease/clock.ts'
 import { OpenTransactionError, OutcomeUnknown, sqlstate } from '../lease/errors.ts'

@@ -53,7 +53,8 @@ final class Once {
     requireNotOwnLock();
     if (terms.isExactlyOnce() && SpringTransaction.isOpen()) {
       throw new IllegalStateException(
-          "withExactlyOnce cannot report its verdict inside an open transaction: begin the transaction inside the job");
+          "withExactlyOnce cannot report its verdict inside an open transaction:"
+              + " begin the transaction inside the job");
     }
     Deadline end = Deadline.after(wait);
     for (Duration pause = FIRST_POLL_PAUSE; ; ) {
