@@ -17,6 +17,8 @@ With --locks:
     GATEWAY_URL         a gateway for this database and this lock service
     OTHER_GATEWAY_URL   a second one
 
+With --tables, the gateways serve the tables and the function in served.sql.
+
 With --secure:
 
     GATEWAY_API_KEY     the key that both gateways demand, which has every right
@@ -48,6 +50,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 START_TIMEOUT = 120
 ZOOKEEPER_JARS = ["/usr/share/java/zookeeper.jar", "/usr/share/java/slf4j-simple.jar"]
+
+SERVED = [
+    "--table=invoice:fence=billing,entry:fence-column=fence,progress:fence-column=fence",
+    "--function=pay:fence=billing",
+]
 
 Variables = dict[str, str]
 
@@ -108,6 +115,7 @@ class Servers(ExitStack):
         folder = tempfile.TemporaryDirectory(prefix="fencegate-", dir=parent, ignore_cleanup_errors=True)
         self.folder = Path(self.enter_context(folder))
         self.folder.chmod(0o777)
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
     def free_port(self) -> int:
         """Reserves a TCP port by the UDP port of the same number, as the tests in Rust do.
@@ -127,16 +135,22 @@ class Servers(ExitStack):
             sys.exit(f"{shlex.join(command)} failed:\n{result.stdout}{result.stderr}")
         return result.stdout
 
-    def start(self, name: str, command: list[str], is_ready: Callable[[], bool]) -> None:
+    def start(self, name: str, command: list[str], is_ready: Callable[[], bool], **variables: str) -> None:
         log = self.folder / f"{name}.log"
         # The settings of the user's own servers must not reach these.
         foreign = ("FENCEGATE_", "ETCD_", "DATABASE_URL")
         environment = {key: value for key, value in os.environ.items() if not key.startswith(foreign)}
         with log.open("wb") as file:
             server = subprocess.Popen(
-                command, cwd=self.folder, env=environment, stdout=file, stderr=file, start_new_session=True
+                command,
+                cwd=self.folder,
+                env=environment | variables,
+                stdout=file,
+                stderr=file,
+                start_new_session=True,
             )
         self.callback(stop, server)
+        self.processes[name] = server
         deadline = time.monotonic() + START_TIMEOUT
         while not is_ready():
             if server.poll() is not None or time.monotonic() > deadline:
@@ -229,8 +243,17 @@ class Servers(ExitStack):
             self.run([program("openssl"), *arguments.split()])
         return {"GATEWAY_API_KEY": key, "GATEWAY_CA": str(self.folder / "ca.pem")}
 
-    def gateway(self, variable: str, store: str, locks: str, is_secure: bool, *flags: str) -> Variables:
-        port = self.free_port()
+    def tables(self, store: str) -> list[str]:
+        """Runs served.sql, and returns the flags for a gateway."""
+        self.run(
+            [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "-f", str(ROOT / "clients/served.sql"), store]
+        )
+        return SERVED
+
+    def gateway(
+        self, variable: str, store: str, locks: str, is_secure: bool, *flags: str, port: int = 0
+    ) -> Variables:
+        port = port or self.free_port()
         url = f"{'https' if is_secure else 'http'}://127.0.0.1:{port}"
         command = [fencegate(), "serve", f"--listen=127.0.0.1:{port}", f"--advertise={url}"]
         command += [f"--store={store}", f"--locks={locks}", "--allow-force-release", *flags]
@@ -244,6 +267,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--locks", choices=["etcd", "zookeeper"], help="start it, and two gateways")
     parser.add_argument("--secure", action="store_true", help="the gateways demand TLS and an API key")
+    parser.add_argument("--tables", action="store_true", help="the gateways serve what served.sql creates")
     parser.add_argument("--schema", type=Path, default=ROOT / "sql/schema.sql", help="the script to install")
     parser.add_argument("--on-disk", action="store_true", help="keep no data in memory: for measurements")
     parser.add_argument("command", nargs=argparse.REMAINDER)
@@ -259,8 +283,9 @@ def main() -> int:
             variables |= servers.etcd() if options.locks == "etcd" else servers.zookeeper()
             variables |= servers.credentials() if options.secure else {}
             store, locks = variables["DATABASE_URL"], variables["LOCKS_URL"]
+            flags = servers.tables(store) if options.tables else []
             for name in ("GATEWAY_URL", "OTHER_GATEWAY_URL"):
-                variables |= servers.gateway(name, store, locks, options.secure)
+                variables |= servers.gateway(name, store, locks, options.secure, *flags)
         return subprocess.run(options.command, env={**os.environ, **variables}).returncode
 
 

@@ -1,7 +1,6 @@
 """Leases from gateways on real etcd and ZooKeeper, and the lease of `fencegate run`."""
 
 import asyncio
-import os
 import socket
 import subprocess
 import sys
@@ -13,7 +12,7 @@ from contextlib import closing
 import psycopg
 import pytest
 from conftest import URL, eventually
-from support import ROOT, Network, Sql, make_engine, pay
+from support import Network, Sql, make_engine, pay
 
 import fencegate
 from fencegate import Client, LeaseLost, LockHeld
@@ -86,13 +85,6 @@ def test_job_that_reads_after_its_commit_is_done_at_once(gateways: Variables, fe
         locks = Client(engine, gateway=gateways["etcd"])
         assert locks.once_for(fence, "2026-12-26", lambda: connection.exec_driver_sql("select 1").scalar())
         assert sql("select fencegate.done_for(%s) is not null", fence)
-
-
-def test_rules_for_http_clients(gateways: Variables) -> None:
-    job = [sys.executable, ROOT / "clients/python/tests/http_job.py"]
-    words = [ROOT / "tools/test-http-client", gateways["etcd"], *job]
-    result = subprocess.run(words, capture_output=True, text=True, env=os.environ | {"TTL": "2"})
-    assert (result.returncode, result.stdout.count("passed  ")) == (0, 6), result.stdout
 
 
 def test_renewal_follows_the_gateway_that_granted_the_lease(gateways: Variables, fence: str) -> None:

@@ -1,30 +1,16 @@
 /** Leases from two gateways with an API key and TLS, on etcd and on ZooKeeper. */
 import assert from 'node:assert/strict'
-import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { createInterface } from 'node:readline'
 import { after, before, describe, test } from 'node:test'
 import { inspect } from 'node:util'
 import { Client, LeaseLost, LockHeld, type ClientOptions } from 'fencegate'
 import pg from 'pg'
 import { startProxy } from './proxy.js'
+import { startServers } from './servers.js'
 import { fence, until } from './setup.js'
-
-type Variable = 'DATABASE_URL' | 'GATEWAY_URL' | 'OTHER_GATEWAY_URL' | 'GATEWAY_API_KEY' | 'GATEWAY_CA'
-
-async function startServers(service: string) {
-  const show = 'console.log(JSON.stringify(process.env)); process.stdin.resume()'
-  const command = ['--locks', service, '--secure', process.execPath, '-e', show]
-  const servers = spawn('../../servers.py', command, { stdio: ['pipe', 'pipe', 'inherit'] })
-  for await (const line of createInterface(servers.stdout)) {
-    const stop = () => once(servers.stdin.end() && servers, 'exit')
-    return { ...(JSON.parse(line) as Record<Variable, string>), stop }
-  }
-  return assert.fail('the servers did not start')
-}
 
 for (const service of ['etcd', 'zookeeper']) {
   describe(service, () => {
@@ -42,7 +28,7 @@ for (const service of ['etcd', 'zookeeper']) {
       return (await pool.query<{ service: string; held: boolean }>(text, [name])).rows
     }
     before(async () => {
-      servers = await startServers(service)
+      servers = await startServers(service, '--secure')
       pool = new pg.Pool({ connectionString: servers.DATABASE_URL })
       await pool.query('create table written (n int)')
       locks = new Client(pool, options(servers.GATEWAY_URL))

@@ -1,20 +1,20 @@
-// The job that tools/test-http-client asks for: make test-http-client CLIENT='node
-// clients/typescript/test/http-job.mjs'
+// The program that tools/test-http-client asks for, with TABLE. `make test-http-client` runs it.
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Client, LeaseLost } from 'fencegate'
+import { Client } from 'fencegate'
 
-const { FENCEGATE_GATEWAY: gateway, FENCE: fence, TTL } = process.env
+const { FENCEGATE_GATEWAY: gateway, FENCE: fence, TABLE, TTL } = process.env
 const ttl = Number(TTL) * 1000
 
-async function work({ headers, signal }) {
-  for (const end = Date.now() + 2 * ttl; Date.now() < end; await sleep(500, undefined, { signal })) {
-    const record = `${gateway}/v1/fences/${fence}/records/progress`
-    await fetch(record, { method: 'PUT', headers, body: 'working', signal }).catch(() => undefined)
+async function work(lease) {
+  for (let step = 1, end = Date.now() + 2 * ttl; Date.now() < end; step++) {
+    await lease.table(TABLE).insert({ step })
+    await sleep(500, undefined, { signal: lease.signal })
   }
 }
 
 try {
   await new Client(undefined, { gateway }).lock(fence, { ttl, wait: 60_000 }, work)
 } catch (error) {
-  if (!(error instanceof LeaseLost)) throw error
+  console.error(`${fence}: ${error}`)
+  process.exitCode = 1
 }

@@ -90,7 +90,7 @@ class Block:
         if self._watch and self._watch.end():
             # The task was cancelled because the lock was lost.
             await wait_in_thread(lambda: self._finish(lease, lease._loss()))
-            raise lease._loss() from None
+            raise lease._loss_after_cancellation() from None
         await wait_in_thread(lambda: self._finish(lease, error))
 
     def _finish(self, lease: Lease, error: Raised) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from .._connection.connection import BlockingConnection, connect_to
+from .._connection.credential import Credential
 from .._service.database import Database
 from .._service.postgres import Postgres
 from .._service.service import LockService
@@ -60,7 +61,9 @@ class Client:
         through them are refused if the lock was lost. Or a URL, or a function that returns a new connection:
         then each transaction needs `lease.enter`.
     gateway: the URL of a gateway that grants the leases, from etcd for example, or a list of such URLs.
-    api_key: for the gateway. By default, the variable FENCEGATE_API_KEY.
+    api_key: an API key or a JWT for the gateway. By default, the variable FENCEGATE_API_KEY. Or a function
+        that returns the current one: it is called for each request, also in the thread that renews leases.
+    api_key_file: a file with the key or JWT. It is read for each request.
     ssl: the file with the certificate of the gateway's authority, or an SSLContext.
 
     Create one client per process or module. It connects at its first lock, and again after a fork.
@@ -71,20 +74,21 @@ class Client:
         database: Source | None = None,
         *,
         gateway: str | Sequence[str] | None = None,
-        api_key: str | None = None,
+        api_key: str | Callable[[], str] | None = None,
+        api_key_file: str | os.PathLike[str] | None = None,
         ssl: str | os.PathLike[str] | SSLContext | None = None,
     ) -> None:
         self._service: LockService
         self._postgres: Postgres | None
         if gateway is None:
-            if api_key is not None or ssl is not None:
-                raise TypeError("api_key and ssl are for a gateway: pass gateway=URL, too")
+            if api_key is not None or api_key_file is not None or ssl is not None:
+                raise TypeError("api_key, api_key_file and ssl are for a gateway: pass gateway=URL, too")
             self._service = self._postgres = _postgres(_database(database))
         else:
             from .._service.gateway import Gateway
 
             guarded = None if database is None else _database(database)
-            self._service = Gateway(guarded, gateway, api_key, ssl)
+            self._service = Gateway(guarded, gateway, Credential(api_key, api_key_file), ssl)
             self._postgres = _postgres(guarded) if guarded else None
 
     def close(self) -> None:

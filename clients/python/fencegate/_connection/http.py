@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import http.client
 import json
 import os
@@ -14,10 +15,10 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from .._drivers import Secret
-from .._lease.errors import Error, NoAnswer
+from .._lease.errors import Error, GatewayError, GatewayUnavailable, NoAnswer, NotSent
+from .credential import Credential
 
 CONNECT_TIMEOUT = 5.0
-MAX_ANSWER_BYTES = 1 << 20
 MAX_IDLE_CONNECTIONS = 4
 MAX_REDIRECTS = 3
 
@@ -57,33 +58,54 @@ def tls_context(trusted: str | os.PathLike[str] | ssl.SSLContext | None) -> ssl.
 @dataclass(repr=False)
 class Answer:
     status: int
-    body: dict[str, Any]
-    retry_after: float | None
-    location: str | None
-    # The headers Run-Succeeded and Run-Reason of a release.
-    run_succeeded: bool | None
-    run_reason: str | None
+    # With names in lower case.
+    headers: Mapping[str, str]
+    content: bytes
+
+    @functools.cached_property
+    def body(self) -> dict[str, Any]:
+        return _object(self.content)
+
+    @property
+    def retry_after(self) -> float | None:
+        pause = self.headers.get("retry-after", "")
+        return float(pause) if pause.isascii() and pause.isdigit() else None
+
+    @property
+    def run_succeeded(self) -> bool | None:
+        return {"true": True, "false": False}.get(self.headers.get("run-succeeded", ""))
+
+    @property
+    def run_reason(self) -> str | None:
+        return self.headers.get("run-reason")
 
     @property
     def problem(self) -> str:
-        return str(self.body.get("type", "")).removeprefix("urn:fencegate:problem:")
+        """Empty unless the error is a gateway's own. A proxy may send problem details, too."""
+        return str(self.body.get("type", "")).partition("urn:fencegate:problem:")[2]
 
     @property
     def is_retryable(self) -> bool:
         """Without problem details, the answer is a proxy's. Requests for leases are safe to repeat."""
         return self.body.get("retryable") is True or self.status in (502, 503, 504)
 
-    def error(self) -> Error:
+    def error(self) -> GatewayError:
         detail = self.body.get("detail") or "check its URL"
-        kind = NoAnswer if self.is_retryable else Error
-        return kind(f"the gateway answered {self.status} {self.problem}".rstrip() + f": {detail}")
+        kind = GatewayUnavailable if self.is_retryable else GatewayError
+        error = kind(f"the gateway answered {self.status} {self.problem}".rstrip() + f": {detail}")
+        error.status, error.problem, error.details = self.status, self.problem or None, self.body
+        error.retry_after = self.retry_after or 0
+        return error
 
 
 class Transport:
     """Keeps a few connections open, and moves on to the next gateway after a failure."""
 
-    def __init__(self, addresses: Sequence[Address], key: Secret | None, tls: ssl.SSLContext | None) -> None:
-        self._addresses, self._key, self._tls = addresses, key, tls
+    def __init__(
+        self, addresses: Sequence[Address], credential: Credential, tls: ssl.SSLContext | None
+    ) -> None:
+        self._addresses, self.credential, self._tls = addresses, credential, tls
+        self.gateway_count = len(addresses)
         self._place = 0
         self._idle: list[tuple[Address, http.client.HTTPConnection]] = []
 
@@ -94,17 +116,24 @@ class Transport:
         timeout: float,
         *,
         token: str | None = None,
-        body: Mapping[str, object] | None = None,
+        body: Mapping[str, object] | str | None = None,
+        headers: Mapping[str, str] | None = None,
+        credential: Secret | None = None,
         on_send: Callable[[Callable[[], None]], None] | None = None,
     ) -> Answer:
         """Raises NoAnswer if there is none. `on_send` gets a function that ends the wait for the answer."""
-        headers = {"Content-Type": "application/json"} if body else {}
+        headers = dict(headers or {})
+        if body:
+            headers["Content-Type"] = "application/json"
         if token:
             headers["Fencing-Token"] = Secret(token)
-        if self._key:
-            headers["Authorization"] = Secret(f"Bearer {self._key}")
+        if key := credential or self.credential.read():
+            headers["Authorization"] = Secret(f"Bearer {key}")
         place = self._place
-        address, content = self._addresses[place], body and Secret(json.dumps(body))
+        address, content = (
+            self._addresses[place],
+            body and Secret(body if isinstance(body, str) else json.dumps(body)),
+        )
         try:
             for _ in range(MAX_REDIRECTS + 1):
                 answer = self._send(
@@ -112,7 +141,7 @@ class Transport:
                 )
                 if answer.status != 307:
                     break
-                address = _redirected(address, answer.location or "", path)
+                address = _redirected(address, answer.headers.get("location", ""), path)
         except ssl.SSLCertVerificationError as error:
             remedy = "pass the certificate of its authority as `ssl`"
             raise Error(
@@ -121,7 +150,8 @@ class Transport:
         except (OSError, http.client.HTTPException) as error:
             self._place = (place + 1) % len(self._addresses)
             self.close()
-            raise NoAnswer(f"the gateway at {address} does not answer: {error}") from None
+            kind = NotSent if isinstance(error, NotSent) else NoAnswer
+            raise kind(f"the gateway at {address} does not answer: {error}") from None
         if answer.status >= 500:
             self._place = (place + 1) % len(self._addresses)
         return answer
@@ -143,9 +173,11 @@ class Transport:
             connection.sock.settimeout(timeout)
             if on_send:
                 on_send(lambda: _cut(connection.sock))
-            connection.request(*request)
+            # A gateway stops reading a body that is too large. Its answer says so.
+            with suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
+                connection.request(*request)
             response = connection.getresponse()
-            content = response.read(MAX_ANSWER_BYTES)
+            content = response.read()
         except BaseException:
             connection.close()
             raise
@@ -153,17 +185,8 @@ class Transport:
             self._idle.append((address, connection))
         else:
             connection.close()
-        pause = response.getheader("Retry-After", "")
-        retry_after = float(pause) if pause.isascii() and pause.isdigit() else None
-        succeeded = {"true": True, "false": False}.get(response.getheader("Run-Succeeded", ""))
-        return Answer(
-            response.status,
-            _object(content),
-            retry_after,
-            response.getheader("Location"),
-            succeeded,
-            response.getheader("Run-Reason"),
-        )
+        headers = {name.lower(): response.getheader(name, "") for name in response.headers}
+        return Answer(response.status, headers, content)
 
     def _reuse(self, address: Address) -> http.client.HTTPConnection | None:
         with suppress(IndexError):
@@ -181,7 +204,12 @@ class Transport:
             if address.is_https
             else http.client.HTTPConnection(address.host, address.port, timeout=timeout)
         )
-        connection.connect()
+        try:
+            connection.connect()
+        except ssl.SSLCertVerificationError:
+            raise
+        except OSError as error:
+            raise NotSent(str(error)) from None
         return connection
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import traceback
-from typing import Literal
+from collections.abc import Mapping
+from typing import Any, Literal
 
 logger = logging.getLogger("fencegate")
 
@@ -67,8 +68,31 @@ class NoAnswer(Error, ConnectionError):
     """A server did not respond in time. The request may have been executed all the same."""
 
 
+class NotSent(NoAnswer):
+    """A request has not left this process, because there was no connection or no credential."""
+
+
 class OutcomeUnknown(NoAnswer):
-    """The work may have succeeded or not: no server has told which."""
+    """A write or a job may have succeeded or not: no server has told which."""
+
+    # If false, the write is over, so a read shows whether it has happened.
+    may_still_commit = True
+
+
+class GatewayError(Error):
+    """A gateway has rejected a request. If that was a write, nothing was written."""
+
+    status = 0
+    # The name of the problem, such as "row-refused". None for the response of a proxy.
+    problem: str | None = None
+    # The problem details, with members such as "column", "constraint" and "sqlstate".
+    details: Mapping[str, Any] = {}
+    # In seconds.
+    retry_after = 0.0
+
+
+class GatewayUnavailable(GatewayError, NoAnswer):
+    """The same request may succeed later."""
 
 
 class OldSchema(Error):

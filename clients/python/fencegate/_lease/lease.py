@@ -22,7 +22,11 @@ from .enter import AsyncConnection, call, driver_connection
 from .errors import AlreadyCompleted, LeaseLost, message, sqlstate
 from .grant import Grant, RunReport, State, Store
 from .refusal_reasons import refusal_reason
+from .row_request import RowRequest, RowResponse, fence_path, without_blocking
+from .row_transaction import RowTransaction
+from .table import AsyncTable, Columns, Table
 from .token import Token
+from .values import to_json
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -30,18 +34,29 @@ _AFTER_THE_BLOCK = "Its block has ended: lock again, or run lockless work in `fe
 _ALREADY_COMPLETED = "ZF008"
 
 
+def without_gateway(lease: Lease, _request: RowRequest) -> RowResponse:
+    raise TypeError(f'the lock "{lease.name}" is not from a gateway: acquire it with Client(gateway=URL)')
+
+
 class Lease:
     """The ownership of a lock, or of several, from `Lock.acquire` or `with`, until it is released or lost."""
 
-    def __init__(self, tokens: Mapping[str, str], grant: Grant) -> None:
+    def __init__(
+        self,
+        tokens: Mapping[str, str],
+        grant: Grant,
+        request_rows: Callable[[Lease, RowRequest], RowResponse] = without_gateway,
+    ) -> None:
         self.name = ", ".join(sorted(tokens))
         self.tokens = {fence: Token(token) for fence, token in tokens.items()}
         self.token = Token(" ".join(tokens.values()))
         self._grant = grant
+        self._request_rows = request_rows
         self._process = os.getpid()
         self._was_seen_lost = False
         self._has_refused_write = False
         self._has_called_complete = False
+        self._has_sent_write = False
         # The connections on which a transaction has entered the fences.
         self._connections: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
         grant.keep_for(self)
@@ -76,6 +91,54 @@ class Lease:
                 return False
             time.sleep(max(0, min(0.05, end - clock())))
         return True
+
+    def table(self, name: str, *, fence: str | None = None) -> Table:
+        """A table that the gateway serves. If the lease has several locks, `fence` names that of the rows."""
+        return Table(self._send, self._choose_fence(fence), name)
+
+    def async_table(self, name: str, *, fence: str | None = None) -> AsyncTable:
+        """`table` for asyncio."""
+        return AsyncTable(self._send, self._choose_fence(fence), name)
+
+    def call(self, function: str, arguments: Columns | None = None, *, fence: str | None = None) -> Any:
+        """Calls a function that the gateway serves, and returns its result. It fails as a write does."""
+        return self._send(self._call_request(function, arguments, fence)).value
+
+    async def async_call(
+        self, function: str, arguments: Columns | None = None, *, fence: str | None = None
+    ) -> Any:
+        """`call` for asyncio."""
+        request = self._call_request(function, arguments, fence)
+        return await without_blocking(self._send, lambda send: send(request).value)
+
+    def transaction(self) -> RowTransaction:
+        """For `with` and `async with`: writes to the gateway's tables that commit together, or not at all."""
+        return RowTransaction(self._send, self.tokens, self._choose_fence, self._note_complete)
+
+    def _send(self, request: RowRequest) -> RowResponse:
+        if request.method != "GET":
+            self._has_sent_write = True
+        return self._request_rows(self, request)
+
+    def _call_request(self, function: str, arguments: Columns | None, fence: str | None) -> RowRequest:
+        fence = self._choose_fence(fence)
+        return RowRequest("POST", fence_path(fence, "functions", function), fence, to_json(arguments or {}))
+
+    def _choose_fence(self, fence: str | None) -> str:
+        if fence is None and len(self.tokens) == 1:
+            return self.name
+        if fence is None or fence not in self.tokens:
+            raise ValueError(f"`fence` must name one of the locks of this lease: {self.name}")
+        return fence
+
+    def _note_complete(self) -> None:
+        self._has_called_complete = True
+
+    def _note_refusal(self, detail: str) -> LeaseLost:
+        """Ends the lease because a gateway has refused its token, and returns the error for the caller."""
+        self._has_refused_write |= not self._was_given_back()
+        self._grant.lose()
+        return LeaseLost(detail, fences=tuple(self.tokens))
 
     def wrap(self, function: Function) -> Function:
         """Returns a function that runs under this lock and the caller's other locks, in any thread."""
@@ -261,6 +324,10 @@ class Lease:
                 self._grant.lose()
             remedy = f". {_AFTER_THE_BLOCK}" if self._was_given_back() else ""
             raise LeaseLost(message(error) + remedy, fences=(fence,)) from error
+
+    def _loss_after_cancellation(self) -> LeaseLost:
+        doubt = ". A write that was under way may have succeeded" if self._has_sent_write else ""
+        return LeaseLost(f"{self._loss()}{doubt}", fences=tuple(self.tokens))
 
     def _loss(self) -> LeaseLost:
         text = f'the lock "{self.name}" was lost'

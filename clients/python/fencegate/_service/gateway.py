@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import os
-import re
 import secrets
 import time
 import urllib.parse
@@ -13,16 +12,19 @@ from contextlib import suppress
 from ssl import SSLContext
 
 from .._connection.connection import REQUEST_TIMEOUT
+from .._connection.credential import Credential
 from .._connection.http import Answer, Transport, parse_address, tls_context
 from .._drivers import Secret
 from .._lease.errors import BadTime, Error, LockHeld, NoAnswer, Skipped, logger
 from .._lease.grant import State
-from .._lease.refusal_reasons import REASONS
+from .._lease.lease import Lease
+from .._lease.row_request import RowRequest, RowResponse
 from .._lease.token import Token, is_token
 from .._threads import PerProcess, clock
 from .acquisition import Acquisition
 from .database import Database
 from .postgres import describe_holder
+from .rows import LEASE_IS_OVER, RowExchange
 from .service import LONGEST_SILENCE, LockService, OwnGrant
 
 # Gateways refuse longer waits.
@@ -32,7 +34,6 @@ ANSWER_TIMEOUT = 30.0
 FIRST_PAUSE, MAX_PAUSE = 0.05, 1.0
 
 _HELD = ("lock-held", "lock-external")
-_OVER = ("lease-lost", *(reason.problem for reason in REASONS if reason.is_final))
 
 
 class Gateway(LockService):
@@ -42,18 +43,17 @@ class Gateway(LockService):
         self,
         database: Database | None,
         urls: str | Sequence[str],
-        api_key: str | None,
+        credential: Credential,
         trusted: str | os.PathLike[str] | SSLContext | None,
     ) -> None:
         super().__init__(database)
         addresses = [parse_address(url) for url in (urls.split(",") if isinstance(urls, str) else urls)]
         if not addresses:
             raise ValueError("gateway is a URL, or a list of at least one")
-        key = Secret((os.environ.get("FENCEGATE_API_KEY", "") if api_key is None else api_key).strip())
-        if not re.fullmatch(r"[!-~]*", key):
-            raise ValueError("api_key has spaces or special characters: pass only the key")
         needs_tls = trusted is not None or any(address.is_https for address in addresses)
-        transport = functools.partial(Transport, addresses, key, tls_context(trusted) if needs_tls else None)
+        transport = functools.partial(
+            Transport, addresses, credential, tls_context(trusted) if needs_tls else None
+        )
         self._requests, self._renewals = PerProcess(transport), PerProcess(transport)
         # Each gateway gets its chance, and one that closed an idle connection gets another.
         self._tries = len(addresses) + 1
@@ -94,6 +94,13 @@ class Gateway(LockService):
 
     def lock_held(self, acquisition: Acquisition) -> LockHeld:
         return describe_holder(self.database, acquisition) if self.database else acquisition.lock_held()
+
+    def request_rows(self, lease: Lease, request: RowRequest) -> RowResponse:
+        try:
+            return RowExchange(self._requests.get(), lease, request).run()
+        except NoAnswer:
+            self.failed_at = clock()
+            raise
 
     def _give_back(self, grants: dict[str, OwnGrant]) -> None:
         while grants:
@@ -194,7 +201,7 @@ class Gateway(LockService):
         transport = (self._renewals if in_background else self._requests).get()
         for fence, token in zip(grant.fences, grant.tokens, strict=True):
             answer = transport.request("PUT", _path(fence), timeout, token=token)
-            if answer.problem in _OVER:
+            if answer.problem in LEASE_IS_OVER:
                 return False
             if answer.status != 200:
                 raise answer.error()
@@ -232,7 +239,7 @@ class Gateway(LockService):
         while True:
             try:
                 answer = self._requests.get().request("DELETE", _path(fence) + query, timeout, token=token)
-                if answer.status == 204 or answer.problem in _OVER:
+                if answer.status == 204 or answer.problem in LEASE_IS_OVER:
                     return answer
                 if not (answer.problem == "query-malformed" and query):
                     raise answer.error()

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from .._connection.connection import REQUEST_TIMEOUT
 from .._lease.errors import LockHeld
 from .._lease.grant import Grant, State
+from .._lease.lease import Lease, without_gateway
+from .._lease.row_request import RowRequest, RowResponse
 from .._threads import PerProcess, clock
 from .database import Database
 from .releaser import Releaser, release_at_exit
@@ -119,7 +121,7 @@ class LockService(ABC):
         service = weakref.proxy(self)
         self.renewer: PerProcess[Renewer] = PerProcess(lambda: Renewer(service))
         self.releaser: PerProcess[Releaser] = PerProcess(Releaser)
-        # When a release has last failed because of its connection.
+        # When a release or a request for rows has last failed because of its connection.
         self.failed_at = -math.inf
         release_at_exit(self)
 
@@ -151,6 +153,9 @@ class LockService(ABC):
 
         While a guarded transaction is open, Postgres raises 55006. A gateway, or the exit, disconnects it.
         """
+
+    def request_rows(self, lease: Lease, request: RowRequest) -> RowResponse:
+        return without_gateway(lease, request)
 
     def close(self) -> None:
         if self.database:

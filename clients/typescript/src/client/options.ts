@@ -61,7 +61,7 @@ export interface TakeOptions {
 type Call = 'Client' | 'lock' | 'once' | 'onceFor' | 'lead' | 'take'
 
 const KNOWN_OPTIONS: Record<Call, string[]> = {
-  Client: ['gateway', 'apiKey', 'tls'],
+  Client: ['gateway', 'apiKey', 'apiKeyFile', 'tls'],
   lock: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'once', 'limit'],
   once: ['ttl', 'label', 'signal', 'maxHold'],
   onceFor: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'backfill', 'exactlyOnce'],

@@ -3,28 +3,32 @@ import http from 'node:http'
 import https from 'node:https'
 import { text as readText } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { now } from '../lease/clock.ts'
+import { now, within } from '../lease/clock.ts'
+import { surviveErrors } from '../lease/errors.ts'
+import { credentialOf, type Credential, type CredentialOptions } from './credential.ts'
 
-type Lane = 'acquire' | 'renew' | 'release' | 'wait'
+type Lane = 'acquire' | 'renew' | 'release' | 'rows' | 'wait'
 
 /**
  * How many connections each kind of request has to a gateway. Further requests wait their turn. A request
  * that waits for a lock keeps its connection, so these have no limit: a waiter for one fence would delay
  * another.
  */
-const LANES: Record<Lane, number> = { acquire: 16, renew: 16, release: 16, wait: Infinity }
+const LANES: Record<Lane, number> = { acquire: 16, renew: 16, release: 16, rows: 16, wait: Infinity }
 const CONNECT_TIMEOUT = 5000
 const IDLE_TIMEOUT = 15_000
 const FIRST_BACKOFF = 50
 const LONGEST_BACKOFF = 1000
 const MAX_REDIRECTS = 3
+/** A longer body waits for `100 Continue`. Otherwise a broken pipe could hide that it is too large. */
+const LARGE_BODY = 256 * 1024
+const UNSETTLED_PROBLEMS = ['outcome-unknown', 'idempotency-key-in-flight']
 
-export interface ClientOptions {
+export interface ClientOptions extends CredentialOptions {
   /**
    * The URL of a gateway, or of several. Leases then come from its lock service, such as etcd or ZooKeeper.
    */
   gateway?: string | URL | readonly (string | URL)[] | undefined
-  apiKey?: string | undefined
   /** For `https`: the authority of the gateway's certificate, and the client's own certificate, as PEM. */
   tls?:
     { ca?: string | Buffer; cert?: string | Buffer; key?: string | Buffer; passphrase?: string } | undefined
@@ -35,7 +39,11 @@ export interface Request {
   path: string
   query?: string
   token?: string
-  body?: object
+  /** JSON, or its text. */
+  body?: object | string
+  headers?: Record<string, string>
+  /** By default, the current one. */
+  credential?: string
   lane: Lane
   timeout: number
   signal?: AbortSignal | undefined
@@ -44,6 +52,7 @@ export interface Request {
 export interface Response {
   /** The JSON of the answer. */
   body: Record<string, unknown>
+  text: string
   /** When the request had its turn. */
   sentAt: number
   headers: http.IncomingHttpHeaders
@@ -57,6 +66,10 @@ export class GatewayError extends Error {
   readonly problem: string | undefined
   /** Whether the same request may succeed later. */
   readonly retryable: boolean
+  /** The problem details, with members such as `column`, `constraint` and `sqlstate`. */
+  details: Record<string, unknown> = {}
+  /** @internal Whether the request may have been executed all the same. */
+  mayHaveRun = false
   /** @internal In milliseconds. */
   retryAfter = 0
   /** @internal The label of the holder, after `lock-held`. */
@@ -75,23 +88,41 @@ export class GatewayError extends Error {
 
 export class Gateways {
   readonly #urls: readonly URL[]
-  readonly #headers: Record<string, string> = { 'Content-Type': 'application/json' }
+  readonly #credential: Credential
   readonly #tls: ClientOptions['tls']
   readonly #agents = new Map<string, http.Agent>()
   /** The gateway that is asked until it fails. */
   #current = 0
   #hasAnswered = false
 
-  constructor({ gateway = [], apiKey, tls }: ClientOptions) {
+  constructor({ gateway = [], tls, ...credential }: ClientOptions) {
     // An environment variable may list several.
     const texts = [gateway].flat().flatMap((url) => String(url).split(','))
     this.#urls = (texts.length > 0 ? texts : ['']).map(parseUrl)
     this.#tls = tls
-    // A key from a file ends with a line break.
-    const key = apiKey?.trim()
-    if (key && !/^[!-~]+$/.test(key))
-      throw new TypeError('apiKey has a space or a character that is not ASCII')
-    if (key) this.#headers['Authorization'] = `Bearer ${key}`
+    this.#credential = credentialOf(credential)
+  }
+
+  get count(): number {
+    return this.#urls.length
+  }
+
+  /** A failure counts as an outage: the file may be half written, or the identity provider down. */
+  async credential(timeout: number): Promise<string> {
+    try {
+      const key = this.#credential.read()
+      if (typeof key === 'string') return key
+      return await within(timeout, key, () => {
+        throw new Error('timeout')
+      })
+    } catch (error) {
+      throw new GatewayError(
+        `could not get a credential from ${this.#credential.source}`,
+        true,
+        undefined,
+        error,
+      )
+    }
   }
 
   /** Sends a request once. After a failure that may pass, the next request goes to the next gateway. */
@@ -101,7 +132,8 @@ export class Gateways {
     try {
       return await this.#follow(base, base.pathname.replace(/\/+$/, '') + request.path, request)
     } catch (error) {
-      if (mayPass(error) && this.#current === index) this.#current = (index + 1) % this.#urls.length
+      const hasFailed = (error instanceof GatewayError && error.mayHaveRun) || mayPass(error)
+      if (hasFailed && this.#current === index) this.#current = (index + 1) % this.#urls.length
       throw error
     }
   }
@@ -152,7 +184,7 @@ export class Gateways {
     const body = parseJson(text)
     this.#hasAnswered ||= body !== undefined
     if (status === 204 || (status < 300 && body))
-      return { body: body ?? {}, sentAt, headers: response.headers }
+      return { body: body ?? {}, text, sentAt, headers: response.headers }
     const problem = /^urn:fencegate:problem:(.+)/.exec(String(body?.['type']))?.[1]
     // Without a problem type, the answer is that of a proxy.
     const retryable = problem ? body?.['retryable'] === true : [502, 503, 504].includes(status)
@@ -162,12 +194,20 @@ export class Gateways {
     error.holder = (body?.['holder'] as { label?: unknown } | null | undefined)?.label
     error.skipReason = body?.['skip_reason']
     error.detail = detail
+    error.details = body ?? {}
+    error.mayHaveRun = problem ? UNSETTLED_PROBLEMS.includes(problem) : status < 300 || status >= 500
     throw error
   }
 
   async #exchange(url: URL, path: string, request: Request) {
     const { method, query, token, body, lane, timeout, signal } = request
-    const headers = { ...this.#headers, ...(token && { 'Fencing-Token': token }) }
+    const credential = request.credential ?? (await this.credential(timeout))
+    const headers = {
+      ...request.headers,
+      'Content-Type': 'application/json',
+      ...(credential && { Authorization: `Bearer ${credential}` }),
+      ...(token && { 'Fencing-Token': token }),
+    }
     const options = {
       method,
       path: query ? `${path}?${query}` : path,
@@ -177,28 +217,36 @@ export class Gateways {
     }
     const timers: NodeJS.Timeout[] = []
     let sentAt = now()
+    let hasConnected = false
     try {
       const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
         const outgoing = (url.protocol === 'https:' ? https : http).request(url.origin, options, resolve)
         const giveUp = () => outgoing.destroy(new Error('timeout'))
         outgoing.on('error', reject).once('socket', (socket) => {
+          // After an early response, the request no longer listens for the errors of its socket.
+          surviveErrors(socket)
           sentAt = now()
+          hasConnected = !socket.connecting
+          const connected = url.protocol === 'https:' ? 'secureConnect' : 'connect'
+          if (!hasConnected) socket.prependOnceListener(connected, () => (hasConnected = true))
           timers.push(setTimeout(giveUp, timeout))
           timers.push(setTimeout(() => socket.connecting && giveUp(), CONNECT_TIMEOUT))
         })
-        outgoing.end(body && JSON.stringify(body))
+        sendBody(outgoing, typeof body === 'object' ? JSON.stringify(body) : body)
       })
       return { response, text: await readText(response), sentAt }
     } catch (error) {
       signal?.throwIfAborted()
       const { message, code = '' } = error as NodeJS.ErrnoException
       const remedy = /CERT|SIGNATURE/.test(code) ? ': pass the authority of its certificate as tls.ca' : ''
-      throw new GatewayError(
+      const failure = new GatewayError(
         `no answer from ${url.origin}: ${message || code}${remedy}`,
         true,
         undefined,
         error,
       )
+      failure.mayHaveRun = hasConnected
+      throw failure
     } finally {
       timers.forEach(clearTimeout)
     }
@@ -216,6 +264,21 @@ export class Gateways {
 /** Whether another try may help. Another gateway would find the lock held, too. */
 export function mayPass(error: unknown): error is GatewayError {
   return error instanceof GatewayError && error.retryable && error.problem !== 'lock-held'
+}
+
+function sendBody(outgoing: http.ClientRequest, body: string | undefined): void {
+  if (body === undefined || body.length < LARGE_BODY) return void outgoing.end(body)
+  const send = () => outgoing.writableEnded || outgoing.end(body)
+  // A proxy may ignore the header.
+  const timer = setTimeout(send, CONNECT_TIMEOUT)
+  outgoing.once('continue', send).once('close', () => clearTimeout(timer))
+  outgoing.once('response', (response) =>
+    response.once('end', () => outgoing.writableEnded || outgoing.destroy()),
+  )
+  outgoing
+    .setHeader('Content-Length', Buffer.byteLength(body))
+    .setHeader('Expect', '100-continue')
+    .flushHeaders()
 }
 
 function parseUrl(text: string): URL {

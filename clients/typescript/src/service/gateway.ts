@@ -19,8 +19,8 @@ const ABANDON_WAIT = 1000
 /** Between the requests for a fence whose holder has a lock that the gateway cannot wait for. */
 const EXTERNAL_PAUSE = 500
 
-const LEASE_IS_OVER = ['lease-lost', ...refusalProblems({ isFinal: true })]
-const LEASE_NEEDS_RENEWAL = refusalProblems({ isFinal: false })
+export const LEASE_IS_OVER: string[] = ['lease-lost', ...refusalProblems({ isFinal: true })]
+export const LEASE_NEEDS_RENEWAL: string[] = refusalProblems({ isFinal: false })
 
 interface Release extends Ending {
   /** After a success, the gateway has to store the scheduled time before it frees the external lock. */

@@ -1,0 +1,410 @@
+"""Rows through real gateways. Each result is compared with what the table holds."""
+
+import asyncio
+import http.client
+import http.server
+import json
+import re
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from datetime import datetime, timezone
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from conftest import URL, eventually
+from support import ROOT, Network, Sql, new_database
+
+import fencegate
+from fencegate import Client, Error, GatewayError, Lease, LeaseLost, OutcomeUnknown
+from fencegate._service import rows
+
+Variables = dict[str, str]
+COUNT = "select count(*) from invoice"
+REVOKE = "select fencegate.force_release('billing')"
+
+
+@pytest.fixture(scope="module")
+def servers() -> Iterator[Variables]:
+    from servers import Servers
+
+    with Servers() as started:
+        store = new_database()
+        flags = [*started.tables(store), "--migrate"]
+        variables = {"store": store} | started.credentials()
+        for name in ("plain", "secure"):
+            variables |= started.gateway(name, store, "postgres", name == "secure", *flags)
+        yield variables
+
+
+@pytest.fixture(autouse=True)
+def sql(servers: Variables) -> Iterator[Sql]:
+    with psycopg.connect(servers["store"], autocommit=True) as connection:
+        connection.execute(f"truncate invoice, entry, progress restart identity; {REVOKE}")
+        yield lambda text: connection.execute(text).fetchone()[0]
+
+
+@pytest.fixture
+def locks(servers: Variables) -> Client:
+    return Client(gateway=servers["plain"])
+
+
+@pytest.fixture
+def lease(locks: Client) -> Iterator[Lease]:
+    lease = locks.lock("billing").acquire()
+    yield lease
+    lease.release()
+
+
+Response = tuple[int, bytes]
+# Gets a function that passes the request on. Without a response, the connection is closed.
+Fault = Callable[[Callable[[], Response]], Response | None]
+
+
+class Proxy(http.server.ThreadingHTTPServer):
+    """Applies one fault to each request for a table, until none is left."""
+
+    def __init__(self, gateway: str) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.gateway = gateway.removeprefix("http://")
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.faults: list[Fault] = []
+        self.credentials: list[str] = []
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    server: Proxy
+
+    def respond(self) -> None:
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        headers = {
+            name: value for name, value in self.headers.items() if name not in ("Host", "Authorization")
+        }
+
+        def forward() -> Response:
+            with closing(http.client.HTTPConnection(self.server.gateway)) as connection:
+                connection.request(self.command, self.path, body, headers)
+                response = connection.getresponse()
+                return response.status, response.read()
+
+        fault = None
+        if "/tables/" in self.path:
+            self.server.credentials.append(self.headers["Authorization"])
+            fault = self.server.faults.pop(0) if self.server.faults else None
+        if response := fault(forward) if fault else forward():
+            self.send_response_only(response[0])
+            self.end_headers()
+            self.wfile.write(response[1])
+
+    do_GET = do_POST = do_PUT = do_DELETE = respond
+
+
+@pytest.fixture
+def proxy(servers: Variables) -> Iterator[Proxy]:
+    with Proxy(servers["plain"]) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=[0.01], daemon=True).start()
+        yield proxy
+        proxy.shutdown()
+
+
+def problem(status: int, name: str, **members: object) -> Response:
+    return status, json.dumps({"type": f"urn:fencegate:problem:{name}", **members}).encode()
+
+
+@pytest.mark.parametrize("example", range(3))
+def test_manual(servers: Variables, sql: Sql, example: int) -> None:
+    sql("insert into invoice (id) values (7) returning id")
+    names: dict[str, Any] = {"fencegate": fencegate, "url": servers["plain"]}
+    exec(re.findall(r"```python\n(.*?)```", (ROOT / "docs/workers.md").read_text(), re.S)[example], names)
+    if "bill" in names:
+        asyncio.run(names["bill"]())
+    assert sql("select paid from invoice")
+
+
+def test_writes_of_one_row(lease: Lease, sql: Sql) -> None:
+    invoices = lease.table("invoice")
+    first = invoices.insert({"amount": 5})
+    assert (first.key, first.version) == ("1", invoices.get_versioned(1)[1])
+    paid = invoices.patch(first.key, {"paid": True}, if_match=first.version, returning=True)
+    assert (paid.key, paid.row["paid"], paid.version) == ("1", True, invoices.get_versioned(1)[1])
+    for outdated in (
+        lambda: invoices.patch(1, {"paid": False}, if_match=first.version),
+        lambda: invoices.put(1, {}, if_absent=True),
+        lambda: invoices.delete(1, if_match=first.version),
+    ):
+        with pytest.raises(GatewayError, match="412 version-mismatch"):
+            outdated()
+    with pytest.raises(GatewayError) as invalid:
+        invoices.patch(1, {"paid": "soon"})
+    assert (invalid.value.problem, invalid.value.details["column"]) == ("row-invalid", "paid")
+    assert sql("select paid from invoice")
+    invoices.put(1, {"amount": "6.50"})
+    assert not sql("select paid from invoice")
+    assert str(lease.call("pay", {"id": 1})) == "6.50"
+    invoices.delete(1)
+    assert (invoices.get(1), sql(COUNT)) == (None, 0)
+    with pytest.raises(GatewayError, match="table-not-found"):
+        lease.table("invoices").get(1)
+
+
+def test_values_keep_their_digits(lease: Lease, sql: Sql) -> None:
+    invoices, key, amount = lease.table("invoice"), 2**63 - 1, "12345678901234567890123456789012.10"
+    details = {"rate": Decimal("1.10"), "text": 'ü "1.10" \\', "list": [10**30, None, True]}
+    due = datetime(2026, 1, 2, tzinfo=timezone.utc)
+    invoices.put(key, {"amount": Decimal(amount), "details": details, "scan": b"\0\xff", "due": due})
+    assert sql("select id || ' ' || amount || ' ' || scan::text from invoice") == f"{key} {amount} \\x00ff"
+    assert sql("select due from invoice") == due
+    row, version = invoices.get_versioned(key)
+    assert (row["id"], str(row["amount"]), row["details"]) == (key, amount, details)
+    assert invoices.put(key, row).version == version
+    for value, stored in ((float("nan"), "NaN"), (10**5000, 10**5000), (0.1, Decimal("0.1"))):
+        assert invoices.patch(key, {"amount": value}, returning=True).row["amount"] == stored
+
+
+def test_keys_and_filters_stay_text(lease: Lease) -> None:
+    entries, names = lease.table("entry"), ["a/b", "a+b c", "?x=1&y#", "%2F", 'ü>,"']
+    for name in names:
+        assert entries.insert({"name": name, "order": 1}, returning=True).key == ("billing", name)
+        assert list(entries.list(name=f"eq.{name}")) == [entries.get(("billing", name))]
+    assert sorted(row["name"] for row in entries.list({"order": "eq.1"}, page_size=1)) == sorted(names)
+    for key in ("..", "", (), None):
+        with pytest.raises((TypeError, ValueError)):
+            entries.delete(key)
+    for dropped in (None, [], False):
+        with pytest.raises(TypeError, match="must be a string"):
+            next(entries.list(name=dropped))
+
+
+def test_many_rows(lease: Lease, sql: Sql) -> None:
+    invoices = lease.table("invoice")
+    assert invoices.insert_many([]).inserted == 0
+    assert invoices.insert_many({"details": "x" * 15_000} for _ in range(150)).inserted == 150
+    assert [row["id"] for row in invoices.list()] == list(range(1, 151))
+    assert list(invoices.list(id=["gt.1", "lt.3"], select="id")) == [{"id": 2}]
+    written = invoices.upsert_many([{"id": 1, "paid": True}, {"id": 200}])
+    assert (written.inserted, written.updated) == (1, 1)
+    assert invoices.upsert_many([{"id": 1, "amount": 3}], returning=True).rows[0]["paid"]
+    with pytest.raises(GatewayError, match="row-refused"):
+        invoices.insert_many([{"id": 201}, {"id": 1}])
+    assert sql(COUNT) == 151
+
+
+@pytest.mark.parametrize("gateway", ["plain", "secure"])
+def test_oversized_body_is_rejected_without_doubt(servers: Variables, gateway: str) -> None:
+    key = servers["GATEWAY_API_KEY"] if gateway == "secure" else None
+    with Client(gateway=servers[gateway], api_key=key, ssl=servers["GATEWAY_CA"]).lock("billing") as lease:
+        with pytest.raises(GatewayError, match="body-too-large"):
+            lease.table("invoice").insert_many([{"details": "x" * 100_000}] * 300)
+
+
+def test_transaction_under_two_fences(locks: Client, fence: str, sql: Sql) -> None:
+    with locks.lock("billing", fence) as lease:
+        with pytest.raises(ValueError, match="must name one of the locks"):
+            lease.table("invoice")
+        with pytest.raises(ZeroDivisionError), lease.transaction() as transaction:
+            transaction.insert("invoice", {}, fence="billing")
+            raise ZeroDivisionError
+        with pytest.raises(GatewayError, match="row-not-found") as caught, lease.transaction() as transaction:
+            transaction.insert("invoice", {}, fence="billing")
+            transaction.patch("invoice", 99, {"paid": True}, fence="billing")
+        report = traceback.TracebackException.from_exception(caught.value, capture_locals=True)
+        assert lease.tokens[fence] not in "".join(report.format())
+        assert sql(COUNT) == 0
+        with lease.transaction() as transaction:
+            transaction.put("invoice", 7, {}, if_absent=True, fence="billing")
+            transaction.put("entry", (fence, ".."), {}, fence=fence)
+            transaction.delete("invoice", 8, fence="billing")
+        assert [written.key for written in transaction.results] == ["7", (fence, ".."), "8"]
+        assert sql("select count(*) from invoice, entry") == 1
+        with pytest.raises(RuntimeError, match="would never be sent"):
+            transaction.insert("invoice", {}, fence="billing")
+
+
+def test_job_is_done_only_if_its_transaction_commits(locks: Client, fence: str, sql: Sql) -> None:
+    def job(lease: Lease, step: object) -> None:
+        with suppress(GatewayError), lease.transaction() as transaction:
+            transaction.insert("progress", {"step": step})
+            transaction.complete()
+
+    with pytest.raises(Error, match="did not commit"):
+        locks.once_for(fence, "2026-01-02", lambda lease: job(lease, "invalid"))
+    assert locks.once_for(fence, "2026-01-02", lambda lease: job(lease, 1)).ran
+    assert locks.once_for(fence, "2026-01-02", lambda lease: job(lease, 2)).reason == "done"
+    assert sql("select array_agg(step) from progress") == [1]
+
+
+def test_second_complete_writes_nothing(locks: Client, fence: str, sql: Sql) -> None:
+    def job(lease: Lease) -> None:
+        for step in (1, 2):
+            with lease.transaction() as transaction:
+                transaction.insert("progress", {"step": step})
+                transaction.complete()
+
+    with pytest.raises(fencegate.AlreadyCompleted):
+        locks.once_for(fence, "2026-01-02", job, exactly_once=True)
+    assert sql("select array_agg(step) from progress") == [1]
+
+
+def test_stale_holder_reads_and_writes_nothing(lease: Lease, sql: Sql) -> None:
+    invoices = lease.table("invoice")
+    invoices.insert({})
+    sql(REVOKE)
+    for request in (
+        lambda: invoices.insert({}),
+        lambda: invoices.put(1, {"paid": True}),
+        lambda: invoices.patch(1, {"paid": True}),
+        lambda: invoices.delete(1),
+        lambda: invoices.upsert_many([{"id": 2}]),
+        lambda: lease.call("pay", {"id": 1}),
+        lambda: invoices.get(1),
+        lambda: next(invoices.list()),
+    ):
+        with pytest.raises(LeaseLost):
+            request()
+        assert lease.lost
+    with pytest.raises(LeaseLost), lease.transaction() as transaction:
+        transaction.delete("invoice", 1)
+    assert sql("select array_agg(paid) from invoice") == [False]
+
+
+def test_lost_response_is_retried_at_the_next_gateway(servers: Variables, sql: Sql) -> None:
+    network = Network(servers["plain"])
+    with Client(gateway=[network.url, servers["plain"]]).lock("billing", ttl=600) as lease:
+        network.loses_answer_to = b"/tables/"
+        assert lease.table("invoice").insert({}).key == "1"
+        assert (network.loses_answer_to, len(network.connections), sql(COUNT)) == (None, 1, 1)
+
+
+@pytest.mark.parametrize("has_committed", [True, False])
+def test_retry_after_a_takeover_tells_the_outcome(proxy: Proxy, sql: Sql, has_committed: bool) -> None:
+    def take_over(forward: Callable[[], Response]) -> None:
+        if has_committed:
+            forward()
+        sql(REVOKE)
+
+    proxy.faults, written = [take_over], None
+    with pytest.raises(LeaseLost), Client(gateway=proxy.url).lock("billing") as lease:
+        written = lease.table("invoice").insert({})
+    assert bool(written) == has_committed == sql(COUNT)
+
+
+@pytest.mark.parametrize(
+    ("response", "may_still_commit"),
+    [
+        (None, True),
+        ((504, b"timeout"), True),
+        ((502, b'{"type": "about:blank"}'), True),
+        ((201, b'{"key'), True),
+        (problem(503, "outcome-unknown"), True),
+        (problem(503, "outcome-unknown", may_still_commit=False), False),
+    ],
+)
+def test_error_of_a_retry_does_not_deny_the_write(
+    proxy: Proxy, sql: Sql, response: Response | None, may_still_commit: bool
+) -> None:
+    proxy.faults = [lambda forward: forward() and response, lambda _: problem(401, "unauthenticated")]
+    with pytest.raises(OutcomeUnknown) as caught, Client(gateway=proxy.url).lock("billing") as lease:
+        lease.table("invoice").insert({})
+    assert (caught.value.may_still_commit, sql(COUNT)) == (may_still_commit, 1)
+
+
+def test_write_without_a_connection_is_not_in_doubt(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rows, "RETRY_TIMEOUT", 0.2)
+    with Client(gateway=proxy.url).lock("billing") as lease:
+        proxy.shutdown()
+        proxy.server_close()
+        with pytest.raises(Error, match="does not answer") as caught:
+            lease.table("invoice").insert({})
+    assert not isinstance(caught.value, OutcomeUnknown)
+
+
+def test_write_in_doubt_keeps_its_credential(proxy: Proxy, sql: Sql) -> None:
+    keys = map(str, range(1000))
+    proxy.faults = [
+        lambda _: problem(503, "draining", retryable=True),
+        lambda _: problem(409, "token-not-renewed"),
+        lambda forward: forward() and None,
+    ]
+    with Client(gateway=proxy.url, api_key=lambda: next(keys)).lock("billing") as lease:
+        lease.table("invoice").insert({})
+    first, second, in_doubt, last = proxy.credentials
+    assert first != second != in_doubt == last
+    assert sql(COUNT) == 1
+
+
+def test_key_file_is_read_again(servers: Variables, tmp_path: Path) -> None:
+    file = tmp_path / "key"
+    options: Any = {"gateway": servers["secure"], "ssl": servers["GATEWAY_CA"], "api_key_file": file}
+    with pytest.raises(FileNotFoundError):
+        Client(**options)
+    file.write_text("expired")
+    locks = Client(**options)
+    with pytest.raises(GatewayError, match="401"):
+        locks.lock("billing").acquire()
+    file.write_text("")
+    with pytest.raises(Error, match="could not get a credential from the file"):
+        locks.lock("billing", wait=0).acquire()
+    file.write_text(servers["GATEWAY_API_KEY"] + "\n")
+    assert locks.lock("billing").acquire().release()
+
+
+def test_asyncio(locks: Client, sql: Sql) -> None:
+    async def main() -> None:
+        async with locks.lock("billing") as lease:
+            invoices = lease.async_table("invoice")
+            await asyncio.gather(*(invoices.insert({"amount": 1}) for _ in range(40)))
+            assert await lease.async_call("pay", {"id": 1}) == 1
+            async with lease.transaction() as transaction:
+                async for invoice in invoices.list(paid="eq.false", page_size=15):
+                    transaction.patch("invoice", invoice["id"], {"paid": True})
+        with pytest.raises(LeaseLost, match="was released"):
+            await invoices.delete(1)
+
+    asyncio.run(main())
+    assert sql(f"{COUNT} where paid") == 40
+
+
+def test_cancelled_write_is_not_retried(proxy: Proxy, sql: Sql) -> None:
+    cancelled = threading.Event()
+    proxy.faults = [lambda _: cancelled.wait() and None]
+    locks = Client(gateway=proxy.url)
+
+    async def main() -> None:
+        async with locks.lock("billing") as lease:
+            write = asyncio.ensure_future(lease.async_table("invoice").insert({}))
+            await asyncio.to_thread(eventually, lambda: not proxy.faults)
+            write.cancel()
+            await asyncio.wait([write])
+            cancelled.set()
+            eventually(lambda: locks._service.has_failed_since(0) or sql(COUNT))
+
+    asyncio.run(main())
+    assert sql(COUNT) == 0
+
+
+def test_loss_that_cancels_a_write_does_not_deny_it(proxy: Proxy, sql: Sql) -> None:
+    ended = threading.Event()
+
+    def commit_and_hang(forward: Callable[[], Response]) -> None:
+        forward()
+        sql(REVOKE)
+        ended.wait(60)
+
+    async def main() -> None:
+        async with Client(gateway=proxy.url).lock("billing", ttl=6) as lease:
+            await lease.async_table("invoice").insert({})
+
+    proxy.faults = [commit_and_hang]
+    with pytest.raises(LeaseLost, match="may have succeeded"):
+        asyncio.run(main())
+    ended.set()
+    assert sql(COUNT) == 1
+
+
+def test_lease_from_postgres_names_the_remedy(fence: str) -> None:
+    with Client(URL).lock(fence) as lease, pytest.raises(TypeError, match=r"Client\(gateway=URL\)"):
+        lease.table("invoice").get(1)

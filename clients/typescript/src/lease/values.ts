@@ -1,0 +1,77 @@
+/** The values of rows as JSON. `JSON.parse` alone would round a `bigint` or a `numeric`. */
+import { randomUUID } from 'node:crypto'
+
+const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g
+
+/** A number with all its digits, such as 19.90. `String(value)` is exact, and `Number(value)` may round. */
+export class Decimal {
+  readonly text: string
+
+  constructor(text: string) {
+    if (!NUMBER.test(text)) throw new TypeError('a Decimal needs the text of a number, such as "19.90"')
+    this.text = text
+    Object.freeze(this)
+  }
+
+  toString(): string {
+    return this.text
+  }
+
+  toJSON(): string {
+    return this.text
+  }
+
+  valueOf(): number {
+    return Number(this.text)
+  }
+}
+
+export type KeyValue = string | number | bigint | boolean | Decimal | Date | Uint8Array
+
+// Node.js 20 gives no access to the text of a number. So both directions pass it through a string, with a
+// random prefix that no other string has.
+
+export function parseJson(text: string): unknown {
+  const prefix = randomUUID()
+  const marked = text.replace(STRING_OR_NUMBER, (token) =>
+    token.startsWith('"') || (isInteger(token) && Number.isSafeInteger(Number(token)))
+      ? token
+      : `"${prefix}${token}"`,
+  )
+  return JSON.parse(marked, (_, value: unknown) => {
+    if (typeof value !== 'string' || !value.startsWith(prefix)) return value
+    const digits = value.slice(prefix.length)
+    return isInteger(digits) ? BigInt(digits) : new Decimal(digits)
+  })
+}
+
+export function toJson(value: object): string {
+  const prefix = randomUUID()
+  const marked = JSON.stringify(value, function (this: Record<string, unknown>, name, converted: unknown) {
+    const given = this[name]
+    if (typeof given === 'bigint' || given instanceof Decimal) return prefix + String(given)
+    // JSON would turn NaN and an invalid date into null.
+    if (typeof given === 'number' && !Number.isFinite(given)) return String(given)
+    return given instanceof Date || given instanceof Uint8Array ? toText(given) : converted
+  })
+  return marked.replace(new RegExp(`"${prefix}([^"]*)"`, 'g'), '$1')
+}
+
+/** Returns the value as one would type it in psql. */
+export function toText(value: KeyValue): string {
+  if (value instanceof Date) return value.toISOString()
+  if (value instanceof Uint8Array) return `\\x${Buffer.from(value).toString('hex')}`
+  if (Number.isInteger(value) && !Number.isSafeInteger(value)) {
+    throw new RangeError('the key is too large for a number, and may name another row: pass a bigint')
+  }
+  if (value instanceof Decimal || ['string', 'number', 'bigint', 'boolean'].includes(typeof value))
+    return String(value)
+  throw new TypeError(
+    `a key or name must be a string or a number, not ${value === null ? 'null' : typeof value}`,
+  )
+}
+
+function isInteger(token: string): boolean {
+  return /^-?\d+$/.test(token)
+}

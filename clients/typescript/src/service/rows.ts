@@ -1,0 +1,89 @@
+/**
+ * Sends a request for rows until it has a result, and decides what the caller may believe about a write.
+ *
+ * All attempts of a write have one idempotency key, which the gateway looks up before it checks the token. So
+ * once an attempt may have committed, two responses settle the outcome. A success means that the write has
+ * happened once. A stale token means that it has not, and never will. Any other error tells only about its
+ * own attempt.
+ */
+import { randomUUID } from 'node:crypto'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { GatewayError, type Gateways, type Request } from '../connection/http.ts'
+import { now } from '../lease/clock.ts'
+import { AlreadyCompleted, LeaseLost, OutcomeUnknown } from '../lease/errors.ts'
+import type { Lease } from '../lease/lease.ts'
+import type { RowRequest, RowResponse } from '../lease/row-request.ts'
+import { parseJson } from '../lease/values.ts'
+import { LEASE_IS_OVER, LEASE_NEEDS_RENEWAL } from './gateway.ts'
+
+/** Above the gateway's default for a write, and its time to cancel one. */
+const ATTEMPT_TIMEOUT = 40_000
+/** For how long a request is retried after its first failure. */
+const RETRY_TIMEOUT = 30_000
+const FIRST_BACKOFF = 50
+const MAX_BACKOFF = 1000
+
+export class RowExchange {
+  readonly #gateways: Gateways
+  readonly #lease: Lease
+  readonly #request: Request
+  readonly #isWrite: boolean
+  /** The errors of the attempts that may have committed. */
+  readonly #doubts: GatewayError[] = []
+
+  constructor(gateways: Gateways, lease: Lease, request: RowRequest) {
+    this.#gateways = gateways
+    this.#lease = lease
+    this.#isWrite = request.method !== 'GET'
+    const headers = { ...request.headers, ...(this.#isWrite && { 'Idempotency-Key': randomUUID() }) }
+    this.#request = { ...request, headers, lane: 'rows', timeout: ATTEMPT_TIMEOUT }
+  }
+
+  async run(): Promise<RowResponse> {
+    if (this.#lease.state === 'released' && this.#lease.isOver) throw this.#lease.lose()
+    let giveUp = Infinity
+    // Once the lease may be lost, each gateway gets one more chance to tell the outcome.
+    let lateRetries = this.#gateways.count
+    for (let backoff = FIRST_BACKOFF; ; backoff = Math.min(2 * backoff, MAX_BACKOFF)) {
+      try {
+        return await this.#attempt()
+      } catch (error) {
+        if (!(error instanceof GatewayError)) throw error
+        if (LEASE_IS_OVER.includes(error.problem ?? '')) throw this.#lease.lose(error)
+        // Like a stale token, this rules out all attempts.
+        if (error.problem === 'already-completed') throw new AlreadyCompleted(this.#lease.name, error)
+        if (this.#isWrite && error.mayHaveRun) this.#doubts.push(error)
+        giveUp = Math.min(giveUp, now() + RETRY_TIMEOUT)
+        const pause = Math.max(backoff, error.retryAfter)
+        if (!isTransient(error) || lateRetries === 0 || now() + pause > giveUp) throw this.#giveUp(error)
+        if (LEASE_NEEDS_RENEWAL.includes(error.problem ?? '')) await this.#lease.renew()
+        await sleep(pause)
+      }
+      if (this.#lease.mayBeLost) lateRetries--
+    }
+  }
+
+  async #attempt(): Promise<RowResponse> {
+    // An idempotency key belongs to one client. A new credential may name another, which would write again.
+    if (this.#doubts.length === 0) this.#request.credential = await this.#gateways.credential(ATTEMPT_TIMEOUT)
+    const { text, headers } = await this.#gateways.send(this.#request)
+    return { value: text ? parseJson(text) : undefined, headers }
+  }
+
+  /** Returns the error for the caller. */
+  #giveUp(last: GatewayError): Error {
+    const lock = `the lock "${this.#lease.name}"`
+    if (this.#doubts.length === 0 && !isTransient(last)) return last
+    this.#lease.noteOutage()
+    if (this.#doubts.length === 0)
+      return this.#lease.mayBeLost ? new LeaseLost(`${lock} may be lost`, last) : last
+    const mayStillCommit = this.#doubts.some(({ details }) => details['may_still_commit'] !== false)
+    const remedy = mayStillCommit ? 'acquire the lock again, then read the data' : 'read the data'
+    const message = `a write under ${lock} may have happened: ${remedy} to find out (${last.message})`
+    return new OutcomeUnknown(message, last, mayStillCommit)
+  }
+}
+
+function isTransient({ retryable, problem = '' }: GatewayError): boolean {
+  return retryable || problem === 'outcome-unknown' || LEASE_NEEDS_RENEWAL.includes(problem)
+}
