@@ -4,7 +4,14 @@
 #     curl http://127.0.0.1:7411/readyz
 #     psql postgres://fencegate:for-development-only@127.0.0.1:7432/fencegate
 #
-# To serve a table that you have created: FENCEGATE_TABLE=invoice:fence=billing docker compose up --wait
+# Two workers compete for the fence `demo`, and its holder writes to the table demo_invoice through the gateways.
+# To watch a takeover:
+#
+#     docker compose logs worker-1 worker-2     # shows which one holds the lock, say worker-1
+#     docker compose pause worker-1             # about five seconds later, worker-2 takes over
+#     docker compose unpause worker-1           # its write is refused: see http://127.0.0.1:7411
+#
+# To serve a table of your own, too: FENCEGATE_TABLE=invoice:fence=billing docker compose up --wait
 #
 # A profile picks the lock service, and the file .env makes etcd the default one. For zookeeper, redis or
 # postgres, stop with `docker compose --profile '*' down`, and start with `--profile zookeeper` before `up`.
@@ -23,9 +30,9 @@ x-gateway: &gateway
 x-environment: &environment
   FENCEGATE_LISTEN: 0.0.0.0:7411
   # A development password, not a secret.
-  FENCEGATE_STORE: postgres://fencegate:for-development-only@postgres:5432/fencegate
+  FENCEGATE_STORE: &store postgres://fencegate:for-development-only@postgres:5432/fencegate
   FENCEGATE_MIGRATE: "true"
-  FENCEGATE_TABLE: ${FENCEGATE_TABLE:-}
+  FENCEGATE_TABLE: demo_invoice:fence=demo${FENCEGATE_TABLE:+,${FENCEGATE_TABLE:-}}
   FENCEGATE_DRAIN_NOTICE: 5s
   FENCEGATE_DRAIN_TIMEOUT: 25s
   FENCEGATE_ALLOW_PLAINTEXT: "true"
@@ -46,7 +53,26 @@ x-etcd: &etcd
     timeout: 5s
     retries: 12
 
+x-worker-environment: &worker-environment
+  FENCEGATE_GATEWAY: http://front:7411
+  PYTHONPATH: /client
+  PYTHONUNBUFFERED: "1"
+
 services:
+  worker-1: &worker
+    image: python:3.13-slim
+    restart: unless-stopped
+    profiles: [etcd, zookeeper, redis, postgres]
+    command: [python, /example/worker.py]
+    environment: { <<: *worker-environment, WORKER: worker-1 }
+    volumes: ["./clients/python:/client:ro", "./examples/compose:/example:ro"]
+    networks: [fencegate]
+    depends_on:
+      front: { condition: service_healthy }
+  worker-2:
+    <<: *worker
+    environment: { <<: *worker-environment, WORKER: worker-2 }
+
   front:
     image: haproxy:3.0-alpine
     restart: unless-stopped
@@ -65,6 +91,7 @@ services:
     restart: unless-stopped
     profiles: [etcd, zookeeper, redis, postgres]
     environment:
+      # Existing volumes have this role. In your own setup, choose another name: examples/compose/setup.sql says why.
       POSTGRES_USER: fencegate
       POSTGRES_DB: fencegate
       # A development password, not a secret.
@@ -78,6 +105,15 @@ services:
       interval: 5s
       timeout: 5s
       retries: 12
+
+  setup:
+    image: postgres:17-bookworm
+    profiles: [etcd, zookeeper, redis, postgres]
+    command: [psql, --no-psqlrc, --set=ON_ERROR_STOP=1, --file=/example/setup.sql, *store]
+    volumes: ["./examples/compose:/example:ro"]
+    networks: [fencegate]
+    depends_on:
+      postgres: { condition: service_healthy }
 
   etcd0:
     <<: *etcd
@@ -154,7 +190,7 @@ services:
     environment: { <<: *environment, FENCEGATE_LOCKS: "etcd://etcd0:2379,etcd1:2379,etcd2:2379" }
     networks: { fencegate: { aliases: [gateway-1] } }
     depends_on:
-      postgres: { condition: service_healthy }
+      setup: { condition: service_completed_successfully }
       etcd0: { condition: service_healthy }
       etcd1: { condition: service_healthy }
       etcd2: { condition: service_healthy }
@@ -168,7 +204,7 @@ services:
     environment: { <<: *environment, FENCEGATE_LOCKS: "zookeeper://zookeeper:2181" }
     networks: { fencegate: { aliases: [gateway-1] } }
     depends_on:
-      postgres: { condition: service_healthy }
+      setup: { condition: service_completed_successfully }
       zookeeper: { condition: service_healthy }
   zookeeper-gateway-2:
     <<: *zookeeper-gateway
@@ -180,7 +216,7 @@ services:
     environment: { <<: *environment, FENCEGATE_LOCKS: "redis://redis:6379" }
     networks: { fencegate: { aliases: [gateway-1] } }
     depends_on:
-      postgres: { condition: service_healthy }
+      setup: { condition: service_completed_successfully }
       redis: { condition: service_healthy }
   redis-gateway-2:
     <<: *redis-gateway
@@ -192,7 +228,7 @@ services:
     environment: { <<: *environment, FENCEGATE_LOCKS: postgres }
     networks: { fencegate: { aliases: [gateway-1] } }
     depends_on:
-      postgres: { condition: service_healthy }
+      setup: { condition: service_completed_successfully }
   postgres-gateway-2:
     <<: *postgres-gateway
     networks: { fencegate: { aliases: [gateway-2] } }
