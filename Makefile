@@ -151,16 +151,27 @@ test-http-client:
 else
 test-http-client: program clients ## Test clients of the HTTP API through a proxy that makes trouble (URL=gateway CLIENT=command)
 	@tools/install-dependencies gateways
-	clients/servers.py --locks etcd $(MAKE) --no-print-directory -j2 http-python http-node
-	clients/servers.py --locks zookeeper $(MAKE) --no-print-directory -j2 http-python http-node
+	clients/servers.py --locks etcd --tables $(MAKE) --no-print-directory -j2 http-python http-node
+	clients/servers.py --locks zookeeper --tables $(MAKE) --no-print-directory -j2 http-python http-node
 endif
 
+http-python http-node: export TABLE := progress
 http-python:
 	PYTHONPATH=clients/python tools/test-http-client $(GATEWAY_URL),$(OTHER_GATEWAY_URL) \
 		$(PYTHON) clients/python/tests/http_job.py
 
 http-node:
 	tools/test-http-client $(GATEWAY_URL),$(OTHER_GATEWAY_URL) node clients/typescript/test/http-job.mjs
+
+test-workers: program clients ## Run docker-compose.yml as processes, and restart the gateways of busy workers
+	@tools/install-dependencies gateways test
+	@PYTHONPATH=clients $(MAKE) --no-print-directory -j3 workers-compose workers-etcd workers-zookeeper
+
+workers-compose:
+	tools/with-version docker-compose docker-compose config --format json | $(PYTHON) tests/deployment/compose.py
+
+workers-etcd workers-zookeeper:
+	$(PYTHON) tests/deployment/restarts.py $(@:workers-%=%)
 
 example-two-services: program clients examples/two_services/node_modules/.ready ## Watch a token travel from a Python worker to a Node.js service
 	@tools/install-dependencies gateways

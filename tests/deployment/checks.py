@@ -1,0 +1,23 @@
+"""How the tests in this folder observe their servers."""
+
+import subprocess
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from servers import program
+
+Result = TypeVar("Result")
+TIMEOUT = 90
+
+
+def query(url: str, sql: str) -> str:
+    return subprocess.check_output([program("psql"), "-XAtq", "-c", sql, url], text=True).strip()
+
+
+def wait_until(event: str, observe: Callable[[], Result]) -> Result:
+    give_up = time.monotonic() + TIMEOUT
+    while not (observed := observe()):
+        assert time.monotonic() < give_up, f"waited {TIMEOUT} seconds until {event}"
+        time.sleep(0.2)
+    return observed

@@ -1,0 +1,140 @@
+"""Workers in Python and Node.js keep their leases while their key is replaced and both gateways restart.
+
+    python3 tests/deployment/restarts.py etcd      # or zookeeper
+
+Neither worker handles any error, so each must end with its first lease, and with each step written once.
+"""
+
+from __future__ import annotations
+
+import re
+import signal
+import sys
+
+from checks import TIMEOUT, query, wait_until
+
+from servers import ROOT, Servers, fencegate
+
+TTL = 15
+PYTHON = f"""
+import itertools, os, time, fencegate
+locks = fencegate.Client(gateway=os.environ["GATEWAYS"], api_key_file="key", ssl="ca.pem")
+with locks.lock("python", ttl={TTL}) as lease:
+    progress = lease.table("progress")
+    for step in itertools.takewhile(lambda _: not os.path.exists("stop"), itertools.count(1)):
+        progress.insert(dict())
+        for row in progress.list(step="is.null"):
+            progress.patch(row["id"], dict(step=step))
+        time.sleep(0.1)
+"""
+NODE = f"""
+import {{ existsSync, readFileSync }} from 'node:fs'
+import {{ setTimeout }} from 'node:timers/promises'
+import {{ Client }} from '{ROOT.as_uri()}/clients/typescript/dist/index.js'
+const options = {{ gateway: process.env.GATEWAYS, apiKeyFile: 'key', tls: {{ ca: readFileSync('ca.pem') }} }}
+await new Client(undefined, options).lock('node', {{ ttl: {TTL * 1000} }}, async (lease) => {{
+  const progress = lease.table('progress')
+  for (let step = 1; !existsSync('stop'); step++) {{
+    await progress.insert({{}})
+    for await (const row of progress.list({{ step: 'is.null' }})) await progress.patch(row.id, {{ step }})
+    await setTimeout(100)
+  }}
+}})
+"""
+WORKERS = {
+    "python": [sys.executable, "-S", "-c", PYTHON],
+    "node": ["node", "--input-type=module", "-e", NODE],
+}
+# Commits are slow, so that a gateway is likely to die after it has sent one.
+SLOW_COMMITS = """
+    create function slow() returns trigger language plpgsql
+        as 'begin perform pg_sleep(0.3); return null; end';
+    create constraint trigger slow after insert on progress initially deferred
+        for each row execute function slow()"""
+
+
+class Deployment:
+    def __init__(self, servers: Servers, service: str) -> None:
+        self.servers = servers
+        self.store = servers.postgres(ROOT / "sql/schema.sql")["DATABASE_URL"]
+        self.locks = {"etcd": servers.etcd, "zookeeper": servers.zookeeper}[service]()["LOCKS_URL"]
+        self.flags = servers.tables(self.store)
+        self.ports = [servers.free_port(), servers.free_port()]
+        query(self.store, SLOW_COMMITS)
+        servers.credentials()
+
+    def new_key(self) -> list[str]:
+        """Returns the key, and its entry for the clients file."""
+        return re.findall(r'fgk_\w+|"\w+:\w+"', self.servers.run([fencegate(), "key", "new", "tests"]))
+
+    def accept(self, *entries: str) -> None:
+        file = self.servers.folder / "clients.toml"
+        file.write_text(re.sub("keys = .*", f"keys = [{', '.join(entries)}]", file.read_text()))
+
+    def start_gateway(self, port: int) -> str:
+        return self.servers.gateway("URL", self.store, self.locks, True, *self.flags, port=port)["URL"]
+
+    def restart(self, ports: list[int], how: signal.Signals) -> None:
+        for port in ports:
+            self.servers.processes[f"gateway-{port}"].send_signal(how)
+        for port in ports:
+            self.servers.processes[f"gateway-{port}"].wait(TIMEOUT)
+            self.start_gateway(port)
+        self.await_progress()
+
+    def await_progress(self) -> None:
+        last = query(self.store, "select coalesce(max(id), 0) from progress")
+        self.await_both(
+            "write", f"select fence from progress where id > {last} group by 1 having count(*) > 1"
+        )
+
+    def await_both(self, action: str, fences: str) -> None:
+        def have_both() -> bool:
+            for name in WORKERS:
+                assert self.servers.processes[name].poll() is None, self.log(name)
+            return set(query(self.store, fences).split()) == set(WORKERS)
+
+        wait_until(f"both workers {action}", have_both)
+
+    def log(self, name: str) -> str:
+        return (self.servers.folder / f"{name}.log").read_text()
+
+
+def test(servers: Servers, service: str) -> None:
+    deployment = Deployment(servers, service)
+    (old_key, old_entry), (new_key, new_entry) = deployment.new_key(), deployment.new_key()
+    deployment.accept(old_entry)
+    (servers.folder / "key").write_text(old_key)
+    gateways = ",".join(map(deployment.start_gateway, deployment.ports))
+    for name, command in WORKERS.items():
+        servers.start(name, command, lambda: True, GATEWAYS=gateways, PYTHONPATH=str(ROOT / "clients/python"))
+    deployment.await_progress()
+
+    deployment.accept(old_entry, new_entry)
+    for port in deployment.ports:
+        deployment.restart([port], signal.SIGTERM)
+    (servers.folder / "key").write_text(new_key)
+    deployment.await_progress()
+    deployment.accept(new_entry)
+    deployment.restart(deployment.ports, signal.SIGKILL)
+
+    # By then, whatever the killed gateways had in the lock service has expired.
+    expiry = query(deployment.store, f"select now() + '{2 * TTL} s'")
+    deployment.await_both(
+        "renew a TTL later", f"select name from fencegate.fences where expires_at > '{expiry}'"
+    )
+    (servers.folder / "stop").touch()
+    for name in WORKERS:
+        assert servers.processes[name].wait(TIMEOUT) == 0, deployment.log(name)
+        steps = query(
+            deployment.store, f"select step from progress where fence = '{name}' order by id"
+        ).split()
+        assert steps == [str(step + 1) for step in range(len(steps))], f"{name} has written {steps}"
+        outcomes = query(deployment.store, f"select outcome from fencegate.history where fence = '{name}'")
+        assert outcomes == "released", f"the history of {name} is {outcomes}"
+        print(f"{service}: {name} has kept its lease, and written {len(steps)} steps once each")
+
+
+if __name__ == "__main__":
+    with Servers() as started:
+        test(started, sys.argv[1])
