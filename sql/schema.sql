@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 29;
+    revision constant int := 30;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -676,7 +676,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 29$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 30$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1043,8 +1043,8 @@ execute $file$
 -- is not free, or if a run for this time or a later one has succeeded: fencegate.skip_reason tells which. With
 -- `backfill`, the success of a later time does not count.
 --
--- End the run with fencegate.end_run. With `exactly_once`, it succeeds only if one of its transactions commits
--- fencegate.complete. A run that failed or crashed can be repeated.
+-- End the run with fencegate.end_run. With `exactly_once`, it succeeds only if one of its transactions
+-- commits fencegate.complete. A run that failed or crashed can be repeated.
 --
 -- The other arguments are those of fencegate.acquire.
 create or replace function fencegate.acquire_once_for(
@@ -1118,8 +1118,9 @@ execute $file$
 -- Stores the success of a scheduled run in the job's own last transaction. If that commits, the time is done,
 -- even if the process dies before its release. If it is rolled back, or lost in a failover, so is the success.
 --
--- It enters the fence, and raises the errors of fencegate.enter. It raises ZF008 if an earlier transaction has
--- completed the run, so a retry after a lost response is rolled back. The lease goes on until fencegate.end_run.
+-- It enters the fence, and raises the errors of fencegate.enter. It raises ZF008 if an earlier transaction
+-- has completed the run, so a retry after a lost response is rolled back. The lease goes on until
+-- fencegate.end_run.
 --
 --   begin; insert into bill ...; select fencegate.complete('nightly', $1); commit;
 create or replace function fencegate.complete(fence text, token text) returns boolean
@@ -1161,8 +1162,8 @@ begin
     if fencegate.store_success(run) then
         perform set_config('fencegate.completed', completed || ' ' || encode(hash, 'hex'), true);
     elsif strpos(completed, encode(hash, 'hex')) = 0 then
-        raise exception 'fence "%": the job is done already: an earlier transaction of this run has completed it',
-            fence
+        raise exception
+            'fence "%": the job is done already: an earlier transaction of this run has completed it', fence
             using errcode = 'ZF008', hint = 'Roll this transaction back, and do not retry it.';
     end if;
 end;
@@ -1209,7 +1210,8 @@ begin
             perform fencegate.refuse_release(fence);
         end if;
         perform fencegate.prepare_handover(), fencegate.require_durable_commit();
-        -- The token stays current. These row locks make a takeover and fencegate.complete wait for the verdict.
+        -- The token stays current. These row locks make a takeover and fencegate.complete wait for the
+        -- verdict.
         select * into unbroken from fencegate.current_token t
          where t.holder = hash and t.name = fence collate "POSIX"
            and fencegate.is_renewable(t, fencegate.server_run()) for no key update;
@@ -1246,8 +1248,8 @@ begin
 end;
 $$;
 
--- Ends a scheduled run: releases its lease, writes the history, and returns its verdict. A repeated call returns
--- the same verdict, also after the lease was lost. The first reason that fits applies:
+-- Ends a scheduled run: releases its lease, writes the history, and returns its verdict. A repeated call
+-- returns the same verdict, also after the lease was lost. The first reason that fits applies:
 --
 --   succeeded  completed         a transaction of the run has committed fencegate.complete
 --   failed     work-failed       the client reports `failed`, or an `exit_code` other than 0
@@ -1256,11 +1258,12 @@ $$;
 --   failed     open-transaction  a transaction that has written is still open after half a second
 --   succeeded  returned          otherwise
 --
--- `detail` is a sentence for the client's error. `lease` is `released`, or `over` if it was lost or released before.
+-- `detail` is a sentence for the client's error. `lease` is `released`, or `over` if it was lost or released
+-- before.
 --
--- With `end_writers => false`, an open transaction is not disconnected. `lease` is then `held`, and the client
--- releases it later. If that transaction has written, and the run is not completed, there is no verdict yet: the
--- call fails with object_in_use.
+-- With `end_writers => false`, an open transaction is not disconnected. `lease` is then `held`, and the
+-- client releases it later. If that transaction has written, and the run is not completed, there is no
+-- verdict yet: the call fails with object_in_use.
 create or replace function fencegate.end_run(
     fence text, token text, failed boolean default false, exit_code int default null,
     called_complete boolean default false, end_writers boolean default true,
@@ -1277,24 +1280,26 @@ begin
         left_open := fencegate.left_open(fence, token, waits_for_readers => end_writers);
     end if;
     begin
-        select * into reason, lease
-          from fencegate.end_run_as_owner(fence, token, failed, exit_code, called_complete, end_writers, left_open);
+        select * into reason, lease from fencegate.end_run_as_owner(
+            fence, token, failed, exit_code, called_complete, end_writers, left_open);
     exception when lock_not_available then
         get stacked diagnostics writers = pg_exception_detail;
         if not fencegate.end_own_sessions(writers) then
             raise;
         end if;
-        select * into reason, lease
-          from fencegate.end_run_as_owner(fence, token, failed, exit_code, called_complete, end_writers, left_open);
+        select * into reason, lease from fencegate.end_run_as_owner(
+            fence, token, failed, exit_code, called_complete, end_writers, left_open);
     end;
     verdict := case when reason in ('completed', 'returned') then 'succeeded' else 'failed' end;
     detail := format('the job "%s" ', fence) || case
         when verdict = 'succeeded' then 'has succeeded'
         when reason = 'work-failed' then 'has failed: run it again'
         when reason = 'lease-lost' then 'lost its lease before a success was stored: run it again'
-        when reason = 'open-transaction' then 'left a transaction open that had written: commit before it returns'
+        when reason = 'open-transaction'
+        then 'left a transaction open that had written: commit before it returns'
         when called_complete then 'called complete, but that transaction did not commit: run it again'
-        else 'is declared exactly once, but did not commit a transaction that calls complete: run it again' end;
+        else 'is declared exactly once, but did not commit a transaction that calls complete: run it again'
+    end;
 end;
 $$;
 $file$;
@@ -1359,23 +1364,24 @@ $file$;
 
 -- sql/jobs/known_failure.sql
 execute $file$
--- Returns why a release cannot store the success of the run under the token with this SHA-256, or null if it can:
--- the run has failed already, or it is `exactly_once`. The result is a reason of fencegate.end_run.
+-- Returns why a release cannot store the success of the run under the token with this SHA-256, or null if it
+-- can: the run has failed already, or it is `exactly_once`. The result is a reason of fencegate.end_run.
 create or replace function fencegate.known_failure(fence text, hash bytea) returns text
     language plpgsql stable set enable_seqscan = off
 as $$
 begin
     return (select case when l.reason not in ('completed', 'returned') then l.reason
                         when l.exactly_once then 'not-completed' end
-              from fencegate.latest_run l where l.fence = known_failure.fence collate "C" and l.holder = hash);
+              from fencegate.latest_run l
+             where l.fence = known_failure.fence collate "C" and l.holder = hash);
 end;
 $$;
 $file$;
 
 -- sql/jobs/left_open.sql
 execute $file$
--- Gives the transactions under a token half a second to finish. Returns null if they have, and then keeps new ones
--- out. Otherwise returns fencegate.open_access.
+-- Gives the transactions under a token half a second to finish. Returns null if they have, and then keeps new
+-- ones out. Otherwise returns fencegate.open_access.
 create or replace function fencegate.left_open(fence text, token text, waits_for_readers boolean) returns text
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
 as $$
@@ -1420,8 +1426,8 @@ $file$;
 
 -- sql/jobs/open_access.sql
 execute $file$
--- Returns `write` if an open transaction under the token with this SHA-256 has written, `read` if they have only
--- read, and null if there is none.
+-- Returns `write` if an open transaction under the token with this SHA-256 has written, `read` if they have
+-- only read, and null if there is none.
 --
 -- A transaction gets its ID with its first write. It also gets one if it only locks a row, as fencegate.enter
 -- does above read committed.
@@ -1442,13 +1448,14 @@ $file$;
 
 -- sql/jobs/prune_runs.sql
 execute $file$
--- Deletes the successes of a job's earliest times. A success stays for 30 days after it was stored, up to 100,000
--- for each job. The latest 1,000 times stay at any age.
+-- Deletes the successes of a job's earliest times. A success stays for 30 days after it was stored, up to
+-- 100,000 for each job. The latest 1,000 times stay at any age.
 --
 -- The job's records then begin at the latest time that was deleted, so a time that is forgotten does not look
 -- like one that never ran.
 --
--- This reads all successes of the job, so only every 1,000th run calls it. The caller has locked the fence's row.
+-- This reads all successes of the job, so only every 1,000th run calls it. The caller has locked the fence's
+-- row.
 create or replace function fencegate.prune_runs(fence text) returns void
     language plpgsql volatile set enable_seqscan = off set jit = off
 as $$
@@ -1680,8 +1687,8 @@ $file$;
 
 -- sql/jobs/store_success.sql
 execute $file$
--- Stores the success of a scheduled run. `run` is the row of its fence. Returns false if the success is stored
--- already, after waiting for another transaction that is storing it.
+-- Stores the success of a scheduled run. `run` is the row of its fence. Returns false if the success is
+-- stored already, after waiting for another transaction that is storing it.
 --
 -- It writes only the time's own row. So a transaction that has called it keeps no renewal waiting, and above
 -- read committed no renewal makes it fail.
@@ -2635,8 +2642,8 @@ $$;
 -- `failed`, `exit_code` and `job` are for the view fencegate.history. An exit code implies a job, and one
 -- other than 0 a failure.
 --
--- A scheduled run ends in fencegate.end_run. If the caller reports a success and the run has failed, the result
--- is false.
+-- A scheduled run ends in fencegate.end_run. If the caller reports a success and the run has failed, the
+-- result is false.
 create or replace function fencegate.release(
     fence text, token text, end_writers boolean default true, unused boolean default false,
     failed boolean default false, exit_code int default null, job boolean default false
@@ -5391,8 +5398,9 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.acquire_once_for, fencegate.begin_run, fencegate.complete, fencegate.done_for, fencegate.end_run,
-    fencegate.has_succeeded, fencegate.run_state, fencegate.scheduled_time, fencegate.skip_reason
+    fencegate.acquire_once_for, fencegate.begin_run, fencegate.complete, fencegate.done_for,
+    fencegate.end_run, fencegate.has_succeeded, fencegate.run_state, fencegate.scheduled_time,
+    fencegate.skip_reason
 to public;
 grant select on fencegate.scheduled_runs to public;
 

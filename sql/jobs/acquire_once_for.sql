@@ -2,8 +2,8 @@
 -- is not free, or if a run for this time or a later one has succeeded: fencegate.skip_reason tells which. With
 -- `backfill`, the success of a later time does not count.
 --
--- End the run with fencegate.end_run. With `exactly_once`, it succeeds only if one of its transactions commits
--- fencegate.complete. A run that failed or crashed can be repeated.
+-- End the run with fencegate.end_run. With `exactly_once`, it succeeds only if one of its transactions
+-- commits fencegate.complete. A run that failed or crashed can be repeated.
 --
 -- The other arguments are those of fencegate.acquire.
 create or replace function fencegate.acquire_once_for(

@@ -1,8 +1,9 @@
 -- Stores the success of a scheduled run in the job's own last transaction. If that commits, the time is done,
 -- even if the process dies before its release. If it is rolled back, or lost in a failover, so is the success.
 --
--- It enters the fence, and raises the errors of fencegate.enter. It raises ZF008 if an earlier transaction has
--- completed the run, so a retry after a lost response is rolled back. The lease goes on until fencegate.end_run.
+-- It enters the fence, and raises the errors of fencegate.enter. It raises ZF008 if an earlier transaction
+-- has completed the run, so a retry after a lost response is rolled back. The lease goes on until
+-- fencegate.end_run.
 --
 --   begin; insert into bill ...; select fencegate.complete('nightly', $1); commit;
 create or replace function fencegate.complete(fence text, token text) returns boolean

@@ -24,8 +24,8 @@ begin
     if fencegate.store_success(run) then
         perform set_config('fencegate.completed', completed || ' ' || encode(hash, 'hex'), true);
     elsif strpos(completed, encode(hash, 'hex')) = 0 then
-        raise exception 'fence "%": the job is done already: an earlier transaction of this run has completed it',
-            fence
+        raise exception
+            'fence "%": the job is done already: an earlier transaction of this run has completed it', fence
             using errcode = 'ZF008', hint = 'Roll this transaction back, and do not retry it.';
     end if;
 end;

@@ -18,7 +18,8 @@ begin
             perform fencegate.refuse_release(fence);
         end if;
         perform fencegate.prepare_handover(), fencegate.require_durable_commit();
-        -- The token stays current. These row locks make a takeover and fencegate.complete wait for the verdict.
+        -- The token stays current. These row locks make a takeover and fencegate.complete wait for the
+        -- verdict.
         select * into unbroken from fencegate.current_token t
          where t.holder = hash and t.name = fence collate "POSIX"
            and fencegate.is_renewable(t, fencegate.server_run()) for no key update;
@@ -55,8 +56,8 @@ begin
 end;
 $$;
 
--- Ends a scheduled run: releases its lease, writes the history, and returns its verdict. A repeated call returns
--- the same verdict, also after the lease was lost. The first reason that fits applies:
+-- Ends a scheduled run: releases its lease, writes the history, and returns its verdict. A repeated call
+-- returns the same verdict, also after the lease was lost. The first reason that fits applies:
 --
 --   succeeded  completed         a transaction of the run has committed fencegate.complete
 --   failed     work-failed       the client reports `failed`, or an `exit_code` other than 0
@@ -65,11 +66,12 @@ $$;
 --   failed     open-transaction  a transaction that has written is still open after half a second
 --   succeeded  returned          otherwise
 --
--- `detail` is a sentence for the client's error. `lease` is `released`, or `over` if it was lost or released before.
+-- `detail` is a sentence for the client's error. `lease` is `released`, or `over` if it was lost or released
+-- before.
 --
--- With `end_writers => false`, an open transaction is not disconnected. `lease` is then `held`, and the client
--- releases it later. If that transaction has written, and the run is not completed, there is no verdict yet: the
--- call fails with object_in_use.
+-- With `end_writers => false`, an open transaction is not disconnected. `lease` is then `held`, and the
+-- client releases it later. If that transaction has written, and the run is not completed, there is no
+-- verdict yet: the call fails with object_in_use.
 create or replace function fencegate.end_run(
     fence text, token text, failed boolean default false, exit_code int default null,
     called_complete boolean default false, end_writers boolean default true,
@@ -86,23 +88,25 @@ begin
         left_open := fencegate.left_open(fence, token, waits_for_readers => end_writers);
     end if;
     begin
-        select * into reason, lease
-          from fencegate.end_run_as_owner(fence, token, failed, exit_code, called_complete, end_writers, left_open);
+        select * into reason, lease from fencegate.end_run_as_owner(
+            fence, token, failed, exit_code, called_complete, end_writers, left_open);
     exception when lock_not_available then
         get stacked diagnostics writers = pg_exception_detail;
         if not fencegate.end_own_sessions(writers) then
             raise;
         end if;
-        select * into reason, lease
-          from fencegate.end_run_as_owner(fence, token, failed, exit_code, called_complete, end_writers, left_open);
+        select * into reason, lease from fencegate.end_run_as_owner(
+            fence, token, failed, exit_code, called_complete, end_writers, left_open);
     end;
     verdict := case when reason in ('completed', 'returned') then 'succeeded' else 'failed' end;
     detail := format('the job "%s" ', fence) || case
         when verdict = 'succeeded' then 'has succeeded'
         when reason = 'work-failed' then 'has failed: run it again'
         when reason = 'lease-lost' then 'lost its lease before a success was stored: run it again'
-        when reason = 'open-transaction' then 'left a transaction open that had written: commit before it returns'
+        when reason = 'open-transaction'
+        then 'left a transaction open that had written: commit before it returns'
         when called_complete then 'called complete, but that transaction did not commit: run it again'
-        else 'is declared exactly once, but did not commit a transaction that calls complete: run it again' end;
+        else 'is declared exactly once, but did not commit a transaction that calls complete: run it again'
+    end;
 end;
 $$;

@@ -1,5 +1,5 @@
--- Gives the transactions under a token half a second to finish. Returns null if they have, and then keeps new ones
--- out. Otherwise returns fencegate.open_access.
+-- Gives the transactions under a token half a second to finish. Returns null if they have, and then keeps new
+-- ones out. Otherwise returns fencegate.open_access.
 create or replace function fencegate.left_open(fence text, token text, waits_for_readers boolean) returns text
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
 as $$

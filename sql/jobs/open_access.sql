@@ -1,5 +1,5 @@
--- Returns `write` if an open transaction under the token with this SHA-256 has written, `read` if they have only
--- read, and null if there is none.
+-- Returns `write` if an open transaction under the token with this SHA-256 has written, `read` if they have
+-- only read, and null if there is none.
 --
 -- A transaction gets its ID with its first write. It also gets one if it only locks a row, as fencegate.enter
 -- does above read committed.

@@ -1,10 +1,11 @@
--- Deletes the successes of a job's earliest times. A success stays for 30 days after it was stored, up to 100,000
--- for each job. The latest 1,000 times stay at any age.
+-- Deletes the successes of a job's earliest times. A success stays for 30 days after it was stored, up to
+-- 100,000 for each job. The latest 1,000 times stay at any age.
 --
 -- The job's records then begin at the latest time that was deleted, so a time that is forgotten does not look
 -- like one that never ran.
 --
--- This reads all successes of the job, so only every 1,000th run calls it. The caller has locked the fence's row.
+-- This reads all successes of the job, so only every 1,000th run calls it. The caller has locked the fence's
+-- row.
 create or replace function fencegate.prune_runs(fence text) returns void
     language plpgsql volatile set enable_seqscan = off set jit = off
 as $$

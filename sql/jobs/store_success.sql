@@ -1,5 +1,5 @@
--- Stores the success of a scheduled run. `run` is the row of its fence. Returns false if the success is stored
--- already, after waiting for another transaction that is storing it.
+-- Stores the success of a scheduled run. `run` is the row of its fence. Returns false if the success is
+-- stored already, after waiting for another transaction that is storing it.
 --
 -- It writes only the time's own row. So a transaction that has called it keeps no renewal waiting, and above
 -- read committed no renewal makes it fail.

@@ -62,8 +62,8 @@ $$;
 -- `failed`, `exit_code` and `job` are for the view fencegate.history. An exit code implies a job, and one
 -- other than 0 a failure.
 --
--- A scheduled run ends in fencegate.end_run. If the caller reports a success and the run has failed, the result
--- is false.
+-- A scheduled run ends in fencegate.end_run. If the caller reports a success and the run has failed, the
+-- result is false.
 create or replace function fencegate.release(
     fence text, token text, end_writers boolean default true, unused boolean default false,
     failed boolean default false, exit_code int default null, job boolean default false

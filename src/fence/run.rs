@@ -110,7 +110,8 @@ impl Verdict {
         all.into_iter().find(|verdict| verdict.reason() == reason)
     }
 
-    /// Returns the verdict of an older server, which gives no reason, or of a newer one, whose reason is unknown.
+    /// Returns the verdict of an older server, which gives no reason, or of a newer one, whose reason is
+    /// unknown.
     pub(crate) fn without_reason(has_succeeded: bool, reported: Outcome) -> Self {
         match (has_succeeded, reported) {
             (true, Outcome::Succeeded) => Self::Returned,

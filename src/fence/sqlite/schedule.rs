@@ -133,8 +133,8 @@ pub(super) async fn succeed(
     Ok(true)
 }
 
-/// Stores the success of a run in a transaction that has entered its fence. Returns `false` if the lease is no
-/// scheduled run. After [`Error::AlreadyCompleted`], the transaction cannot commit.
+/// Stores the success of a run in a transaction that has entered its fence. Returns `false` if the lease is
+/// no scheduled run. After [`Error::AlreadyCompleted`], the transaction cannot commit.
 pub(crate) async fn complete(
     transaction: &mut SqliteTransaction,
     fence: &FenceName,
@@ -171,8 +171,8 @@ impl JobTransaction for FencedTransaction<SqliteTransaction> {
     }
 }
 
-/// Decides the verdict on a job whose lease this transaction ends, as `sql/jobs/end_run.sql` does. No write can
-/// be open, because this transaction has the file to itself.
+/// Decides the verdict on a job whose lease this transaction ends, as `sql/jobs/end_run.sql` does. No write
+/// can be open, because this transaction has the file to itself.
 pub(super) async fn decide_verdict(
     connection: &mut SqliteConnection,
     fence: &FenceName,

@@ -26,8 +26,8 @@ impl RunOptions {
         Self::default()
     }
 
-    /// Declares that the work calls [`Lease::complete`](crate::Lease::complete) in its last transaction. The run
-    /// then succeeds if and only if that transaction commits, so its writes happen exactly once.
+    /// Declares that the work calls [`Lease::complete`](crate::Lease::complete) in its last transaction. The
+    /// run then succeeds if and only if that transaction commits, so its writes happen exactly once.
     #[must_use]
     pub fn exactly_once(self, exactly_once: bool) -> Self {
         Self { exactly_once, ..self }

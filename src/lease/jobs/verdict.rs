@@ -42,9 +42,9 @@ impl<P: LeaseProvider> Lease<P> {
     /// ```
     ///
     /// # Errors
-    /// [`Error::AlreadyCompleted`] if an earlier transaction of this run has committed it: roll this one back.
-    /// An error for which [`Error::needs_new_lease`] holds if the token may not write. The database also
-    /// rejects a lease that has no scheduled time.
+    /// [`Error::AlreadyCompleted`] if an earlier transaction of this run has committed it: roll this one
+    /// back. An error for which [`Error::needs_new_lease`] holds if the token may not write. The database
+    /// also rejects a lease that has no scheduled time.
     ///
     /// # Cancel safety
     /// The transaction has to be rolled back.
@@ -79,8 +79,8 @@ impl<P: LeaseProvider> Lease<P> {
     /// [`Error::VerdictUnknown`] if no request has succeeded within `max_outage`.
     #[doc(hidden)]
     pub async fn end_run(&self, outcome: Outcome, max_outage: Duration) -> Result<Verdict, Error> {
-        // After a call of `complete`, only its commit may count. Reporting a failure says that to a gateway or
-        // a schema of any release.
+        // After a call of `complete`, only its commit may count. Reporting a failure says that to a gateway
+        // or a schema of any release.
         let needs_completion =
             outcome == Outcome::Succeeded && self.renewed.has_called_complete.load(Ordering::Relaxed);
         self.set_outcome(if needs_completion {
@@ -132,8 +132,8 @@ impl Locks {
     /// returns the same verdict.
     ///
     /// # Errors
-    /// As the database fails. A failure of the lock service does not hide the verdict: the release of that lock
-    /// is retried in the background.
+    /// As the database fails. A failure of the lock service does not hide the verdict: the release of that
+    /// lock is retried in the background.
     #[doc(hidden)]
     pub async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {
         // The database first, because the next holder of the lock has to see the verdict.

@@ -223,7 +223,8 @@ impl Supervisor {
     }
 }
 
-/// Ends a scheduled run whose command has exited with `status`. Returns `end`, unless the verdict contradicts it.
+/// Ends a scheduled run whose command has exited with `status`. Returns `end`, unless the verdict contradicts
+/// it.
 async fn report_verdict(
     lease: &Lease<Backend>,
     outcome: Outcome,
