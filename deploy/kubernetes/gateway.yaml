@@ -67,8 +67,6 @@ metadata:
   labels: { app.kubernetes.io/name: fencegate }
 spec:
   selector: { app.kubernetes.io/name: fencegate }
-  # The gateway that acquired a lease from ZooKeeper has to renew it.
-  sessionAffinity: ClientIP
   ports:
     - { name: http, port: 7411, targetPort: http }
 ---

@@ -28,7 +28,7 @@
 //!
 //! # Redirects
 //!
-//! With ZooKeeper only the gateway that acquired a lease can renew it, and other gateways redirect to it. The
+//! With ZooKeeper, gateways up to version 0.1.4 redirect a renewal to the gateway that granted the lease. The
 //! client follows these redirects with the token and the credentials, but never from https to http. It
 //! follows no others.
 

@@ -1,4 +1,4 @@
-//! Redirects between gateways: with ZooKeeper, only the gateway that acquired a lease can renew it.
+//! Redirects: with ZooKeeper, gateways up to version 0.1.4 redirect to the gateway that granted a lease.
 //!
 //! The other gateway receives the token and the credentials. So only lease requests are redirected, only to
 //! the same path, and never from https to http.

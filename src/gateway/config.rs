@@ -47,8 +47,8 @@ macro_rules! settings {
 settings! {
     /// The clients and their rights. Without authentication, every client may do everything.
     authentication: Option<Authentication> = None;
-    /// The URL of this particular gateway, not of the load balancer. With ZooKeeper, other gateways redirect
-    /// renewals of this gateway's leases to this URL.
+    /// The gateway's public URL, if a proxy gives it another name. Requests with this host or origin are
+    /// accepted.
     advertise: Option<GatewayUrl> = None;
     /// The gateway's certificate. TLS keeps credentials, tokens and records secret on the network.
     tls: Option<Tls> = None;

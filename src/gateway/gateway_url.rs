@@ -1,16 +1,8 @@
-//! The URL of a single gateway, not of the load balancer before it. Other gateways redirect requests to it
-//! that only it can serve.
+//! The public URL of a gateway, which browsers may use as their origin.
 
 use std::{fmt, str::FromStr};
 
-use axum::{
-    http::{StatusCode, header},
-    response::{IntoResponse, Response},
-};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use url::{Host, Url};
-
-use crate::name::FenceName;
 
 /// The URL of a gateway, for example `https://gateway-1.example.com:7411`. Behind a proxy it may have a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,17 +17,6 @@ impl GatewayUrl {
     /// Whether clients use TLS.
     pub fn is_https(&self) -> bool {
         self.0.starts_with("https://")
-    }
-
-    /// Redirects a lease request to this gateway.
-    pub fn redirect_lease_request(&self, fence: &FenceName) -> Response {
-        let fence = utf8_percent_encode(fence.as_str(), NON_ALPHANUMERIC);
-        let location = format!("{self}/v1/fences/{fence}/lease");
-        let headers = [
-            (header::LOCATION, location),
-            (header::CACHE_CONTROL, "no-store".into()),
-        ];
-        (StatusCode::TEMPORARY_REDIRECT, headers).into_response()
     }
 }
 

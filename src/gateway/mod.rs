@@ -84,9 +84,6 @@ struct Gateway {
 
 impl Gateway {
     fn new(locks: Locks, store: Arc<dyn Store>, config: Config, is_loopback: bool) -> Self {
-        if let (Some(url), Some(service)) = (&config.advertise, locks.service()) {
-            service.advertise(url.as_str());
-        }
         let telemetry = Telemetry::new(&locks, &*store);
         Self {
             own_origin: OwnOrigin::new(is_loopback, config.advertise.as_ref()),

@@ -182,8 +182,7 @@ impl Locks {
         if let Some(service) = &self.service {
             let state = self.states.get(&*self.fences, fence).await?;
             let owner = Secret::new(nonce, &state.server_run).owner();
-            let renewed = service.renew(fence, &owner).await;
-            return Ok(matches!(renewed, Ok(_) | Err(Error::LeaseElsewhere { .. })));
+            return Ok(service.renew(fence, &owner).await.is_ok());
         }
         let state = self.fences.state(fence).await?;
         let token = Token {

@@ -142,12 +142,6 @@ pub trait LockService: LockServiceAdmin {
     /// Its name in URLs, answers and metrics.
     fn name(&self) -> &'static str;
 
-    /// Sets the URL of this process's gateway. Needed where only the process that acquired a lock can renew it: other processes then
-    /// answer [`Error::LeaseElsewhere`] with this URL. Only the first call counts.
-    fn advertise(&self, gateway: &str) {
-        let _ = gateway;
-    }
-
     /// Acquires a lock, and waits up to `request.wait` while another client holds it. The local queue calls this for one waiter
     /// at a time, and for a client that has the lock already.
     ///

@@ -5,7 +5,7 @@
 //! restarted and partitioned. The checker compares what clients saw and what Postgres committed with what
 //! fencegate guarantees. Two controls show that this finds errors: clients without fencing have to lose
 //! updates, and each defect in `defects.rs` has to be found. `answers.rs` checks every answer of the gateway
-//! against the tables.
+//! against the tables, and `restarts.rs` checks that no lease is lost while the gateways restart.
 //!
 //! `make chaos` runs it. [`Options`] are environment variables, for example `make chaos MINUTES=30 FAULT=pause-clients`.
 //! A seed repeats the faults and the choices of clients, and not the scheduling of the machine.
@@ -20,6 +20,7 @@ mod fault_schedule;
 mod history;
 mod http_fault_proxy;
 mod report;
+mod restarts;
 mod run;
 #[path = "../support/mod.rs"]
 mod support;

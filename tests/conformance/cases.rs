@@ -188,12 +188,8 @@ pub async fn release_affects_its_own_lease_only(f: &TwoClients) {
 
 pub async fn another_process_renews_and_releases(f: &TwoClients) {
     let held = acquire(&f.one, "f", f.once()).await;
-    match f.other.renew(&held.fence, &held.token).await {
-        Ok(_) => assert!(f.renews_elsewhere),
-        Err(error) => assert!(
-            matches!(error, Error::LeaseElsewhere { .. }) && !f.renews_elsewhere,
-            "{error}"
-        ),
+    for locks in [&f.other, &f.one, &f.other, &f.one] {
+        locks.renew(&held.fence, &held.token).await.unwrap();
     }
     assert!(f.other.release(&held.fence, &held.token).await.unwrap());
     eventually(CONDITION_TIMEOUT, async || {
@@ -217,9 +213,7 @@ pub async fn repeated_request_gets_the_same_lease(f: &TwoClients) {
             ..options.clone()
         };
         assert_eq!(acquire(&f.one, "f", options.clone()).await.token, held.token);
-        if f.renews_elsewhere {
-            assert_eq!(acquire(&f.other, "f", options).await.token, held.token);
-        }
+        assert_eq!(acquire(&f.other, "f", options).await.token, held.token);
     }
     assert_held(&f.other, "f", f.once()).await;
     f.backend.put("f", &held.token, "k", "x").await.unwrap();

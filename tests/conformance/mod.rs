@@ -22,8 +22,6 @@ pub struct TwoClients {
     pub other: Locks,
     /// A short TTL that the service grants as it is.
     pub ttl: Duration,
-    /// Whether a process can renew a lease that another one acquired.
-    pub renews_elsewhere: bool,
     _servers: Box<dyn Any + Send>,
 }
 
@@ -35,7 +33,6 @@ impl TwoClients {
             other,
             backend,
             ttl,
-            renews_elsewhere: true,
             _servers: Box::new(servers),
         }
     }
@@ -169,17 +166,12 @@ mod start {
     #[cfg(feature = "zookeeper")]
     pub async fn zookeeper() -> TwoClients {
         let server = support::ZooKeeper::start().await;
-        let fixture = with_service(
+        with_service(
             &format!("zookeeper://{}", server.endpoint()),
             Duration::from_secs(1),
             server,
         )
-        .await;
-        // A lock belongs to the session of its process.
-        TwoClients {
-            renews_elsewhere: false,
-            ..fixture
-        }
+        .await
     }
 
     #[cfg(feature = "redis")]

@@ -13,8 +13,7 @@ pub async fn lease_of_the_database_keeps_the_service_waiting(f: &TwoClients) {
 
 pub async fn lease_of_the_service_keeps_the_database_waiting(f: &TwoClients) {
     let database = connect(&f.backend.url, None).await.unwrap();
-    let renewer = if f.renews_elsewhere { &f.other } else { &f.one };
-    excludes(f, &f.one, renewer, &database).await;
+    excludes(f, &f.one, &f.other, &database).await;
 }
 
 /// The waiter gets the fence only after the holder has stopped renewing, and its lease is over.

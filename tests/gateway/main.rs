@@ -40,7 +40,6 @@ mod pagination;
 mod pasted_text;
 mod postgres_restarts;
 mod records;
-mod redirects;
 mod rejections;
 mod rights;
 mod rows;
@@ -54,6 +53,7 @@ mod tokens;
 mod traces;
 mod transactions;
 mod typed_client;
+mod zookeeper_leases;
 
 #[path = "../../fuzz/src/lib.rs"]
 mod properties;

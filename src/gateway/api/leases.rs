@@ -18,7 +18,7 @@ use crate::{
     error::Error,
     fence::{Outcome, RunRequest, ScheduledTime},
     gateway::{
-        Gateway, GatewayUrl,
+        Gateway,
         auth::*,
         extract::*,
         openapi::*,
@@ -26,7 +26,6 @@ use crate::{
     },
     http_api::{LeaseResponse, RUN_REASON, RUN_SUCCEEDED, milliseconds},
     lease::{AcquireOptions, LeaseGrant, LeaseKind},
-    name::FenceName,
     token::Nonce,
 };
 
@@ -169,7 +168,7 @@ fn limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::E
     responses(
         (status = 201, description = "The lease is acquired, and older tokens of the fence are stale", body = LeaseResponse,
          headers(("Fencing-Token" = String, description = "The token"))),
-        (status = 307, description = "The client already has this lease from another gateway: repeat the request there",
+        (status = 307, description = "Up to version 0.1.4, with ZooKeeper: repeat the request at the gateway that granted the lease",
          headers(("Location" = String, description = "The same request at that gateway"))),
         responses::Acquire
     ),
@@ -214,7 +213,7 @@ pub(super) async fn acquire(
     let acquisition = gateway.locks.acquire_grant_as(&fence, kind, options);
     let acquired = tokio::select! {
         biased;
-        () = until_refused(&gateway, waiter.is_some()) => return Err(draining()),
+        () = gateway.closing.cancelled(), if waiter.is_some() => return Err(draining()),
         acquired = tokio::time::timeout(timeout, acquisition) => acquired,
     };
     match acquired {
@@ -233,23 +232,13 @@ pub(super) async fn acquire(
         }
         Ok(Err(error)) => {
             gateway.telemetry.lease_not_acquired(Some(&error));
-            redirect_or_error(error, &fence)
+            Err(ApiError::of_lease(error))
         }
         Err(_) => {
             gateway.telemetry.lease_not_acquired(None);
             let detail = "the lock service or the database did not answer in time: try again later, with the same nonce if there was one";
             Err(ApiError::new(LOCK_SERVICE_UNAVAILABLE, detail))
         }
-    }
-}
-
-/// Completes when a gateway that shuts down has to refuse a lease request.
-async fn until_refused(gateway: &Gateway, may_wait: bool) {
-    match gateway.locks.service_name() {
-        // Such a lease would end with this process.
-        "zookeeper" => gateway.draining.cancelled().await,
-        _ if may_wait => gateway.closing.cancelled().await,
-        _ => std::future::pending().await,
     }
 }
 
@@ -268,7 +257,7 @@ pub(super) fn draining() -> ApiError {
     request_body(content = Option<RenewalRequest>, description = "Nothing, `null` or an empty object."),
     responses((status = 200, description = "The lease is renewed", body = LeaseResponse,
                headers(("Fencing-Token" = String, description = "The token"))),
-              (status = 307, description = "Only the gateway that granted the lease can renew it: repeat the request there",
+              (status = 307, description = "Up to version 0.1.4, with ZooKeeper: repeat the request at the gateway that granted the lease",
                headers(("Location" = String, description = "The same request at that gateway"))),
               responses::Renew),
 )]
@@ -294,19 +283,7 @@ pub(super) async fn renew(
             &LeaseGrant { fence, token, term },
             StatusCode::OK,
         )),
-        Err(error) => redirect_or_error(error, &fence),
-    }
-}
-
-/// Redirects to the gateway that can renew the lease, if it advertises a URL. The URL comes from the lock
-/// service, so it is checked.
-fn redirect_or_error(error: Error, fence: &FenceName) -> Result<Response, ApiError> {
-    match &error {
-        Error::LeaseElsewhere { gateway: Some(url) } => match url.parse::<GatewayUrl>() {
-            Ok(url) => Ok(url.redirect_lease_request(fence)),
-            Err(_) => Err(error.into()),
-        },
-        _ => Err(ApiError::of_lease(error)),
+        Err(error) => Err(ApiError::of_lease(error)),
     }
 }
 

@@ -10,36 +10,38 @@
 //!
 //! A znode exists until it is deleted, or until the session ends that created it. Locks share sessions, so this
 //! process deletes the znode of a lock that was not renewed in time. If the process dies, the server ends the
-//! session after its timeout. That is why only the process that acquired a lock can renew it. Any process can
-//! release it.
+//! session after its timeout, which is at least the TTL.
+//!
+//! Any process can renew a lock. If the znode belongs to another process, the renewal *adopts* it: one
+//! transaction replaces it with a znode in this process's session. The new znode has
+//!
+//! - the same sequence, so it is still first in the queue;
+//! - the lock's number in its data, because its own `czxid` is higher;
+//! - a new UUID, so the former process cannot delete it, however late its request arrives.
+//!
+//! A missing znode therefore does not prove that its lock has ended. Only the queue does.
 
+mod held;
 mod session;
 #[cfg_attr(not(feature = "zookeeper-tls"), path = "no_tls.rs")]
 mod tls;
 mod url;
 
-use std::{
-    collections::HashMap,
-    io,
-    sync::{Arc, Once, OnceLock},
-    time::Duration,
-};
+use std::{io, sync::Once, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::{join, join_all};
-use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
     time::timeout,
 };
-use tokio_util::task::AbortOnDropHandle;
-use uuid::Uuid;
 use zookeeper_client::Error as ZkError;
 
 pub use self::url::ZookeeperUrl;
 use self::{
-    session::{Contender, Session, Sessions, ZnodeData},
+    held::{HeldLocks, LockKey},
+    session::{Contender, Session, Sessions, ZnodeData, new_name_prefix},
     tls::ZookeeperTls,
 };
 use super::{
@@ -69,8 +71,6 @@ const LONGEST_SESSION: &str = "maxSessionTimeout";
 pub struct ZookeeperLocks {
     sessions: Sessions,
     held: HeldLocks,
-    /// URL of this process's gateway.
-    gateway: OnceLock<String>,
     warning_of_short_sessions: Once,
 }
 
@@ -84,7 +84,6 @@ impl ZookeeperLocks {
         Ok(Self {
             sessions: Sessions::new(url.into())?,
             held: HeldLocks::default(),
-            gateway: OnceLock::new(),
             warning_of_short_sessions: Once::new(),
         })
     }
@@ -100,10 +99,9 @@ impl ZookeeperLocks {
         if request.wait.is_zero()
             && let Some((holder, _)) = session.holder(&queue).await?
         {
-            return Ok(Err(self.refusal(request, &holder)));
+            return self.adopt_or_refuse(session, request, &holder).await;
         }
-        // As in Curator's protected mode, a UUID identifies the znode if the answer to its creation is lost.
-        let name_prefix = format!("_c_{}-lock-", Uuid::new_v4());
+        let name_prefix = new_name_prefix();
         let path_prefix = format!("{queue}/{name_prefix}");
         let delete_on_drop = {
             let (session, fence, path_prefix) = (session.clone(), request.fence.clone(), path_prefix.clone());
@@ -111,7 +109,7 @@ impl ZookeeperLocks {
                 session.delete_with_retries(&fence, &path_prefix).await
             })
         };
-        let data = ZnodeData::new(request, self.gateway.get());
+        let data = ZnodeData::new(request);
         let mut sent = Moment::now();
         // Sent together. The server handles both in this order, so the queue contains the new znode.
         let (created, names) = join(session.create(&path_prefix, &data), session.queue(&queue)).await;
@@ -125,31 +123,30 @@ impl ZookeeperLocks {
         let (mut number, mut names) = (created?, names?);
         loop {
             let place = names.iter().position(|name| name.starts_with(&name_prefix));
-            // The znode is gone if the session ended, or if an administrator deleted it.
+            // The znode is gone if the session ended, an administrator deleted it, or a repeated request
+            // adopted it.
             let place = place.ok_or(ZkError::NoNode)?;
             let path = format!("{queue}/{}", names[place]);
             if place == 0 {
                 if number.is_none() {
-                    number = session.read(path.clone()).await?.map(|znode| znode.czxid);
+                    number = session.read(path.clone()).await?.map(|znode| znode.number());
                 }
                 let term = Term::new(sent, self.granted_ttl(request.ttl, session));
-                self.held.insert(
-                    (request.fence.clone(), request.owner),
-                    session,
-                    path,
-                    Lock { number, term },
-                );
+                let lock = Lock { number, term };
+                let key = (request.fence.clone(), request.owner);
+                self.held
+                    .insert(self.held.schedule_expiry(key, session, path, lock));
                 delete_on_drop.disarm();
-                return Ok(Ok(Lock { number, term }));
+                return Ok(Ok(lock));
             }
             if let Some(holder) = session.read(format!("{queue}/{}", names[0])).await?
-                && (give_up.has_passed() || self.other_gateway(&request.owner, &holder).is_some())
+                && (give_up.has_passed() || holder.data_of(&request.owner).is_some())
             {
                 // Not in the background: the caller's next attempt would have to wait for this znode.
                 if session.delete(&path).await.is_ok() {
                     delete_on_drop.disarm();
                 }
-                return Ok(Err(self.refusal(request, &holder)));
+                return self.adopt_or_refuse(session, request, &holder).await;
             }
             let predecessor = format!("{queue}/{}", names[place - 1]);
             session
@@ -172,44 +169,62 @@ impl ZookeeperLocks {
         ttl.min(longest)
     }
 
-    /// Returns the error for a client that does not get the lock.
-    fn refusal(&self, request: &LockRequest, holder: &Contender) -> Error {
-        match self.other_gateway(&request.owner, holder) {
-            Some(gateway) => Error::LeaseElsewhere {
-                gateway: Some(gateway),
-            },
-            None => {
-                let holder = Some(Box::new(self.describe(&request.fence, holder)));
-                Error::Held {
-                    fence: request.fence.clone(),
-                    holder,
-                }
-            }
+    /// Answers a request for a lock that is held. The caller itself is the holder if it has sent the same
+    /// request to another process before.
+    async fn adopt_or_refuse(
+        &self,
+        session: &Session,
+        request: &LockRequest,
+        holder: &Contender,
+    ) -> Result<Result<Lock, Error>, ZkError> {
+        let fence = request.fence.clone();
+        if let Some(data) = holder.data_of(&request.owner) {
+            let adopted = self.adopt(session, (fence, request.owner), holder, data).await?;
+            return adopted.map(Ok).ok_or(ZkError::NoNode);
         }
+        let holder = Some(Box::new(self.describe(&fence, holder)));
+        Ok(Err(Error::Held { fence, holder }))
     }
 
-    /// Returns the gateway that acquired the lock for this owner, if it is another one.
-    fn other_gateway(&self, owner: &LockOwner, holder: &Contender) -> Option<String> {
-        let data = holder
-            .data
-            .as_ref()
-            .filter(|data| data.owner == owner.to_string())?;
-        // An earlier process may have had the URL of this one, or two gateways advertise the same by mistake.
-        data.gateway
-            .clone()
-            .filter(|gateway| self.gateway.get() != Some(gateway))
+    /// Moves a lock into a session of this process, and renews it. Returns `None` if that took longer than
+    /// the TTL, and [`ZkError::NoNode`] if the holder's znode is gone.
+    async fn adopt(
+        &self,
+        session: &Session,
+        key: LockKey,
+        holder: &Contender,
+        data: &ZnodeData,
+    ) -> Result<Option<Lock>, ZkError> {
+        let sent = Moment::now();
+        let number = Some(holder.number());
+        let term = Term::new(sent, self.granted_ttl(data.ttl(), session));
+        let path = holder.replacement_path();
+        let data = ZnodeData {
+            number,
+            ..data.clone()
+        };
+        let response = session.replace(&holder.path, &path, &data)?;
+        // Before waiting, so that the new znode also expires if the response is lost or the caller goes away.
+        let held = self
+            .held
+            .schedule_expiry(key, session, path, Lock { number, term });
+        response.await?;
+        let lock = held.extend(sent);
+        self.held.insert(held);
+        Ok(lock)
     }
 
     fn describe(&self, fence: &FenceName, holder: &Contender) -> LockHolder {
         let data = holder.data.as_ref();
         let held = data.and_then(|data| self.held.get(&(fence.clone(), data.owner.parse().ok()?)));
         LockHolder {
-            number: Some(holder.czxid),
+            number: Some(holder.number()),
             label: data.map(|data| data.label.clone()).unwrap_or_default(),
             // If another process holds the lock, only that one knows when it was renewed.
             expires_in: held
-                .map(|held| held.lock.term.deadline.remaining())
-                .or_else(|| Some(Duration::from_millis(data?.ttl_ms))),
+                .filter(|held| held.path == holder.path)
+                .map(|held| held.deadline().remaining())
+                .or_else(|| data.map(ZnodeData::ttl)),
             is_external: data.is_none(),
         }
     }
@@ -228,17 +243,38 @@ impl ZookeeperLocks {
         holder.map_err(|error| self.sessions.error(error))
     }
 
-    /// Renews a lock that this process acquired.
-    async fn renew_held(&self, key: &LockKey, held: HeldLock) -> Result<Lock, Error> {
+    /// Renews a lock whose znode is in a session of this process. Returns `None` if there is no such znode.
+    async fn renew_held(&self, key: &LockKey) -> Result<Option<Lock>, Error> {
+        let Some(held) = self.held.get(key) else {
+            return Ok(None);
+        };
         let sent = Moment::now();
         match held.session.read(held.path.clone()).await {
-            Ok(Some(_)) => self.held.extend(key, &held.path, sent).ok_or(Error::LeaseLost),
+            Ok(Some(_)) => held.extend(sent).map(Some).ok_or(Error::LeaseLost),
             Err(error) if !held.session.is_over() => Err(self.sessions.error(error)),
             Ok(None) | Err(_) => {
-                self.held.remove(key, &held.path);
-                Err(Error::LeaseLost)
+                self.held.forget(&held);
+                Ok(None)
             }
         }
+    }
+
+    /// Deletes the holder's znode if it `matches`, and returns whether it did. Tries again if another process
+    /// adopts the lock in between.
+    async fn delete_holder(
+        &self,
+        fence: &FenceName,
+        matches: impl Fn(&Contender) -> bool,
+    ) -> Result<bool, Error> {
+        while let Some((holder, _)) = self.holder(fence).await?
+            && matches(&holder)
+        {
+            let deleted = self.sessions.get(STATUS_TTL).await?.delete(&holder.path).await;
+            if deleted.map_err(|error| self.sessions.error(error))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -248,18 +284,13 @@ impl LockService for ZookeeperLocks {
         "zookeeper"
     }
 
-    fn advertise(&self, gateway: &str) {
-        let _ = self.gateway.set(gateway.to_owned());
-    }
-
     async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
         let give_up = Moment::now() + request.wait;
         let key = (request.fence.clone(), request.owner);
-        if let Some(held) = self.held.get(&key) {
-            match self.renew_held(&key, held).await {
-                Err(Error::LeaseLost) => {}
-                renewed => return renewed,
-            }
+        match self.renew_held(&key).await {
+            Ok(Some(lock)) => return Ok(lock),
+            Ok(None) | Err(Error::LeaseLost) => {}
+            Err(error) => return Err(error),
         }
         let mut attempts = 0;
         loop {
@@ -279,39 +310,42 @@ impl LockService for ZookeeperLocks {
 
     async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
         let key = (fence.clone(), *owner);
-        if let Some(held) = self.held.get(&key) {
-            return self.renew_held(&key, held).await.map(|lock| lock.term);
-        }
-        match self.holder(fence).await? {
-            Some((holder, _)) if holder.is_owned_by(owner) => Err(Error::LeaseElsewhere {
-                gateway: self.other_gateway(owner, &holder),
-            }),
-            _ => Err(Error::LeaseLost),
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            if let Some(lock) = self.renew_held(&key).await? {
+                return Ok(lock.term);
+            }
+            let (holder, _) = self.holder(fence).await?.ok_or(Error::LeaseLost)?;
+            let data = holder.data_of(owner).ok_or(Error::LeaseLost)?;
+            let session = self.sessions.get(data.ttl()).await?;
+            match self.adopt(&session, key.clone(), &holder, data).await {
+                Ok(lock) => return lock.map(|lock| lock.term).ok_or(Error::LeaseLost),
+                // Another renewal has adopted the lock first, or the lock has ended.
+                Err(ZkError::NoNode) => {}
+                Err(ZkError::NoAuth)
+                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session).await => {}
+                Err(error) => return Err(self.sessions.error(error)),
+            }
         }
     }
 
     async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
-        let key = (fence.clone(), *owner);
-        let (session, path) = match self.held.get(&key) {
-            Some(held) => (held.session, held.path),
-            None => match self.holder(fence).await? {
-                Some((holder, _)) if holder.is_owned_by(owner) => {
-                    (self.sessions.get(STATUS_TTL).await?, holder.path)
-                }
-                _ => return Ok(false),
-            },
-        };
-        let was_held = session
-            .delete(&path)
+        if let Some(held) = self.held.get(&(fence.clone(), *owner)) {
+            let deleted = held.session.delete(&held.path).await;
+            let was_held = deleted.map_err(|error| self.sessions.error(error))?;
+            self.held.forget(&held);
+            if was_held {
+                return Ok(true);
+            }
+        }
+        self.delete_holder(fence, |holder| holder.data_of(owner).is_some())
             .await
-            .map_err(|error| self.sessions.error(error))?;
-        self.held.remove(&key, &path);
-        Ok(was_held)
     }
 
     async fn is_external_lock(&self, fence: &FenceName, number: i64) -> Result<bool, Error> {
         let holder = self.holder(fence).await?;
-        Ok(holder.is_some_and(|(holder, _)| holder.czxid == number && holder.data.is_none()))
+        Ok(holder.is_some_and(|(holder, _)| holder.number() == number && holder.data.is_none()))
     }
 }
 
@@ -353,8 +387,8 @@ impl LockServiceAdmin for ZookeeperLocks {
                 keep_lock_of_other_database(fence, &data.label)
             }
             Some(_) => {
-                let deleted = self.sessions.get(STATUS_TTL).await?.delete(&holder.path).await;
-                deleted.map(drop).map_err(|error| self.sessions.error(error))
+                let is_same_lock = |current: &Contender| current.number() == holder.number();
+                self.delete_holder(fence, is_same_lock).await.map(drop)
             }
         }
     }
@@ -365,80 +399,6 @@ impl LockServiceAdmin for ZookeeperLocks {
             holder: holder.map(|holder| self.describe(fence, &holder)),
             waiting: Some(waiting.unwrap_or(0) as u64),
         })
-    }
-}
-
-type LockKey = (FenceName, LockOwner);
-
-/// The locks that this process holds. Clones share them.
-#[derive(Debug, Clone, Default)]
-struct HeldLocks(Arc<Mutex<HashMap<LockKey, HeldLock>>>);
-
-#[derive(Debug, Clone)]
-struct HeldLock {
-    session: Session,
-    path: String,
-    lock: Lock,
-    /// The task that deletes the znode when the lock has expired.
-    _expiry: Arc<AbortOnDropHandle<()>>,
-}
-
-impl HeldLocks {
-    /// Adds a lock. It expires at its deadline, unless it is renewed or removed.
-    fn insert(&self, key: LockKey, session: &Session, path: String, lock: Lock) {
-        // Locked first: the task ends if it does not find the lock.
-        let mut locks = self.0.lock();
-        let expiry = self.clone().expire(key.clone(), session.clone(), path.clone());
-        // The session's runtime, since another one may end earlier.
-        let _expiry = Arc::new(AbortOnDropHandle::new(session.runtime.spawn(expiry)));
-        locks.insert(
-            key,
-            HeldLock {
-                session: session.clone(),
-                path,
-                lock,
-                _expiry,
-            },
-        );
-    }
-
-    async fn expire(self, key: LockKey, session: Session, path: String) {
-        loop {
-            let remaining = match self.get(&key) {
-                Some(held) => held.lock.term.deadline.remaining(),
-                None => return,
-            };
-            if remaining.is_zero() {
-                break;
-            }
-            tokio::time::sleep(remaining).await;
-        }
-        tracing::debug!(fence = %key.0, "lock expired: not renewed before its deadline");
-        session.delete_with_retries(&key.0, &path).await;
-        self.remove(&key, &path);
-    }
-
-    /// Returns a lock, also if it has expired and its znode is being deleted.
-    fn get(&self, key: &LockKey) -> Option<HeldLock> {
-        self.0.lock().get(key).cloned()
-    }
-
-    /// Extends a lock by its TTL from `sent`, unless it has expired or was removed.
-    fn extend(&self, key: &LockKey, path: &str, sent: Moment) -> Option<Lock> {
-        let mut locks = self.0.lock();
-        let held = locks
-            .get_mut(key)
-            .filter(|held| held.path == path && !held.lock.term.deadline.has_passed())?;
-        held.lock.term = Term::new(sent, held.lock.term.ttl);
-        Some(held.lock)
-    }
-
-    fn remove(&self, key: &LockKey, path: &str) {
-        let mut locks = self.0.lock();
-        // A later lock of the same owner has another path.
-        if locks.get(key).is_some_and(|held| held.path == path) {
-            locks.remove(key);
-        }
     }
 }
 

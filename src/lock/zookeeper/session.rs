@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{runtime::Handle, sync::Semaphore, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
+use uuid::Uuid;
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error as ZkError, Permission, SessionState};
 
 use super::{
@@ -217,7 +218,7 @@ fn no_answer(limit: Duration) -> String {
     format!("no answer within {} s", limit.as_secs())
 }
 
-/// A session. Clones share it. It is closed when the last clone is dropped.
+/// A session. Clones share it. It times out after the last clone was dropped.
 #[derive(Clone)]
 pub(super) struct Session {
     client: Client,
@@ -248,21 +249,41 @@ impl fmt::Debug for Session {
 pub(super) struct Contender {
     pub(super) path: String,
     /// Id of the transaction that created it.
-    pub(super) czxid: i64,
+    czxid: i64,
     /// `None` if a program created it that does not use fencegate.
     pub(super) data: Option<ZnodeData>,
 }
 
 impl Contender {
-    pub(super) fn is_owned_by(&self, owner: &LockOwner) -> bool {
+    /// Returns the number of its lock.
+    pub(super) fn number(&self) -> i64 {
         self.data
             .as_ref()
-            .is_some_and(|data| data.owner == owner.to_string())
+            .and_then(|data| data.number)
+            .unwrap_or(self.czxid)
+    }
+
+    /// Returns its data if it belongs to this owner.
+    pub(super) fn data_of(&self, owner: &LockOwner) -> Option<&ZnodeData> {
+        self.data.as_ref().filter(|data| data.owner == owner.to_string())
+    }
+
+    /// Returns an unused path with the same position in the queue.
+    pub(super) fn replacement_path(&self) -> String {
+        let (queue, name) = self.path.rsplit_once('/').unwrap_or_default();
+        let sequence = sequence(name).expect("a queue has only names with a sequence");
+        format!("{queue}/{}{sequence:010}", new_name_prefix())
     }
 }
 
+/// Returns the name of a new znode, up to its sequence. As in Curator's protected mode, a UUID identifies the
+/// znode if the response to its creation is lost.
+pub(super) fn new_name_prefix() -> String {
+    format!("_c_{}-lock-", Uuid::new_v4())
+}
+
 /// The data of fencegate's znodes. Those of other programs are empty or, with Curator, contain an address.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ZnodeData {
     /// 64 hexadecimal digits.
     #[serde(rename = "fencegate_owner")]
@@ -271,20 +292,28 @@ pub(super) struct ZnodeData {
     pub(super) ttl_ms: u64,
     #[serde(default)]
     pub(super) database: DatabaseId,
-    /// URL of the gateway that can renew the lock.
+    /// The `czxid` of the lock's first znode, if the lock has been adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) gateway: Option<String>,
+    pub(super) number: Option<i64>,
 }
 
 impl ZnodeData {
-    pub(super) fn new(request: &LockRequest, gateway: Option<&String>) -> Self {
+    pub(super) fn new(request: &LockRequest) -> Self {
         Self {
             owner: request.owner.to_string(),
             label: request.label.clone(),
             ttl_ms: request.ttl.as_millis() as u64,
             database: request.database.clone(),
-            gateway: gateway.cloned(),
+            number: None,
         }
+    }
+
+    pub(super) fn ttl(&self) -> Duration {
+        Duration::from_millis(self.ttl_ms)
+    }
+
+    fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("strings and numbers are always JSON")
     }
 }
 
@@ -298,6 +327,8 @@ impl Session {
         let mut connector = Client::connector()
             .with_session_timeout(session_timeout)
             .with_connection_timeout(CONNECTION_TIMEOUT)
+            // Closing the session at exit would delete locks that another process can still adopt.
+            .with_detached()
             .with_fail_eagerly();
         if let Some(login) = login {
             connector = connector.with_auth("digest", login);
@@ -366,7 +397,7 @@ impl Session {
     /// Creates a znode at the end of a queue, and returns its `czxid`; `None` if the connection broke before the
     /// answer.
     pub(super) async fn create(&self, path_prefix: &str, data: &ZnodeData) -> Result<Option<i64>, ZkError> {
-        let data = serde_json::to_vec(data).expect("strings and a number are always JSON");
+        let data = data.to_json();
         let options = CreateMode::EphemeralSequential.with_acls(self.acls);
         let created = timeout(REQUEST_TIMEOUT, self.client.create(path_prefix, &data, &options)).await;
         match created.unwrap_or(Err(ZkError::Timeout)) {
@@ -374,6 +405,28 @@ impl Session {
             Err(error) if is_disconnected(&error) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Replaces a znode with one of this session, in one transaction. Sends the request at once, so that the
+    /// server handles it before all later ones, and returns the future of the response.
+    pub(super) fn replace<'a>(
+        &'a self,
+        old_path: &str,
+        new_path: &str,
+        data: &ZnodeData,
+    ) -> Result<impl Future<Output = Result<(), ZkError>> + use<'a>, ZkError> {
+        let mut transaction = self.client.new_multi_writer();
+        transaction.add_create(
+            new_path,
+            &data.to_json(),
+            &CreateMode::Ephemeral.with_acls(self.acls),
+        )?;
+        transaction.add_delete(old_path, None)?;
+        let response = timeout(REQUEST_TIMEOUT, transaction.commit());
+        Ok(async move {
+            response.await.map_err(|_| ZkError::Timeout)??;
+            Ok(())
+        })
     }
 
     /// Creates the znode of a queue, and those above it. The server deletes each when it has been empty for a

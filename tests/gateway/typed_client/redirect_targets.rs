@@ -2,6 +2,10 @@
 
 use fencegate::client::{ClientError, redirect::target};
 use reqwest::header;
+use tokio::net::TcpListener;
+
+use super::{LONG_TTL, client, fence, once};
+use crate::in_process_gateway::sqlite_gateway;
 
 fn redirect(from: &str, location: &str) -> Result<String, ClientError> {
     let headers = [(header::LOCATION, location.parse().unwrap())];
@@ -46,4 +50,29 @@ fn other_redirects_are_refused() {
     for from in ["https://a/v1/fences/f/records/k", "https://a/v1/transactions"] {
         assert!(redirect(from, from).is_err(), "{from}");
     }
+}
+
+/// Starts a server that redirects as a gateway of version 0.1.4 does: to this port, or else to itself.
+async fn redirecting_server(to: Option<u16>) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let location = format!("http://127.0.0.1:{}/v1/fences/f/lease", to.unwrap_or(port));
+    let response = axum::response::Redirect::temporary(&location);
+    let routes = axum::Router::new().fallback(move |_body: String| std::future::ready(response.clone()));
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    port
+}
+
+#[tokio::test]
+async fn lease_requests_follow_a_redirect_but_no_circle() {
+    let gateway = sqlite_gateway(|_| {}).await;
+    let redirected = client(redirecting_server(Some(gateway.port)).await);
+    let grant = redirected
+        .acquire_grant(&fence("f"), &once(LONG_TTL))
+        .await
+        .unwrap();
+    redirected.renew(&grant.fence, &grant.token).await.unwrap();
+    let circling = client(redirecting_server(None).await);
+    let error = circling.renew(&grant.fence, &grant.token).await.unwrap_err();
+    assert!(error.to_string().contains("too many redirects"), "{error}");
 }

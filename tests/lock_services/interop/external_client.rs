@@ -147,8 +147,8 @@ pub async fn lease_excludes_external_locks(shared_lock: SharedLock) {
         ours: locks,
         mut theirs,
         lock,
+        url,
         _server,
-        ..
     } = shared_lock;
     // Their program may take a while to start, and this test does not renew our lock.
     assert_eq!(theirs.ask(&format!("acquire {lock} 30")).await, "acquired");
@@ -158,7 +158,15 @@ pub async fn lease_excludes_external_locks(shared_lock: SharedLock) {
     assert_eq!(theirs.ask(&format!("acquire {lock} 0")).await, "busy");
     theirs.tell(&format!("acquire {lock} 30")).await;
     queue_has_a_waiter(&locks).await;
-    locks.renew(&ours.fence, &ours.owner).await.unwrap();
+    // In ZooKeeper, each of these renewals replaces the znode that their program watches.
+    let folder = crate::support::folder("interop");
+    let store = format!("sqlite:{}", folder.path().join("store.db").display());
+    let other_process = fencegate::connect(&store, Some(&url)).await.unwrap();
+    for service in [other_process.service().unwrap(), &locks].repeat(10) {
+        service.renew(&ours.fence, &ours.owner).await.unwrap();
+    }
+    let early = tokio::time::timeout(Duration::from_millis(100), theirs.answer()).await;
+    assert!(early.is_err(), "{early:?}");
     locks.release(&ours.fence, &ours.owner).await.unwrap();
     assert_eq!(theirs.answer().await, "acquired");
     assert!(matches!(

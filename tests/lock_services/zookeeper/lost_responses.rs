@@ -3,7 +3,7 @@
 use super::*;
 
 /// Returns whether a client's packet creates the znode of a lock.
-fn creates(packet: &[u8]) -> bool {
+pub(super) fn creates(packet: &[u8]) -> bool {
     packet.windows(15).any(|window| window == b"fencegate_owner")
 }
 

@@ -1,5 +1,6 @@
 //! ZooKeeper's own behaviour: its znodes, sessions and queues, and a network that fails in between.
 
+mod adoption;
 mod lost_responses;
 mod queue;
 mod sessions;
@@ -10,7 +11,7 @@ mod znodes;
 use std::{sync::Arc, time::Duration};
 
 use fencegate::{
-    AcquireOptions, Error, FenceName, LockStatus, Locks, Nonce,
+    AcquireOptions, Error, FenceName, LockStatus, Locks,
     internal::{connect, lease::LeaseGrant, lock::LockService},
 };
 use tempfile::TempDir;

@@ -109,44 +109,6 @@ async fn waiter_whose_session_ends_queues_up_again() {
 }
 
 #[tokio::test]
-async fn another_process_names_the_gateway_that_can_renew() {
-    let ensemble = Ensemble::start().await;
-    let (one, other) = (ensemble.process().await, ensemble.process().await);
-    service(&one).advertise("http://gateway-1");
-    service(&other).advertise("http://gateway-2");
-    let options = AcquireOptions {
-        nonce: Some(Nonce::random()),
-        ..once(LONG_TTL)
-    };
-    let held = acquire(&one, options.clone()).await.unwrap();
-    let gateway = |error| match error {
-        Error::LeaseElsewhere { gateway } => gateway,
-        other => panic!("{other}"),
-    };
-    let error = other.renew(&held.fence, &held.token).await.unwrap_err();
-    assert_eq!(gateway(error).as_deref(), Some("http://gateway-1"));
-    // A client that repeats its request at another gateway does not wait for its own lease.
-    for wait in [Duration::ZERO, LONG_TTL] {
-        let error = acquire(
-            &other,
-            AcquireOptions {
-                wait,
-                ..options.clone()
-            },
-        )
-        .await
-        .unwrap_err();
-        assert_eq!(gateway(error).as_deref(), Some("http://gateway-1"));
-    }
-    assert_eq!(acquire(&one, options).await.unwrap().token, held.token);
-    // A process that was started again at the same URL does not hold the lease.
-    let restarted = ensemble.process().await;
-    service(&restarted).advertise("http://gateway-1");
-    let error = restarted.renew(&held.fence, &held.token).await.unwrap_err();
-    assert_eq!(gateway(error), None);
-}
-
-#[tokio::test]
 async fn short_disconnect_loses_neither_lease_nor_place() {
     let ensemble = Ensemble::start().await;
     let mut proxy = Proxy::start(ensemble.server.endpoint()).await;

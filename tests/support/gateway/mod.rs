@@ -4,6 +4,7 @@ mod certificates;
 mod clients_file;
 mod exchange;
 mod http_client;
+pub mod load_balancer;
 mod openapi;
 mod program;
 

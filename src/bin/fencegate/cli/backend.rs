@@ -79,11 +79,6 @@ impl Backend {
         matches!(self, Self::Servers { locks, .. } if locks.fences().is_short_of_connections())
     }
 
-    /// Returns whether a lease ends with the process that acquired it.
-    pub fn ends_leases_with_process(&self) -> bool {
-        matches!(self, Self::Servers { locks, .. } if locks.service_name() == "zookeeper")
-    }
-
     /// Renews a lease, and returns its TTL.
     pub async fn renew(&self, fence: &FenceName, token: &Token) -> anyhow::Result<Duration> {
         match self {

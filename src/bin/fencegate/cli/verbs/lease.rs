@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
 use clap::{Args, Subcommand};
 use fencegate::{
     AcquireOptions, DEFAULT_TTL, FenceName, Token,
@@ -171,10 +170,6 @@ impl AcquireCommand {
             label: self.label.unwrap_or_else(user_and_host),
             nonce: None,
         };
-        ensure!(
-            !backend.ends_leases_with_process(),
-            "a lock in ZooKeeper ends with the process that acquired it: use `fencegate run`, or a gateway"
-        );
         let grant = backend.acquire(fence, LeaseKind::Plain, options).await?;
         let (token, ttl) = (&grant.token, grant.term.ttl);
         let text = self

@@ -42,7 +42,7 @@ const ZOOKEEPER_BUGS: &[KnownBug] = &[KnownBug {
     severity: Note,
     fixed_in: &[[3, 8, 2]],
     effect: "its answers to a create inside a transaction lack the zxid (ZOOKEEPER-4026). fencegate \
-        requests it separately",
+        does not need it there",
 }];
 
 pub fn check(report: &mut Report, service: &str, server: &Server) {
