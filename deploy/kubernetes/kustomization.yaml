@@ -1,8 +1,8 @@
 # Two gateways, and the job that migrates their database:
 #
 #     kubectl create secret generic fencegate \
-#         --from-literal=store=postgres://fencegate:...@db/app --from-literal=locks=etcd://etcd:2379 \
-#         --from-literal=migrate-store=postgres://owner:...@db/app
+#         --from-literal=store=postgres://fencegate_gateway:...@db/app --from-literal=locks=etcd://etcd:2379 \
+#         --from-literal=migrate-store=postgres://fencegate_owner:...@db/app
 #     kubectl apply -k deploy/kubernetes
 #
 # Start that etcd with --auto-compaction-mode=revision --auto-compaction-retention=10000, or it fills up.

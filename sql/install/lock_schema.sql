@@ -16,6 +16,7 @@ declare
                             (5, 'ended_lease', 20261230000000)
                     ) t (place, name, version) on t.name = c.relname
          where c.relnamespace = 'fencegate'::regnamespace and (c.relkind = 'v' or t.name is not null)
+           and c.oid::regclass::text in (select o.identity from fencegate.schema_objects() o where o.is_own)
            and not exists (select from fencegate.migration m where m.version = t.version)
          order by t.place nulls first, c.relname);
     brief constant interval := '200 ms';

@@ -17,6 +17,7 @@ declare
     -- The newest migration that a dump without data has made.
     dumped bigint;
     step record;
+    conflicts text;
 begin
     -- Two runs at once would fail with "tuple concurrently updated".
     perform pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('fencegate.migrate', 7411));
@@ -30,9 +31,10 @@ begin
         return;
     elsif owner is null then
         create schema fencegate;
-    elsif pg_catalog.to_regclass('fencegate.epoch') is not null then
+    elsif pg_catalog.to_regclass('fencegate.epoch') is not null and installed is null then
         raise exception 'the schema fencegate was made by a version from before the first release. Stop its '
-                        'clients, save the table fencegate.record if you need it, run '
+                        'clients, save the table fencegate.record if you need it, move any tables of your '
+                        'own out of the schema, run '
                         '`drop schema fencegate cascade`, migrate, and protect your tables again';
     elsif not exists (
         select from pg_catalog.pg_roles r
@@ -51,6 +53,16 @@ begin
     set local search_path = pg_catalog, pg_temp;
     set local client_min_messages = warning;
 
+    is_upgrade := installed is distinct from revision;
+    @file install/schema_objects.sql
+    select string_agg(o.kind || ' ' || o.identity, ', ' order by o.identity) into conflicts
+      from fencegate.schema_objects() o
+     where is_upgrade and o.has_own_name and not o.is_own;
+    if conflicts is not null then
+        raise exception 'nothing was changed, because fencegate needs the names of these objects of yours: %. '
+                        'Move each of them with `alter ... set schema public`, and migrate again', conflicts;
+    end if;
+
     create table if not exists fencegate.migration (
         version        bigint primary key,
         description    text not null,
@@ -66,7 +78,6 @@ begin
     end if;
 
     @file install/longest_lock_wait.sql
-    is_upgrade := installed is distinct from revision;
     if is_upgrade and to_regclass('fencegate.current_token') is not null then
         @file install/lock_schema.sql
     end if;

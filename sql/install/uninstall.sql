@@ -1,4 +1,4 @@
--- Removes fencegate from this database, also while jobs run: first the protections, then the schema with everything in it. It reports the leases
+-- Removes fencegate from this database, also while jobs run: first the protections, then its objects and its schema. It reports the leases
 -- that end. For a superuser, or the owner of the schema and of the protected tables. Not in a transaction block:
 --
 --   call fencegate.uninstall();
@@ -15,6 +15,8 @@ declare
     -- Null: the schema itself, at the end.
     target regclass;
     foreign_object text;
+    moves text;
+    drops text;
     records bigint;
     lease record;
     give_up timestamptz;
@@ -30,7 +32,16 @@ begin
         raise exception '% belongs to another role: nothing was removed', foreign_object
             using errcode = 'insufficient_privilege', hint = 'Call it as a superuser, or as a member of the owners.';
     end if;
-    -- Dropping the schema would take them along.
+    select string_agg(o.kind || ' ' || o.identity, ', ' order by o.identity),
+           string_agg(format('alter %s %s set schema public;', o.kind, o.identity), ' ' order by o.identity)
+      into foreign_object, moves
+      from fencegate.schema_objects() o where not o.is_own;
+    if foreign_object is not null then
+        raise exception 'nothing was removed, because the schema fencegate contains objects of yours: %',
+            foreign_object
+            using errcode = 'dependent_objects_still_exist', hint = 'Move them, then uninstall again: ' || moves;
+    end if;
+    -- Dropping fencegate's objects would take them along.
     select string_agg(distinct pg_describe_object(d.classid, d.objid, d.objsubid), ', ') into foreign_object
       from pg_depend d
      where d.deptype = 'n' and d.refobjid >= 16384
@@ -72,7 +83,14 @@ begin
                     -- Each of fencegate's transactions begins with this table.
                     lock table fencegate.current_token in access exclusive mode;
                     set local client_min_messages = warning;
-                    drop schema fencegate cascade;
+                    select format('drop routine %s cascade; drop view if exists %s cascade; drop table %s cascade',
+                                  string_agg(o.identity, ', ') filter (where o.kind in ('function', 'procedure')),
+                                  string_agg(o.identity, ', ') filter (where o.kind = 'view'),
+                                  string_agg(o.identity, ', ') filter (where o.kind = 'table'))
+                      into drops from fencegate.schema_objects() o where o.is_own;
+                    execute drops;
+                    -- Without cascade, so that it fails if an object has been created there since the check.
+                    drop schema fencegate;
                 end if;
                 is_done := true;
             exception when lock_not_available or deadlock_detected then

@@ -21,12 +21,19 @@ pub static REVISION: LazyLock<i32> = LazyLock::new(|| {
         .expect("the script declares its revision")
 });
 
+/// Returns the part of [`SCRIPT`] that comes from this file in `sql/`, or nothing if there is no such file.
+pub fn source_file(path: &str) -> &'static str {
+    let file = SCRIPT.split_once(&format!("-- sql/{path}\n"));
+    file.and_then(|(_, rest)| rest.split("$file$").nth(1))
+        .unwrap_or_default()
+}
+
 /// Brings tables, functions and protections up to this version. Safe to run twice at once, and on a live
 /// database. A newer schema stays as it is.
 ///
 /// # Errors
-/// [`DatabaseError::Refused`] if the schema belongs to another role, or was made by a version from before
-/// the first release.
+/// [`DatabaseError::Refused`] if the schema belongs to another role, was made by a version from before
+/// the first release, or contains an object of the user's whose name fencegate needs.
 pub async fn migrate(pool: impl Into<PrimaryPool>) -> Result<(), DatabaseError> {
     migrate_with(&pool.into(), None).await
 }
@@ -44,7 +51,13 @@ pub async fn migrate_with(pool: &PrimaryPool, max_pause: Option<Duration>) -> Re
             .execute(&mut *transaction)
             .await?;
     }
-    match sqlx::raw_sql(SCRIPT).execute(&mut *transaction).await {
+    // As a parameter, because sqlx logs the whole text of a slow statement.
+    sqlx::query("select from pg_catalog.set_config('fencegate.script', $1, true)")
+        .bind(SCRIPT)
+        .execute(&mut *transaction)
+        .await?;
+    let run = "do $migrate$ begin execute pg_catalog.current_setting('fencegate.script'); end $migrate$";
+    match sqlx::raw_sql(run).execute(&mut *transaction).await {
         // The script's own refusals.
         Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("P0001") => {
             return Err(DatabaseError::Refused(error.message().to_owned()));
@@ -107,11 +120,7 @@ pub async fn replaced_functions(pool: &PrimaryPool) -> Result<Vec<String>, Datab
 /// # Errors
 /// As the database fails.
 pub async fn revoked_functions(pool: &PrimaryPool) -> Result<Vec<String>, DatabaseError> {
-    let grants = ["install", "leases", "tokens"].map(|folder| {
-        let file = SCRIPT.split_once(&format!("-- sql/{folder}/grants.sql\n"));
-        file.and_then(|(_, rest)| rest.split("$file$").nth(1))
-            .unwrap_or_default()
-    });
+    let grants = ["install", "leases", "tokens"].map(|folder| source_file(&format!("{folder}/grants.sql")));
     let row = one(pool, || {
         sqlx::query(
             r"select array(

@@ -190,3 +190,16 @@ async fn upgrade_under_a_lease(baseline: Baseline) {
     terminal.fail(75, "fencegate lease acquire billing");
     assert_eq!(session.call("release", "billing", &token).await, Ok(true));
 }
+
+/// It would refuse if it took one of the release's objects for the user's.
+#[tokio::test]
+async fn schema_is_uninstalled_with_and_without_an_upgrade() {
+    for baseline in BASELINES {
+        for upgrade in ["true", "fencegate migrate"] {
+            let (server, _session) = baseline.restore().await;
+            let mut terminal = Terminal::new();
+            terminal.set("DATABASE_URL", &server.url());
+            terminal.run(&format!("{upgrade} && fencegate uninstall --delete-records"));
+        }
+    }
+}

@@ -4,7 +4,10 @@ use anyhow::bail;
 use clap::Args;
 use fencegate::{
     DatabaseError,
-    internal::{connect, database::postgres},
+    internal::{
+        connect,
+        database::{postgres, schema::source_file},
+    },
 };
 
 use sqlx::AssertSqlSafe;
@@ -36,8 +39,12 @@ impl UninstallCommand {
         }
         let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
         let mut connection = postgres::acquire(&pool).await?;
-        // A schema from an older version does not have it yet.
-        let create = sqlx::raw_sql(include_str!("../../../../../sql/install/uninstall.sql"));
+        // A schema from an older version lacks these. A newer one keeps its own list of objects.
+        let create = sqlx::raw_sql(AssertSqlSafe(format!(
+            "do $create$ begin {} if to_regproc('fencegate.schema_objects') is null then {} end if; end $create$",
+            source_file("install/uninstall.sql"),
+            source_file("install/schema_objects.sql"),
+        )));
         match create
             .execute(&mut *connection)
             .await
