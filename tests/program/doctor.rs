@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::{
     support::{
         Etcd, Postgres, Proxy, Redis, Session, ZooKeeper, backend::etcd_url, eventually,
-        eventually::CONDITION_TIMEOUT, gateway::ClientsFile,
+        eventually::CONDITION_TIMEOUT, gateway::ClientsFile, pgpool::Pgpool,
     },
     terminal::{Terminal, json},
 };
@@ -516,5 +516,38 @@ async fn gateway_that_hides_its_servers_is_healthy() {
         "",
         HEALTHY_STATUS,
         [("note", "its database is hidden")],
+    );
+}
+
+#[tokio::test]
+async fn pgpool_survives_a_takeover_with_the_advised_settings() {
+    let server = Postgres::builder().durable().start().await;
+    let terminal = Terminal::new();
+    let settings = ["failover_on_backend_shutdown", "load_balance_mode"];
+    let advised = Pgpool::start(&server, &settings.map(|name| format!("{name} = off")).join("\n")).await;
+    let store = format!("--store '{}'", advised.url);
+    terminal.run(&format!("fencegate migrate {store}"));
+    let mut writer = Session::open(&advised.url).await;
+    let token = writer.text("select fencegate.acquire('f', '100 ms')").await;
+    writer.must("begin").await;
+    writer
+        .must(&format!("select fencegate.enter('f', '{token}')"))
+        .await;
+    terminal.run(&format!("fencegate lease acquire f --wait 1m {store}"));
+    assert!(writer.run("commit").await.is_err());
+    check(
+        &terminal,
+        &store,
+        HEALTHY_STATUS,
+        settings.map(|name| ("ok", name)),
+    );
+
+    let unchanged = Pgpool::start(&server, "").await;
+    let store = format!("--store '{}'", unchanged.url);
+    check(
+        &terminal,
+        &store,
+        UNSAFE_STATUS,
+        settings.map(|name| ("unsafe", name)),
     );
 }

@@ -143,3 +143,79 @@ async fn objects_that_use_fencegate_are_named_and_stay() {
     terminal.run("fencegate uninstall");
     assert_eq!(session.text(SCHEMAS).await, "0");
 }
+
+#[tokio::test]
+async fn objects_of_a_role_named_fencegate_are_kept_and_can_be_moved() {
+    let (backend, mut session, mut terminal) = open().await;
+    session
+        .must(
+            "create role fencegate login superuser; set role fencegate;
+             create table invoice (id serial primary key); insert into invoice default values;
+             create view recent as select * from invoice where id > 0 with check option;
+             create type color as enum ('red'); create sequence counter;
+             create function total() returns int return 1; reset role;
+             create or replace function fencegate.revision() returns int language sql as 'select 0'",
+        )
+        .await;
+    // An upgrade changes none of them.
+    terminal.run("fencegate migrate");
+    let unchanged =
+        "select has_function_privilege('public', 'fencegate.total()', 'execute') and reloptions is not null
+                       from pg_class where relname = 'recent'";
+    assert_eq!(session.must(&format!("select where ({unchanged})")).await, 1);
+
+    session
+        .must("create function fencegate.release(invoice int) returns int return 1")
+        .await;
+    terminal.set("DATABASE_URL", &backend.url.replace("postgres@", "fencegate@"));
+    let report = terminal.run("! fencegate doctor");
+    assert!(
+        report.contains("alter role fencegate set search_path = public"),
+        "{report}"
+    );
+    assert!(
+        report.contains("alter table fencegate.invoice set schema public"),
+        "{report}"
+    );
+
+    let error = terminal.fail(1, "fencegate uninstall --delete-records");
+    assert_eq!(session.run("insert into a values (1)").await, Err("ZF003".into()));
+    let (_, moves) = error.split_once("uninstall again: ").expect(&error);
+    session.must(moves).await;
+    terminal.run("fencegate uninstall");
+    assert_eq!(session.text(SCHEMAS).await, "0");
+    let uses_all = "select 'red'::color, nextval('counter'), total(), release(1) from recent";
+    assert_eq!(session.must(uses_all).await, 1);
+}
+
+#[tokio::test]
+async fn table_that_is_created_during_the_removal_stays() {
+    let (backend, mut session, terminal) = open().await;
+    let mut job = backend.session().await;
+    job.must("begin; select from b; create table fencegate.invoice as select 1 as id")
+        .await;
+    let mut uninstall = terminal.start("fencegate uninstall");
+    session
+        .until("select count(*) > 0 from pg_locks where not granted")
+        .await;
+    job.must("commit").await;
+    assert_eq!(exit_status(&mut uninstall).await, 1, "{}", uninstall.log());
+    assert_eq!(session.must("select from fencegate.invoice").await, 1);
+}
+
+#[tokio::test]
+async fn migrate_does_not_replace_an_object_with_one_of_its_names() {
+    let (_backend, mut session, terminal) = open().await;
+    terminal.run("fencegate uninstall");
+    session.must("create schema fencegate; create function fencegate.clock() returns timestamptz return null::timestamptz").await;
+    let error = terminal.run("! fencegate migrate 2>&1");
+    assert!(error.contains("of yours: function fencegate.clock()"), "{error}");
+    session
+        .must("alter function fencegate.clock() set schema public")
+        .await;
+    let log = terminal.run("FENCEGATE_LOG=sqlx::query=debug fencegate migrate 2>&1");
+    assert!(
+        log.contains("sqlx::query") && !log.contains("create table"),
+        "the log has the script"
+    );
+}

@@ -10,6 +10,7 @@ pub mod eventually;
 pub mod gateway;
 pub mod installed_programs;
 pub mod pgbouncer;
+pub mod pgpool;
 pub mod ports;
 pub mod postgres;
 pub mod process;

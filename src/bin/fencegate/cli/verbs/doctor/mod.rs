@@ -5,6 +5,10 @@ mod citus;
 mod gateway;
 mod lock_services;
 #[cfg(feature = "postgres")]
+mod misplaced_objects;
+#[cfg(feature = "postgres")]
+mod pgpool;
+#[cfg(feature = "postgres")]
 mod postgres;
 mod report;
 mod server_version;

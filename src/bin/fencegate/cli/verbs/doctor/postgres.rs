@@ -15,7 +15,7 @@ use sqlx::{
 };
 
 use super::{
-    citus,
+    citus, misplaced_objects, pgpool,
     report::{
         Report,
         Severity::{Down, Note, Unsafe, Warning},
@@ -112,6 +112,7 @@ pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
     let options = pool.connect_options();
     check_one_primary(report, &pool).await;
     check_encryption(report, &options).await;
+    pgpool::check(report, &pool).await?;
     check_settings(report, &pool).await?;
     citus::check(report, &pool).await?;
     if pool.forgets_statements() {
@@ -120,7 +121,7 @@ pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
                 Note,
                 "a connection pooler is in between, which does not keep prepared statements",
             )
-            .why("each statement takes four messages instead of one")
+            .why("each statement takes up to five round trips instead of one")
             .remedy("PgBouncer 1.21 or newer with max_prepared_statements");
     }
     check_connection_options(report, &options).await;
@@ -131,6 +132,7 @@ pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
         Ok(()) => {
             check_functions_and_triggers(report, &pool).await?;
             check_privileges(report, &pool).await?;
+            misplaced_objects::check(report, &pool).await?;
         }
         Err(DatabaseError::NotPermitted(error)) => check_program_role(report, &pool, &error).await?,
         Err(error) => report
