@@ -1,10 +1,11 @@
 //! Client configuration: address, credentials, certificates.
 
-use std::{fmt, time::Duration};
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
-use reqwest::{header, redirect::Policy};
+use futures::{FutureExt, TryFutureExt};
+use reqwest::redirect::Policy;
 
-use super::{Client, ClientError, error::describe};
+use super::{Client, ClientError, bearer_token::BearerToken, error::describe};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -13,11 +14,15 @@ const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct ClientBuilder {
     url: String,
-    bearer_token: Option<String>,
+    bearer_token: Option<BearerToken>,
     root_certificates: Vec<Vec<u8>>,
     client_certificate: Option<Vec<u8>>,
     retry_timeout: Duration,
 }
+
+// The builder never calls the token's function, so a panic cannot leave it half changed.
+impl std::panic::UnwindSafe for ClientBuilder {}
+impl std::panic::RefUnwindSafe for ClientBuilder {}
 
 /// Hides the credentials.
 impl fmt::Debug for ClientBuilder {
@@ -41,7 +46,27 @@ impl ClientBuilder {
 
     /// Sends an API key or a JSON web token with every request, as `Authorization: Bearer`.
     pub fn bearer_token(mut self, token: impl Into<String>) -> Self {
-        self.bearer_token = Some(token.into());
+        self.bearer_token = Some(BearerToken::Fixed(token.into()));
+        self
+    }
+
+    /// Like [`bearer_token`](Self::bearer_token), but reads the token from a file before each request, as a
+    /// projected token in Kubernetes needs. While the file is missing or empty, the last token is sent.
+    pub fn bearer_token_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.bearer_token = Some(BearerToken::File(path.into(), Arc::default()));
+        self
+    }
+
+    /// Like [`bearer_token`](Self::bearer_token), but calls a function before each request. The function should
+    /// cache its token, and must not block the thread. If it fails, or outlasts the request's timeout, the
+    /// request fails with [`ClientError::Credentials`].
+    pub fn bearer_token_with<F, E>(mut self, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        let fetch = move || fetch().map_err(|error| error.to_string()).boxed();
+        self.bearer_token = Some(BearerToken::Function(Arc::new(fetch)));
         self
     }
 
@@ -81,17 +106,15 @@ impl ClientBuilder {
         if is_loopback {
             http = http.no_proxy();
         }
-        if let Some(token) = self.bearer_token {
-            let mut value = header::HeaderValue::from_str(&format!("Bearer {token}"))
-                .map_err(|_| credentials("the API key contains characters that no HTTP header can have"))?;
-            value.set_sensitive(true);
-            http = http.default_headers([(header::AUTHORIZATION, value)].into_iter().collect());
+        if let Some(token) = &self.bearer_token {
+            token.check()?;
         }
         Ok(Client {
             http: http.build().map_err(|error| credentials(&describe(&error)))?,
             base_url: url.as_str().trim_end_matches('/').to_owned(),
             retry_timeout: self.retry_timeout,
             is_loopback,
+            bearer_token: self.bearer_token,
         })
     }
 

@@ -143,6 +143,15 @@ impl ClientError {
         (self.is_retryable() || is_lost_answer) && !self.is_held() && !self.is_refused()
     }
 
+    /// Returns whether a write may have failed before its idempotency key was looked up. Such an error says
+    /// nothing about an earlier attempt.
+    pub(super) fn precedes_idempotency_check(&self) -> bool {
+        matches!(self, Self::Credentials(_))
+            || self.is_problem("unauthenticated")
+            || self.is_problem("forbidden")
+            || (self.is_temporary() && !self.is_outcome_unknown())
+    }
+
     pub(super) fn is_problem(&self, name: &str) -> bool {
         self.problem().is_some_and(|problem| problem.name() == name)
     }

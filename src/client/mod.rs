@@ -32,6 +32,7 @@
 //! client follows these redirects with the token and the credentials, but never from https to http. It
 //! follows no others.
 
+mod bearer_token;
 mod builder;
 mod error;
 mod fences;
@@ -73,6 +74,7 @@ pub struct Client {
     base_url: String,
     retry_timeout: Duration,
     is_loopback: bool,
+    bearer_token: Option<bearer_token::BearerToken>,
 }
 
 impl Client {

@@ -1,6 +1,9 @@
 //! Requests: sending, retries, redirects, errors.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use reqwest::{Method, RequestBuilder, StatusCode, header};
 use serde::de::DeserializeOwned;
@@ -68,9 +71,29 @@ impl Client {
         request: RequestBuilder,
         idempotency_key: Option<&String>,
     ) -> Result<Answer, ClientError> {
-        match idempotency_key {
-            Some(key) => self.send(request.header("Idempotency-Key", key)).await,
-            None => self.send_once(request).await,
+        let Some(key) = idempotency_key else {
+            return self.send_once(request).await;
+        };
+        let request = request.header("Idempotency-Key", key);
+        let may_have_written = AtomicBool::new(false);
+        let attempt = || async {
+            let answer = self
+                .send_once(request.try_clone().expect("the body is in memory"))
+                .await;
+            may_have_written.fetch_or(
+                answer.as_ref().is_err_and(ClientError::is_outcome_unknown),
+                Ordering::Relaxed,
+            );
+            answer
+        };
+        match self.retry(attempt).await {
+            Err(error) if may_have_written.load(Ordering::Relaxed) && error.precedes_idempotency_check() => {
+                Err(ClientError::NoAnswer {
+                    gateway: self.base_url.clone(),
+                    detail: format!("the write may have happened, and its retry failed: {error}"),
+                })
+            }
+            answer => answer,
         }
     }
 
@@ -122,8 +145,16 @@ impl Client {
 
     pub(super) async fn execute(
         &self,
-        request: reqwest::Request,
+        mut request: reqwest::Request,
     ) -> Result<(StatusCode, header::HeaderMap, Vec<u8>), ClientError> {
+        if let Some(token) = &self.bearer_token {
+            let limit = request.timeout().copied().unwrap_or(REQUEST_TIMEOUT);
+            let too_slow = |_| ClientError::Credentials("the function for the token timed out".into());
+            let value = tokio::time::timeout(limit, token.header())
+                .await
+                .map_err(too_slow)??;
+            request.headers_mut().insert(header::AUTHORIZATION, value);
+        }
         let gateway = match request.url().as_str().starts_with(&self.base_url) {
             true => self.base_url.clone(),
             false => redirect::origin(request.url()),

@@ -64,6 +64,8 @@ pub async fn serve(
         tokio::spawn(api::monitor_health(gateway.clone())),
     ]
     .map(AbortOnDropHandle::new);
+    let authentication = gateway.config.authentication.clone();
+    let _key_watch = authentication.map(|files| AbortOnDropHandle::new(tokio::spawn(files.watch_keys())));
 
     let log_accept_error = connection_limit::accept_error_handler(metrics.clone());
     let mut server = Server::<SocketAddr>::from_listener(listener)

@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use crate::{
     in_process_gateway::sqlite_gateway,
     support::{
-        self,
+        self, eventually,
+        eventually::CONDITION_TIMEOUT,
         gateway::{ClientsFile, HttpClient, HttpResponse},
     },
 };
@@ -52,7 +53,7 @@ fn authentication(jwt: Jwt) -> Result<Authentication, AuthError> {
 }
 
 /// Starts a gateway that accepts JWTs.
-async fn gateway(jwt: Jwt) -> HttpClient {
+pub async fn gateway(jwt: Jwt) -> HttpClient {
     let authentication = Some(authentication(jwt).unwrap());
     let configure = |config: &mut Config| config.authentication = authentication;
     sqlite_gateway(configure).await.client()
@@ -355,8 +356,8 @@ async fn key_set_is_read_and_reloaded() {
         };
         assert_eq!(statuses().await, [200, 401]);
         write(json!([jwk(&new, "sig")]));
-        loaded.reload().unwrap();
-        assert_eq!(statuses().await, [401, 200]);
+        // Without a signal.
+        eventually(CONDITION_TIMEOUT, async || statuses().await == [401, 200]).await;
         for (keys, cause) in [
             (json!([jwk(&old, "enc")]), "check jwt_algorithm"),
             (json!([{"kty": "EC", "d": "private"}]), "contains a private key"),
@@ -394,7 +395,8 @@ async fn rsa_key_of_a_key_set_verifies_until_it_is_removed() {
         "sig",
     );
     let curve = jwk(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap(), "sig");
-    write(json!([curve, other, key(RSA_MODULUS, "sig")]));
+    let unknown = json!({"kty": "EC", "crv": "secp256k1", "alg": "ES256K", "x": "AA", "y": "AA"});
+    write(json!([unknown, curve, other, key(RSA_MODULUS, "sig")]));
     let loaded = authentication(Jwt::new(JwtAlgorithm::Rs256, vec![file.clone()])).unwrap();
     let gateway = sqlite_gateway(|config| config.authentication = Some(loaded.clone())).await;
     let client = gateway.client();

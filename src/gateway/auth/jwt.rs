@@ -141,7 +141,7 @@ pub struct Jwt {
     /// Files with public keys, in PEM or as a JWKS, or with a secret for [`JwtAlgorithm::Hs256`]. Any of them
     /// may have signed a token, so that keys can be rotated.
     pub keys: Vec<PathBuf>,
-    /// Accepted audiences (`aud`). Without any, the audience is not checked.
+    /// Accepted audiences (`aud`). Without any, a token that has an audience is rejected.
     pub audiences: Vec<String>,
     /// Accepted issuers (`iss`). Without any, the issuer is not checked.
     pub issuers: Vec<String>,
@@ -163,10 +163,19 @@ impl Jwt {
             leeway: Duration::from_secs(30),
         }
     }
+
+    pub(super) fn read_key_files(&self) -> Result<Vec<Vec<u8>>, ReferencedFileError> {
+        self.keys
+            .iter()
+            .map(|path| referenced_file::read_bytes(path))
+            .collect()
+    }
 }
 
 /// Verifies JWTs.
 pub(super) struct JwtVerifier {
+    /// The contents of the key files.
+    pub(super) files: Vec<Vec<u8>>,
     keys: Vec<DecodingKey>,
     validation: Validation,
     rights_claim: String,
@@ -182,9 +191,9 @@ impl JwtVerifier {
             return Err(AuthError::NoJwtKey);
         }
         let mut keys = Vec::new();
-        for path in &jwt.keys {
-            let bytes = referenced_file::read_bytes(path)?;
-            let found = jwt.algorithm.parse_keys(&bytes);
+        let files = jwt.read_key_files()?;
+        for (path, bytes) in jwt.keys.iter().zip(&files) {
+            let found = jwt.algorithm.parse_keys(bytes);
             keys.extend(found.map_err(|detail| ReferencedFileError::new(path, detail))?);
         }
         let algorithm: Algorithm = jwt
@@ -206,6 +215,7 @@ impl JwtVerifier {
         }
         validation.set_required_spec_claims(&required);
         Ok(Self {
+            files,
             keys,
             validation,
             rights_claim: jwt.rights_claim.clone(),
@@ -276,7 +286,9 @@ fn refused(error: &Error) -> ApiError {
     let detail = match error.kind() {
         ErrorKind::ExpiredSignature => "the JWT has expired",
         ErrorKind::ImmatureSignature => "the JWT is not valid yet",
-        ErrorKind::InvalidAudience => "the JWT is for another audience",
+        ErrorKind::InvalidAudience => {
+            "the JWT is for another audience: the gateway accepts those in --jwt-audiences"
+        }
         ErrorKind::InvalidIssuer => "the JWT has another issuer",
         ErrorKind::MissingRequiredClaim(_) => "the JWT lacks a required claim",
         ErrorKind::InvalidAlgorithm => "the JWT is signed with another algorithm",

@@ -15,6 +15,7 @@ mod clients_file;
 mod credential_cache;
 mod jwks;
 mod jwt;
+mod key_reload;
 mod principal;
 mod rights;
 
@@ -77,7 +78,7 @@ struct AuthenticationState {
 }
 
 struct LoadedCredentials {
-    clients: ClientsFile,
+    clients: Arc<ClientsFile>,
     jwt: Option<JwtVerifier>,
     cache: CredentialCache,
     /// Cancelled when newer credentials are loaded.
@@ -140,12 +141,17 @@ impl LoadedCredentials {
                 ClientsFile::parse(&text).map_err(|detail| ReferencedFileError::new(path, detail))?
             }
         };
-        Ok(Self {
+        let jwt = credentials.jwt.as_ref().map(JwtVerifier::load).transpose()?;
+        Ok(Self::new(Arc::new(clients), jwt))
+    }
+
+    fn new(clients: Arc<ClientsFile>, jwt: Option<JwtVerifier>) -> Self {
+        Self {
             clients,
-            jwt: credentials.jwt.as_ref().map(JwtVerifier::load).transpose()?,
+            jwt,
             cache: CredentialCache::default(),
             reloaded: CancellationToken::new(),
-        })
+        }
     }
 
     fn authenticate_header(&self, value: &HeaderValue) -> Result<AuthenticatedClient, ApiError> {

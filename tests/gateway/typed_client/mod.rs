@@ -1,6 +1,7 @@
 //! The library's client of the gateway, also through networks that fail.
 
 mod builder;
+mod credentials;
 mod leases;
 mod lost_responses;
 mod redirect_targets;

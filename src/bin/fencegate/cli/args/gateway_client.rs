@@ -42,11 +42,9 @@ impl GatewayArgs {
             return Ok(None);
         };
         let mut client = Client::builder(&url).retry_timeout(RETRY_TIMEOUT);
-        let key = match &self.api_key_file {
-            Some(file) => Some(text::unquote(&read(file)?).to_owned()),
-            None => read_text_variable("FENCEGATE_API_KEY"),
-        };
-        if let Some(key) = key {
+        if let Some(file) = &self.api_key_file {
+            client = client.bearer_token_file(file);
+        } else if let Some(key) = read_text_variable("FENCEGATE_API_KEY") {
             client = client.bearer_token(key);
         }
         if let Some(file) = &self.ca {
