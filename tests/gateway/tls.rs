@@ -140,3 +140,26 @@ async fn sighup_reloads_certificates_and_clients() {
     let former = new.http_client(Some(&old.issue_client("worker 7")));
     assert!(status_of(&former, &url, None).await.is_err());
 }
+
+#[tokio::test]
+async fn self_signed_certificate_works_with_the_advised_extension() {
+    let program = Program::new();
+    let advice = "-addext basicConstraints=CA:FALSE";
+    for (extension, status) in [("", 69), (advice, 0)] {
+        let serve = format!(
+            "openssl req -x509 -nodes -newkey rsa:2048 -subj /CN=gateway -keyout tls.key -out tls.pem \
+                 -addext subjectAltName=IP:127.0.0.1 {extension} &&
+             exec fencegate serve --listen 127.0.0.1:0 --tls-certificate tls.pem --tls-key tls.key"
+        );
+        let (_process, url) = program.serve_at(program.shell(&serve)).await;
+        let listed = program
+            .run_line(&format!("lease list --gateway {url} --ca tls.pem"))
+            .ends_with(status);
+        assert_eq!(
+            listed.err.contains(advice),
+            extension.is_empty(),
+            "{}",
+            listed.err
+        );
+    }
+}

@@ -131,3 +131,16 @@ async fn certificates_that_only_openssl_verifies_get_a_remedy() {
         assert!(error.contains(remedy), "{error}");
     }
 }
+
+#[tokio::test]
+async fn sslrootcert_system_means_the_authorities_of_the_system() {
+    let (server, folder) = start(CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(), |_| {}).await;
+    let terminal = Terminal::new();
+    let migrate = format!("fencegate migrate --store '{}?sslrootcert=system'", server.url());
+    let error = terminal.fail(69, &migrate);
+    assert!(error.contains("UnknownIssuer"), "{error}");
+    let unusable = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    let root = std::fs::read_to_string(folder.path().join("server.crt")).unwrap();
+    std::fs::write(terminal.file("system.pem"), root + unusable).unwrap();
+    terminal.run(&format!("SSL_CERT_FILE=system.pem {migrate}"));
+}

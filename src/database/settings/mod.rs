@@ -7,6 +7,7 @@ mod connection_string;
 mod defaults;
 mod password_file;
 mod security;
+mod system_roots;
 
 use std::{net::IpAddr, path::Path, time::Duration};
 

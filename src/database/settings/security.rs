@@ -12,6 +12,7 @@ use super::{
     Settings,
     connection_string::{Parameters, plain_name},
     defaults::{describe, file_in_home},
+    system_roots,
 };
 use crate::text;
 
@@ -101,8 +102,7 @@ pub(super) fn apply(
         settings.credentials.push(read_limited(file)?);
     }
     options = match root {
-        // Public authorities, which sqlx trusts in any case.
-        _ if is_system => options.ssl_root_cert_from_pem(Vec::new()),
+        _ if is_system => options.ssl_root_cert_from_pem(system_roots::pem()),
         Some(root) if is_pem(&root) => options.ssl_root_cert_from_pem(root.into_bytes()),
         Some(root) => options.ssl_root_cert(root),
         None => options,

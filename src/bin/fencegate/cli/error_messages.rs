@@ -87,7 +87,11 @@ pub fn gateway_advice(error: &ClientError) -> Option<String> {
         return None;
     };
     let contains = |texts: &[&str]| texts.iter().any(|text| detail.contains(text));
-    Some(if contains(&["UnknownIssuer", "CaUsedAsEndEntity"]) {
+    Some(if contains(&["CaUsedAsEndEntity"]) {
+        "the gateway presents a CA certificate: make its certificate with `openssl req -x509 -addext \
+         basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST ...`, and name that with --ca FILE"
+            .into()
+    } else if contains(&["UnknownIssuer"]) {
         "this machine does not trust the gateway's certificate: name its authority with --ca FILE".into()
     } else if contains(&["NotValidForName", "not valid for name"]) {
         "the certificate is for another host name: use the name in the certificate".into()
