@@ -25,6 +25,11 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: { app.kubernetes.io/name: fencegate }
+      volumes:
+        - name: urls
+          secret:
+            secretName: fencegate
+            items: [{ key: store, path: store }, { key: locks, path: locks }]
       containers:
         - name: fencegate
           image: fencegate
@@ -36,11 +41,12 @@ spec:
             - --allow-unauthenticated
             - --drain-notice=10s
             - --drain-timeout=25s
+          # Files, because Kubernetes updates them when the Secret changes. New connections use the new password.
           env:
-            - name: FENCEGATE_STORE
-              valueFrom: { secretKeyRef: { name: fencegate, key: store } }
-            - name: FENCEGATE_LOCKS
-              valueFrom: { secretKeyRef: { name: fencegate, key: locks } }
+            - { name: FENCEGATE_STORE, value: "file:/etc/fencegate/store" }
+            - { name: FENCEGATE_LOCKS, value: "file:/etc/fencegate/locks" }
+          volumeMounts:
+            - { name: urls, mountPath: /etc/fencegate, readOnly: true }
           ports:
             - { name: http, containerPort: 7411 }
           # Only the process itself. A restart would not bring a database back.
