@@ -21,12 +21,20 @@ jobs:
     needs: check
     strategy:
       matrix:
-        # The oldest Linux that GitHub has: a program runs with the C library that it was linked with, or a newer one.
-        os: [ubuntu-22.04, ubuntu-22.04-arm, macos-15]
+        # A program runs with the C library that it was linked with, or a newer one. The container keeps that
+        # library old when GitHub retires a runner.
+        include:
+          - { os: ubuntu-24.04, container: "buildpack-deps:jammy" }
+          - { os: ubuntu-24.04-arm, container: "buildpack-deps:jammy" }
+          - { os: macos-15 }
     runs-on: ${{ matrix.os }}
+    container: ${{ matrix.container }}
     steps:
       - uses: actions/checkout@v5
-      - run: rustup toolchain install stable --profile minimal
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 24
+      - uses: dtolnay/rust-toolchain@stable
       - name: Install the servers that test-dist starts
         if: runner.os == 'macOS'
         run: |
@@ -35,9 +43,9 @@ jobs:
       - run: make dist
       - run: make test-dist
       - name: Leave the files that are the same for every platform to one job
-        if: matrix.os != 'ubuntu-22.04'
+        if: matrix.os != 'ubuntu-24.04'
         run: rm dist/*-none-any.whl dist/fencegate-[0-9]*.tgz dist/*.sql
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.os }}
           path: dist
@@ -56,7 +64,7 @@ jobs:
     needs: packages
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           path: dist
           merge-multiple: true
@@ -67,19 +75,20 @@ jobs:
 
   npm:
     needs: packages
+    permissions:
+      id-token: write
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           path: dist
           merge-multiple: true
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v6
         with:
-          node-version: 22
+          # Trusted publishing needs npm 11.5.1 or newer.
+          node-version: 24
           registry-url: https://registry.npmjs.org
       - name: Publish the programs, and then the client that depends on them
-        env:
-          NODE_AUTH_TOKEN: ${{ secrets.NPM_TOKEN }}
         run: |
           for package in ./dist/fencegate-[a-z]*.tgz ./dist/fencegate-[0-9]*.tgz; do
             npm publish "$package"
@@ -90,7 +99,7 @@ jobs:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v5
-      - uses: actions/setup-java@v4
+      - uses: actions/setup-java@v5
         with:
           distribution: temurin
           java-version: 17
@@ -156,7 +165,7 @@ jobs:
       contents: write
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           path: dist
           merge-multiple: true
