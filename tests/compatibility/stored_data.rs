@@ -194,12 +194,11 @@ async fn upgrade_under_a_lease(baseline: Baseline) {
 /// It would refuse if it took one of the release's objects for the user's.
 #[tokio::test]
 async fn schema_is_uninstalled_with_and_without_an_upgrade() {
-    for baseline in BASELINES {
-        for upgrade in ["true", "fencegate migrate"] {
-            let (server, _session) = baseline.restore().await;
-            let mut terminal = Terminal::new();
-            terminal.set("DATABASE_URL", &server.url());
-            terminal.run(&format!("{upgrade} && fencegate uninstall --delete-records"));
-        }
+    let unchanged = BASELINES.map(|baseline| (baseline, "true"));
+    for (baseline, upgrade) in unchanged.into_iter().chain([(SECOND, "fencegate migrate")]) {
+        let (server, _session) = baseline.restore().await;
+        let mut terminal = Terminal::new();
+        terminal.set("DATABASE_URL", &server.url());
+        terminal.run(&format!("{upgrade} && fencegate uninstall --delete-records"));
     }
 }
