@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 30;
+    revision constant int := 31;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -17,6 +17,7 @@ declare
     -- The newest migration that a dump without data has made.
     dumped bigint;
     step record;
+    conflicts text;
 begin
     -- Two runs at once would fail with "tuple concurrently updated".
     perform pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('fencegate.migrate', 7411));
@@ -30,9 +31,10 @@ begin
         return;
     elsif owner is null then
         create schema fencegate;
-    elsif pg_catalog.to_regclass('fencegate.epoch') is not null then
+    elsif pg_catalog.to_regclass('fencegate.epoch') is not null and installed is null then
         raise exception 'the schema fencegate was made by a version from before the first release. Stop its '
-                        'clients, save the table fencegate.record if you need it, run '
+                        'clients, save the table fencegate.record if you need it, move any tables of your '
+                        'own out of the schema, run '
                         '`drop schema fencegate cascade`, migrate, and protect your tables again';
     elsif not exists (
         select from pg_catalog.pg_roles r
@@ -50,6 +52,233 @@ begin
     end if;
     set local search_path = pg_catalog, pg_temp;
     set local client_min_messages = warning;
+
+    is_upgrade := installed is distinct from revision;
+
+-- sql/install/schema_objects.sql
+execute $file$
+-- Lists the objects in the schema fencegate, and whether fencegate created each of them. The default
+-- search_path begins with "$user", so a role named fencegate creates its own tables and functions there.
+--
+-- A routine is fencegate's if its name and the names of its parameters are known. One from an earlier release
+-- may lack the last parameters, and may have been renamed to NAME_v1. `has_own_name` is also true for another
+-- routine of a known name.
+create or replace function fencegate.schema_objects()
+    returns table (kind text, identity text, is_own boolean, has_own_name boolean)
+    language sql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+    with own (name, parameters) as (values
+        ('acquire', 'fence,ttl,label,nonce,over,once'),
+        ('acquire_as_owner', 'fence,ttl,label,nonce,over,once'),
+        ('acquire_free', 'fence,ttl,label,nonce,over,takes_turns'),
+        ('acquire_many', 'fences,ttl,label,nonce,waits,over,once'),
+        ('acquire_many_as_owner', 'fences,ttl,label,nonce,waits,over,once'),
+        ('acquire_once_for', 'fence,scheduled_for,ttl,label,nonce,backfill,exactly_once'),
+        ('acquire_slot', 'name,slots,ttl,label,nonce,waits'),
+        ('acquire_slot_as_owner', 'name,slots,ttl,label,nonce,waits'),
+        ('add_token', 'token'),
+        ('admits', 'fence,hash'),
+        ('begin_on_workers', ''),
+        ('begin_run', 'fence,token,scheduled_for,backfill,exactly_once'),
+        ('begin_run_v2', 'fence,token,scheduled_for,backfill'),
+        ('broken_protections', ''),
+        ('check_concurrent_change', ''),
+        ('check_concurrently_changed', 'relation'),
+        ('check_row', ''),
+        ('check_rows', ''),
+        ('check_schema_change', ''),
+        ('check_statement', ''),
+        ('check_write', 'fence,relation,is_report'),
+        ('clock', ''),
+        ('complete', 'fence,token'),
+        ('complete_run', 'fence,hash'),
+        ('condition_column', 'relation,trigger'),
+        ('copied_protections', ''),
+        ('count_waiters', 'fence'),
+        ('create_triggers', 'target,fence,fence_column,mode,operations'),
+        ('current_token', null),
+        ('current_token_reserved', null),
+        ('delete_idle_fences', 'idle'),
+        ('done_for', 'fence'),
+        ('drop_empty_column', 'titles,cells,index'),
+        ('end_own_sessions', 'key'),
+        ('end_run', 'fence,token,failed,exit_code,called_complete,end_writers'),
+        ('end_run_as_owner', 'fence,token,failed,exit_code,called_complete,end_writers,left_open'),
+        ('end_writers', 'holder,seen'),
+        ('ended_lease', null),
+        ('enter', 'fence,token'),
+        ('enter_session', 'fence,token'),
+        ('fence_nonce', 'nonce,fence'),
+        ('fence_state', 'fence'),
+        ('fences', null),
+        ('force_release', 'fence,number'),
+        ('forget_future_runs', 'fence'),
+        ('format_duration', 'span,precise_below'),
+        ('format_section', 'heading,titles,cells'),
+        ('format_table', 'titles,cells'),
+        ('format_time', 'at'),
+        ('has_new_partition', 'relation'),
+        ('has_parent', 'relation'),
+        ('has_succeeded', 'fence,token'),
+        ('history', null),
+        ('history_of', 'fence'),
+        ('history_report', 'fence,max_leases'),
+        ('idempotency_key', null),
+        ('inherits_trigger', 'relation,name'),
+        ('is_brief', 't'),
+        ('is_completed', 't'),
+        ('is_far_ahead', 'scheduled_for'),
+        ('is_fence_column', 'relation,name'),
+        ('is_fence_name', 'name'),
+        ('is_first_row', 'key'),
+        ('is_granted_to', 't,nonce'),
+        ('is_guarded', 'fence'),
+        ('is_held', 't'),
+        ('is_held_elsewhere', 't,service'),
+        ('is_lone_enter', 'message'),
+        ('is_renewable', 't,run'),
+        ('is_reserved', 'seen,nonce'),
+        ('is_running', 'fence,token'),
+        ('is_scheduled_run', 't'),
+        ('is_token', 'token'),
+        ('is_token_list', 'tokens'),
+        ('is_ttl', 'ttl'),
+        ('join_queue', 'queue,nonce,ahead,held_since,slots,number'),
+        ('key_text', 'value'),
+        ('known_failure', 'fence,hash'),
+        ('last_success', 'fence'),
+        ('lateness', 'fence,presented,current,at'),
+        ('latest_run', null),
+        ('lease_end', 't'),
+        ('lease_ttl', 'fence'),
+        ('leave_queues', 'queues,nonce'),
+        ('leave_session', 'fence,token'),
+        ('left_open', 'fence,token,waits_for_readers'),
+        ('limit_idle_time', 'longest'),
+        ('longest_lock_wait', ''),
+        ('make_token', 'number,nonce,server_run'),
+        ('migration', null),
+        ('missing_grant', ''),
+        ('new_version', ''),
+        ('number_floor', null),
+        ('open_access', 'hash'),
+        ('other_fence', 'tokens'),
+        ('outdated_protections', ''),
+        ('overdue_report', 'fence,period'),
+        ('own_triggers', 'relation'),
+        ('prepare_handover', ''),
+        ('present_protections', ''),
+        ('protect', 'target,fence,fence_column,mode,operations'),
+        ('protect_schema', 'target,fence'),
+        ('protected_schema', null),
+        ('protected_table', null),
+        ('prune_history', 'fence,outcome,all_fences'),
+        ('prune_rejections', 'keep'),
+        ('prune_runs', 'fence'),
+        ('read_fence', 'fence'),
+        ('record', null),
+        ('record_late_release', 'fence,hash,outcome,exit_code,job'),
+        ('record_lease', 'ended,outcome,exit_code,job,successor'),
+        ('record_rejections', 'source,client,fence,reason,presented,current,age_ms,count'),
+        ('refusal', 'fence,hash'),
+        ('refuse', 'reason,fence,tokens,current,relation'),
+        ('refuse_fence_column', 'relation,name,is_report'),
+        ('refuse_release', 'fence'),
+        ('reject_request', 'code,subject'),
+        ('rejection', null),
+        ('rejections', null),
+        ('release', 'fence,token,end_writers,unused,failed,exit_code,job'),
+        ('release_as_owner', 'fence,token,end_writers,unused,failed,exit_code,job'),
+        ('release_idle', 'fence,token'),
+        ('remember_protection', 'target,fence,fence_column,mode,operations'),
+        ('renew', 'fence,token,ttl,regained'),
+        ('renew_many', 'fences,tokens'),
+        ('renew_protections', 'timeout'),
+        ('reopen', 'fence,scheduled_for'),
+        ('replace_token', 'seen,next'),
+        ('replace_tokens', 'fences,released,numbers,server_runs,generations,services,labels,nonces,ttls'),
+        ('report_refusal', 'reason,fence,presented,current,relation'),
+        ('require_durable_commit', ''),
+        ('require_fence_name', 'name'),
+        ('require_nonce', 'nonce'),
+        ('require_once', 'once'),
+        ('require_recent_snapshot', 'fence'),
+        ('require_scheduled_time', 'scheduled_for'),
+        ('require_token', 'fence,token'),
+        ('require_ttl', 'ttl'),
+        ('reserved_until', 't'),
+        ('revision', ''),
+        ('row_json', 'value'),
+        ('row_version', 'row_json'),
+        ('run_state', 'fence,scheduled_for,backfill'),
+        ('schedule', null),
+        ('scheduled_run', null),
+        ('scheduled_runs', null),
+        ('scheduled_time', 'written'),
+        ('schema_objects', ''),
+        ('server_run', ''),
+        ('skip_reason', 'fence,scheduled_for,backfill'),
+        ('slot_queue', 'slot'),
+        ('statement_seed', ''),
+        ('status_report', 'fence,max_fences'),
+        ('store_success', 'run'),
+        ('take', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
+        ('take_as_owner', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
+        ('takeover_lock', 'holder'),
+        ('timeline', ''),
+        ('token_for', 'fence,tokens'),
+        ('token_hash', 'token'),
+        ('token_lock', 'holder'),
+        ('troubled_fences', null),
+        ('try_enter', 'fence,token'),
+        ('uninstall', 'delete_records'),
+        ('unprotect', 'target'),
+        ('unprotect_schema', 'target'),
+        ('use_token', 'token'),
+        ('value_in_utc', 'value,sample'),
+        ('wait', 'fence,timeout,ttl,label,token'),
+        ('wait_for_renewal', 'fence,hash'),
+        ('wait_for_writers', 'fence,token'),
+        ('waiter', null),
+        ('waiters_ahead', 'queue,nonce,slot'),
+        ('wake_key', 'nonce'),
+        ('wake_next', 'fence'),
+        ('wanted_triggers', 'target,fence,fence_column,mode,operations'),
+        ('write_record', 'token_fence,token_number,token_holder,record_key,content,record_type'),
+        ('write_records', 'fences,numbers,holders,tokens,keys,puts,contents,content_types,conditions,versions,replaced,waits'),
+        ('writers', 'key')
+    ), present as materialized (
+        select replace(i.type, 'statistics object', 'statistics') as kind, i.identity,
+               coalesce(regexp_replace(p.proname, '_v[0-9]+$', ''),
+                        case when i.type in ('table', 'view', 'statistics object') then i.name end) as name,
+               coalesce(array_to_string(p.proargnames[:p.pronargs], ','), repeat('?', p.pronargs)) as parameters
+          from pg_depend d
+         cross join pg_identify_object(d.classid, d.objid, 0) i
+          left join pg_proc p on (p.tableoid, p.oid) = (d.classid, d.objid)
+         where d.refclassid = 'pg_namespace'::regclass and d.refobjid = to_regnamespace('fencegate')
+           and d.deptype = 'n'
+           -- The members of an extension move with it, and the sequence of a column moves with its table.
+           and not exists (select from pg_depend part
+                            where (part.classid, part.objid) = (d.classid, d.objid)
+                              and (part.deptype = 'e' or i.type = 'sequence' and part.deptype in ('a', 'i')))
+    )
+    select o.kind, o.identity,
+           bool_or(own.name is not null and starts_with(concat(own.parameters, ','), concat(o.parameters, ','))
+                   -- Before the installation, only this function is fencegate's.
+                   and (to_regclass('fencegate.current_token') is not null or o.name = 'schema_objects')),
+           bool_or(own.name is not null)
+      from present o
+      left join own on own.name = o.name and (own.parameters is null) = (o.parameters is null)
+     group by o.kind, o.identity
+$$;
+$file$;
+    select string_agg(o.kind || ' ' || o.identity, ', ' order by o.identity) into conflicts
+      from fencegate.schema_objects() o
+     where is_upgrade and o.has_own_name and not o.is_own;
+    if conflicts is not null then
+        raise exception 'nothing was changed, because fencegate needs the names of these objects of yours: %. '
+                        'Move each of them with `alter ... set schema public`, and migrate again', conflicts;
+    end if;
 
     create table if not exists fencegate.migration (
         version        bigint primary key,
@@ -75,7 +304,6 @@ create or replace function fencegate.longest_lock_wait() returns interval
     language sql stable
     return 1.9 * least(current_setting('deadlock_timeout')::interval, '1 s');
 $file$;
-    is_upgrade := installed is distinct from revision;
     if is_upgrade and to_regclass('fencegate.current_token') is not null then
 
 -- sql/install/lock_schema.sql
@@ -98,6 +326,7 @@ declare
                             (5, 'ended_lease', 20261230000000)
                     ) t (place, name, version) on t.name = c.relname
          where c.relnamespace = 'fencegate'::regnamespace and (c.relkind = 'v' or t.name is not null)
+           and c.oid::regclass::text in (select o.identity from fencegate.schema_objects() o where o.is_own)
            and not exists (select from fencegate.migration m where m.version = t.version)
          order by t.place nulls first, c.relname);
     brief constant interval := '200 ms';
@@ -676,7 +905,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 30$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 31$$;
 
 
 -- sql/leases/lease_end.sql
@@ -5277,7 +5506,7 @@ $file$;
 
 -- sql/install/uninstall.sql
 execute $file$
--- Removes fencegate from this database, also while jobs run: first the protections, then the schema with everything in it. It reports the leases
+-- Removes fencegate from this database, also while jobs run: first the protections, then its objects and its schema. It reports the leases
 -- that end. For a superuser, or the owner of the schema and of the protected tables. Not in a transaction block:
 --
 --   call fencegate.uninstall();
@@ -5294,6 +5523,8 @@ declare
     -- Null: the schema itself, at the end.
     target regclass;
     foreign_object text;
+    moves text;
+    drops text;
     records bigint;
     lease record;
     give_up timestamptz;
@@ -5309,7 +5540,16 @@ begin
         raise exception '% belongs to another role: nothing was removed', foreign_object
             using errcode = 'insufficient_privilege', hint = 'Call it as a superuser, or as a member of the owners.';
     end if;
-    -- Dropping the schema would take them along.
+    select string_agg(o.kind || ' ' || o.identity, ', ' order by o.identity),
+           string_agg(format('alter %s %s set schema public;', o.kind, o.identity), ' ' order by o.identity)
+      into foreign_object, moves
+      from fencegate.schema_objects() o where not o.is_own;
+    if foreign_object is not null then
+        raise exception 'nothing was removed, because the schema fencegate contains objects of yours: %',
+            foreign_object
+            using errcode = 'dependent_objects_still_exist', hint = 'Move them, then uninstall again: ' || moves;
+    end if;
+    -- Dropping fencegate's objects would take them along.
     select string_agg(distinct pg_describe_object(d.classid, d.objid, d.objsubid), ', ') into foreign_object
       from pg_depend d
      where d.deptype = 'n' and d.refobjid >= 16384
@@ -5351,7 +5591,14 @@ begin
                     -- Each of fencegate's transactions begins with this table.
                     lock table fencegate.current_token in access exclusive mode;
                     set local client_min_messages = warning;
-                    drop schema fencegate cascade;
+                    select format('drop routine %s cascade; drop view if exists %s cascade; drop table %s cascade',
+                                  string_agg(o.identity, ', ') filter (where o.kind in ('function', 'procedure')),
+                                  string_agg(o.identity, ', ') filter (where o.kind = 'view'),
+                                  string_agg(o.identity, ', ') filter (where o.kind = 'table'))
+                      into drops from fencegate.schema_objects() o where o.is_own;
+                    execute drops;
+                    -- Without cascade, so that it fails if an object has been created there since the check.
+                    drop schema fencegate;
                 end if;
                 is_done := true;
             exception when lock_not_available or deadlock_detected then
@@ -5375,7 +5622,12 @@ execute $file$
 -- Rights. `grant usage on schema fencegate to app` is all that a program needs: it may then use what the
 -- files grants.sql name. Everything else is for the role that migrates, and for gateways, which connect as
 -- that role or as a member of it.
-revoke execute on all routines in schema fencegate from public;
+do $$
+begin
+    execute (select format('revoke execute on routine %s from public', string_agg(o.identity, ', '))
+               from fencegate.schema_objects() o where o.is_own and o.kind in ('function', 'procedure'));
+end;
+$$;
 $file$;
 
 -- sql/history/grants.sql
