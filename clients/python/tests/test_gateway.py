@@ -87,7 +87,7 @@ def test_job_that_reads_after_its_commit_is_done_at_once(gateways: Variables, fe
         assert sql("select fencegate.done_for(%s) is not null", fence)
 
 
-def test_renewal_follows_the_gateway_that_granted_the_lease(gateways: Variables, fence: str) -> None:
+def test_renewal_moves_on_to_another_gateway(gateways: Variables, fence: str) -> None:
     network = Network(gateways["zookeeper"])
     locks = Client(gateway=[network.url, gateways["other zookeeper"]])
     with locks.lock(fence, ttl=4) as lease, network.cut_off():

@@ -214,7 +214,7 @@ class Transport:
 
 
 def _redirected(origin: Address, location: str, path: str) -> Address:
-    """With ZooKeeper, only the gateway that granted a lease can renew it. The token may go nowhere else."""
+    """With ZooKeeper, gateways up to 0.1.4 redirect renewals. The token may go nowhere else."""
     route = path.partition("?")[0]
     with suppress(ValueError):
         target = parse_address(location)

@@ -165,7 +165,7 @@ export class Gateways {
     this.#agents.clear()
   }
 
-  /** With ZooKeeper, only the gateway that granted a lease can renew it. The others redirect to it. */
+  /** With ZooKeeper, gateways up to 0.1.4 redirect a renewal to the one that granted the lease. */
   async #follow(url: URL, path: string, request: Request, redirects = 0): Promise<Response> {
     const { response, text, sentAt } = await this.#exchange(url, path, request)
     const status = response.statusCode ?? 0
