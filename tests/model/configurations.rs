@@ -150,7 +150,7 @@ fn check(lock_kind: LockKind) {
     });
 }
 
-fn check_configuration(model: FenceModel) {
+pub fn check_configuration(model: FenceModel) {
     let start = Instant::now();
     let Exploration {
         states,

@@ -2,7 +2,7 @@
 
 use super::{
     model::{Defect, FenceModel},
-    state::{ExpiresAt, Request, Row, Secret, State, TakeNumber, Token, TransactionStage},
+    state::{ExpiresAt, Request, Row, Secret, State, TakeNumber, Token},
 };
 
 /// The answer of `acquire` and `take`, before the row is replaced.
@@ -108,12 +108,12 @@ impl FenceModel {
             && (next.holder.is_none() || row.expires_at == seen.expires_at);
         let goes_on = !unchanged && !self.has(Defect::NoCompareAndSwap);
         // 1. Take the old token's advisory lock exclusively. The transactions that share it have ended then, or are
-        // disconnected. Not if the row has changed: then the holder may have renewed its lease.
+        // disconnected, and so are its registered sessions.
+        // Not if the row has changed: then the holder may have renewed its lease.
         if !self.has(Defect::NoAdvisoryLock) && (!goes_on || self.has(Defect::EndWritersOfRenewedLease)) {
             for client in &mut state.clients {
                 let ended = client.transaction.take_if(|transaction| {
-                    Some(transaction.token) == seen.current_token()
-                        && transaction.stage != TransactionStage::Checked
+                    Some(transaction.token) == seen.current_token() && self.finds_writer(transaction.stage)
                 });
                 state.cut |= ended.is_some_and(|ended| goes_on && row.current_token() == Some(ended.token));
             }

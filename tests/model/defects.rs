@@ -8,7 +8,7 @@ use super::{
         NO_LOST_UPDATE, OLDER_HOLDERS_LOCKED_OUT, ONE_HOLDER_PER_TOKEN, ONE_WORKS, ONLY_CURRENT_TOKEN_WRITES,
         RELEASED_IS_DEAD, RUNS_ONCE,
     },
-    state::Event::{self, Failover, ForceRelease, PutBack, Repeat, Resume},
+    state::Event::{self, EnterSession, Failover, ForceRelease, PutBack, Repeat, Resume},
 };
 
 /// Asserts that two clients break the promise with the defect, and keep it without.
@@ -55,6 +55,18 @@ fn replacement_takes_the_advisory_lock() {
 fn writer_checks_the_row_after_it_has_the_advisory_lock() {
     let defect = Defect::CheckBeforeLock;
     assert_breaks(defect, NO_LOST_UPDATE, LockKind::Numbered, &[]);
+}
+
+#[test]
+fn replacement_reads_the_registered_sessions_after_it_has_the_advisory_lock() {
+    for defect in [Defect::SessionIsNotRegistered, Defect::SessionsAreReadBeforeLock] {
+        assert_breaks(
+            defect,
+            OLDER_HOLDERS_LOCKED_OUT,
+            LockKind::Postgres,
+            &[EnterSession],
+        );
+    }
 }
 
 #[test]

@@ -23,5 +23,6 @@ mod model;
 mod properties;
 mod reduction;
 mod runs;
+mod sessions;
 mod state;
 mod steps;

@@ -49,6 +49,10 @@ pub enum Defect {
     NoAdvisoryLock,
     /// `enter` checks the row before it has the advisory lock, or in an older snapshot.
     CheckBeforeLock,
+    /// Only its advisory lock keeps a session in the fence.
+    SessionIsNotRegistered,
+    /// `replace` reads the registered sessions before it has the advisory lock, or in an older snapshot.
+    SessionsAreReadBeforeLock,
     /// A release gives the lock back, and leaves the token current.
     ReleaseLeavesToken,
     /// `take` and `replace` do not check the generation.

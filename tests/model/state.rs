@@ -158,6 +158,13 @@ pub enum TransactionStage {
     Checked,
     /// It may write, and commit at any moment.
     Entered,
+    /// Its session has entered, and may commit one transaction after another.
+    Session {
+        /// Whether it still shares the token's advisory lock.
+        has_lock: bool,
+        /// Whether a request has read its row without that lock: a defect.
+        is_seen: bool,
+    },
 }
 
 /// A token that a caller has received.
@@ -200,11 +207,13 @@ pub enum Event {
     PutBack,
     /// A holder asks for its lock again, after it has lost it.
     Resume,
+    /// A session enters the fence until it disconnects.
+    EnterSession,
 }
 
 /// How often each event has happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct EventCounts([u8; 8]);
+pub struct EventCounts([u8; 9]);
 
 impl EventCounts {
     pub fn add(&mut self, event: Event) {
@@ -252,7 +261,12 @@ impl State {
     /// Transactions that have entered: each may commit at any moment.
     pub fn entered(&self) -> impl Iterator<Item = Token> {
         let transactions = self.clients.iter().filter_map(|client| client.transaction);
-        let entered = transactions.filter(|transaction| transaction.stage == TransactionStage::Entered);
+        let entered = transactions.filter(|transaction| {
+            matches!(
+                transaction.stage,
+                TransactionStage::Entered | TransactionStage::Session { .. }
+            )
+        });
         entered.map(|transaction| transaction.token)
     }
 

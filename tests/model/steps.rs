@@ -6,6 +6,7 @@ use super::{
     database::Answer,
     leases::end_leases,
     model::{Defect, FenceModel, LockKind},
+    sessions::reset_session,
     state::{
         Client, Database, Event, ExpiresAt, ExternalLock, LeaseEnd, Request, Secret, State, Step, Take,
         TakeNumber, Token, Transaction, TransactionStage,
@@ -47,6 +48,10 @@ pub enum Action {
     FinishEntering(usize),
     /// It commits, or rolls back: the properties hold for each moment in which it could commit.
     EndTransaction(usize),
+    /// Its session stays in the fence. `EndTransaction` is then the end of the session.
+    EnterSession(usize),
+    /// That session drops its advisory locks.
+    ResetSession(usize),
 
     /// A renewal arrives, in time or late.
     Renew(Token),
@@ -111,6 +116,12 @@ impl FenceModel {
             }
             if client.transaction.is_some() {
                 actions.extend([Action::FinishEntering(i), Action::EndTransaction(i)]);
+                if self.may_happen(Event::EnterSession, state) {
+                    actions.push(Action::EnterSession(i));
+                }
+                if state.events.of(Event::EnterSession) > 0 {
+                    actions.push(Action::ResetSession(i));
+                }
             }
         }
         actions.extend(state.leases.iter().map(|lease| Action::Renew(lease.token)));
@@ -169,6 +180,8 @@ impl FenceModel {
             Action::Enter(i) => self.enter(state, i),
             Action::FinishEntering(i) => self.finish_entering(state, i),
             Action::EndTransaction(i) => state.clients[i].transaction = None,
+            Action::EnterSession(i) => self.enter_session(state, i),
+            Action::ResetSession(i) => reset_session(state, i),
 
             Action::Renew(token) => drop(self.renew(state, token)),
             Action::DeliverLate(request) => self.deliver_late(state, request),
@@ -291,6 +304,7 @@ impl FenceModel {
             return;
         };
         let seen = state.database.row;
+        self.read_sessions_early(state);
         state.clients[i].step = match self.answer(state, seen, request) {
             Answer::Same(token) => {
                 // The client has renewed its lock, so the noted time has to follow.
@@ -429,7 +443,11 @@ impl FenceModel {
         let Some(Transaction { token, stage }) = state.clients[i].transaction else {
             return;
         };
-        let may_write = stage != TransactionStage::Locked || self.may_write(state, token);
+        let may_write = match stage {
+            TransactionStage::Locked => self.may_write(state, token),
+            TransactionStage::Checked => true,
+            TransactionStage::Entered | TransactionStage::Session { .. } => return,
+        };
         state.clients[i].transaction = may_write.then_some(Transaction {
             token,
             stage: TransactionStage::Entered,
