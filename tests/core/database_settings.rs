@@ -90,9 +90,9 @@ async fn role_with_few_connections_serves_many_clients() {
     let backend = Backend::postgres().await;
     // Superusers have no limit.
     drop(session_of_role(&backend, "connection limit 2").await);
-    let locks = fencegate::connect(&backend.url.replace("postgres@", "app@"), None)
-        .await
-        .unwrap();
+    // On a busy machine, the last client's turn comes after the five seconds that it waits by default.
+    let url = backend.url.replace("postgres@", "app@") + "?connect_timeout=60";
+    let locks = fencegate::connect(&url, None).await.unwrap();
     join_all((0..40).map(async |client| {
         let lease = locks
             .acquire(format!("f{client}").as_str(), Duration::from_secs(60))

@@ -171,10 +171,15 @@ async fn stale_writers_are_counted(locks: &Locks, begin: impl AsyncFn(&Lease) ->
     };
     let lease = locks.acquire_with("f", options).await.unwrap();
     locks.fences().force_release(&name("f"), None).await.unwrap();
-    // All at once, because after the first refusal the lease is lost, and asks the database no more.
+    // After the first refusal the lease is lost. Calls that begin later do not reach the database.
+    let mut refused = 0;
     for begun in futures::future::join_all((0..200).map(|_| begin(&lease))).await {
-        assert!(begun.as_ref().is_err_and(Error::is_stale), "{begun:?}");
+        match begun.unwrap_err() {
+            error if error.is_stale() => refused += 1,
+            error => assert!(matches!(error, Error::LeaseLost), "{error:?}"),
+        }
     }
+    assert!(refused > 0);
     assert!(matches!(begin(&lease).await, Err(Error::LeaseLost)));
     let stored = async || {
         locks
@@ -184,7 +189,7 @@ async fn stale_writers_are_counted(locks: &Locks, begin: impl AsyncFn(&Lease) ->
             .unwrap()
     };
     eventually(CONDITION_TIMEOUT, async || {
-        stored().await.iter().map(|row| row.count).sum::<i64>() == 200
+        stored().await.iter().map(|row| row.count).sum::<i64>() == refused
     })
     .await;
     let rows = stored().await;
