@@ -14,7 +14,7 @@ concurrency:
 
 env:
   # The last release: its public Rust items have to stay.
-  RELEASE: da5bad1
+  RELEASE: c57dc79
 
 jobs:
   everything:
