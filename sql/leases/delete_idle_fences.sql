@@ -39,7 +39,9 @@ begin
            for update skip locked
     loop
         if seen.holder is not null then
-            continue when not pg_try_advisory_xact_lock(fencegate.token_lock(seen.holder));
+            -- An older snapshot could hide a registered session.
+            continue when current_setting('transaction_isolation') not like 'read %';
+            continue when not fencegate.try_lock_token(seen.holder);
             token_locks := token_locks + 1;
             perform fencegate.record_lease(seen, 'expired');
         end if;

@@ -1,5 +1,5 @@
 -- Ends the sessions that still write under a replaced lease, as far as the caller may: each role may end its own. `key` is that of the token's
--- advisory lock, from the error of fencegate.end_writers. Returns whether a session was ended.
+-- advisory lock, from the error of fencegate.end_writers. Returns whether a session was ended, or turned out to be gone.
 create or replace function fencegate.end_own_sessions(key text) returns boolean
     language plpgsql volatile strict set search_path = pg_catalog, pg_temp
 as $$
@@ -10,6 +10,8 @@ begin
     if key !~ '^-?[0-9]+$' then
         return false;
     end if;
+    perform fencegate.forget_reused_pid(a.pid, a.backend_start)
+       from fencegate.registered_sessions(key::bigint) r (pid), pg_stat_get_activity(r.pid) a;
     for writer in select w.pid from fencegate.writers(key::bigint) w loop
         begin
             ended := pg_terminate_backend(writer) or ended;
@@ -17,6 +19,6 @@ begin
             null;
         end;
     end loop;
-    return ended;
+    return ended or not found;
 end;
 $$;

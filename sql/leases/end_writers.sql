@@ -44,7 +44,8 @@ begin
                 if session_user <> current_user
                    and pg_has_role(session_user, (select a.usesysid from pg_stat_get_activity(writer) a), 'usage') then
                     raise exception 'the last holder''s transaction is still open'
-                        using errcode = 'lock_not_available', detail = key, hint = 'Try again after its end.';
+                        using errcode = 'lock_not_available', detail = key, hint = 'Try again after its end.'
+                            || coalesce(' To have fencegate end it: ' || fencegate.missing_grant(), '');
                 end if;
                 raise log 'fencegate: session % still writes under a lease that is over, and % may not end it: pg_signal_backend allows that, '
                           'but not for superusers', writer, current_user;
@@ -52,7 +53,7 @@ begin
         end loop;
         earlier_transactions := transactions;
         begin
-            perform pg_advisory_xact_lock(key);
+            perform fencegate.lock_token(holder);
             return true;
         exception when lock_not_available then
             if clock_timestamp() > give_up then

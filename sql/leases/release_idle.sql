@@ -16,7 +16,7 @@ declare
 begin
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run()
-       and not fencegate.is_scheduled_run(t) and pg_try_advisory_xact_lock(fencegate.token_lock(hash))
+       and not fencegate.is_scheduled_run(t) and fencegate.try_lock_token(hash)
     returning t.* into ended;
     if not found then
         return false;

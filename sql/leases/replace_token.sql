@@ -10,7 +10,7 @@ declare
     run text := fencegate.server_run();
 begin
     perform fencegate.prepare_handover();
-    if seen.holder is not null and not pg_try_advisory_xact_lock(fencegate.token_lock(seen.holder))
+    if seen.holder is not null and not fencegate.try_lock_token(seen.holder)
        and not fencegate.end_writers(seen.holder, case when next.holder is not null then seen end) then
         return false;
     end if;

@@ -20,7 +20,7 @@ declare
 begin
     perform fencegate.prepare_handover();
     ended := array(
-        select case when t.holder is null then '' when pg_try_advisory_xact_lock(fencegate.token_lock(t.holder)) then t.holder end
+        select case when t.holder is null then '' when fencegate.try_lock_token(t.holder) then t.holder end
           from unnest(fences) with ordinality w(fence, n)
           left join lateral (select t.holder from fencegate.current_token t
                               where t.name = w.fence offset 0) t on true

@@ -3,7 +3,7 @@ create or replace function fencegate.wait_for_writers(fence text, token text) re
     language plpgsql volatile set lock_timeout = '500ms'
 as $$
 begin
-    perform pg_advisory_xact_lock(fencegate.token_lock(fencegate.token_hash(token)));
+    perform fencegate.lock_token(fencegate.token_hash(token));
 exception when lock_not_available then
     perform fencegate.refuse_release(fence);
 end;

@@ -57,13 +57,25 @@ defects! {
         "sql_leases::fence_changes_hands_at_read_committed_only"
         fails "acquire('g') at repeatable read left: Ok(1)";
     "batch waits for no writer" replace_tokens:
-        "when pg_try_advisory_xact_lock(fencegate.token_lock(t.holder)) then t.holder" => "else t.holder",
+        "when fencegate.try_lock_token(t.holder) then t.holder" => "else t.holder",
         "lease_batches::fence_with_a_writer_is_left_alone_and_others_are_taken"
         fails "left: \"{1,2}\" right: \"{2}\"";
     "fast release waits for no writer" release_idle:
-        "pg_try_advisory_xact_lock(fencegate.token_lock(hash))" => "true",
+        "fencegate.try_lock_token(hash)" => "true",
         "handover::fast_paths::writer_commits_before_the_release_or_never"
         fails "a commit after the release left: Ok(1)";
+    "handover ignores registered sessions" try_lock_token: "if not found then" => "if true then",
+        "registered_sessions::reset_session_is_gone_before_its_token_is_replaced"
+        fails "the session outlived take";
+    "old list of sessions hides a registered one" registered_sessions:
+        "perform pg_stat_clear_snapshot();" => "",
+        "registered_sessions::reset_session_is_gone_before_its_token_is_replaced"
+        fails "the session outlived take";
+    "reused process id counts as registered" is_connected: "a.backend_start = s.backend_start" => "true",
+        "registered_sessions::later_session_with_the_same_process_id_stays_connected"
+        fails "pg_read_all_stats .. left: Err(";
+    "rollback leaves a session registered" registered_sessions: "s.xmax = 0 and " => "",
+        "registered_sessions::session_stays_connected_in_whichever_transaction_it_has_left" fails "begin";
     "holder with an old snapshot is refused" admits:
         "perform fencegate.require_recent_snapshot(fence);" => "null;",
         "handover::fast_paths::old_snapshot_notices_an_acquisition_and_a_release"
@@ -101,7 +113,7 @@ defects! {
         "is null and exists (" => "is null and false and exists (",
         "batches::locked_records_delay_no_other_record" fails "a write took";
     "fence is deleted under its writer" delete_idle_fences:
-        "not pg_try_advisory_xact_lock(fencegate.token_lock(seen.holder))" => "false",
+        "not fencegate.try_lock_token(seen.holder)" => "false",
         "idle_fences::fence_stays_while_a_transaction_writes_under_its_expired_token"
         fails "delete( .. left: \"1\" right: \"0\"";
     "cached plan of enter reads all fences" admits: " set enable_seqscan = off" => "",
