@@ -24,6 +24,13 @@ pub const MAX_CONNECTIONS: u32 = 16;
 ///
 /// Does not connect to servers yet, so one that is down shows with the first call. An SQLite file is created if there is none.
 ///
+/// ```no_run
+/// # async fn example() -> Result<(), fencegate::ConnectError> {
+/// let locks = fencegate::connect("postgres://localhost/app", Some("etcd://localhost:2379")).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
 /// # Errors
 /// [`ConnectError`]. Its message names the URLs that can be used, and never shows the given one, which may contain a password.
 pub async fn connect(store: &str, locks: Option<&str>) -> Result<Locks, ConnectError> {
@@ -33,6 +40,13 @@ pub async fn connect(store: &str, locks: Option<&str>) -> Result<Locks, ConnectE
 
 /// Like [`connect`], for the Postgres server of these options, such as `pool.connect_options()`. fencegate
 /// opens connections of its own: those of the program may all be busy when a lease has to be renewed.
+///
+/// ```no_run
+/// # async fn example(pool: sqlx::PgPool) -> Result<(), fencegate::ConnectError> {
+/// let locks = fencegate::connect_with(&pool.connect_options(), None).await?; // Postgres grants the leases
+/// # Ok(())
+/// # }
+/// ```
 ///
 /// # Errors
 /// As [`connect`].

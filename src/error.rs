@@ -8,7 +8,9 @@ use std::time::Duration;
 
 pub use self::refusal::{Refusal, RefusalReason};
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
-pub(crate) use self::sqlx_error::{after_commit, before_commit, has_sqlstate};
+pub(crate) use self::sqlx_error::{
+    LEASE_IS_OVER_PARAMETER, after_commit, before_commit, has_sqlstate, names_loss,
+};
 use crate::{
     database::DatabaseError,
     name::{FenceName, NameError},
@@ -133,13 +135,15 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns `true` for every form of loss: the lease is over, or the database has refused its token as
-    /// stale, also on a protected table. Acquire the fence again, and read again what you are going to change.
+    /// Returns `true` if the error says that the lease is over, or that its token is stale. Acquire the fence
+    /// again, and read again what you are going to change.
+    ///
+    /// If you have the lease, call its method `is_loss`, which also recognizes the errors of a fenced pool.
     pub fn needs_new_lease(&self) -> bool {
         match self {
             Self::ExternalLockNotHeld { .. } => true,
             #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
-            Self::Sql(error) => has_sqlstate(error, RefusalReason::Stale.facts().sqlstate),
+            Self::Sql(error) => names_loss(error),
             _ => self.is_lost() || self.is_stale(),
         }
     }

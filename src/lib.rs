@@ -4,33 +4,18 @@
 //! wakes up and writes. A lock service cannot prevent that, because it does not see the write. The database can: each lease has a *fencing
 //! token*, and the database accepts writes under the newest token only.
 //!
-//! ```no_run
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let pool = sqlx::PgPool::connect("postgres://localhost/app").await?;
-//! let locks = fencegate::connect("postgres://localhost/app", None).await?; // or Some("etcd://localhost:2379")
-//! let lease = locks.acquire("billing", std::time::Duration::from_secs(10)).await?; // renews itself
-//! let db = lease.pool(&pool).await?; // a PgPool that works only while the lease lasts
-//! sqlx::query("update invoice set paid = true where id = 7").execute(&db).await?;
-//! # Ok(())
-//! # }
-//! ```
+//! A *fence* is a named lock together with its newest token. A *lease* is holding a fence for a limited time.
 //!
-//! A *fence* is a named lock together with the newest token that the database accepts for it. A *lease* is holding a fence for a limited time.
+#![cfg_attr(feature = "postgres-base", doc = include_str!("front_page.md"))]
 //!
-//! - [`Locks`] acquires leases, and a [`Lease`] renews itself.
-//! - [`Locks::once`] runs a job once in a period, [`Locks::lead`] elects a leader, and [`Locks::acquire_slot`]
-//!   admits several holders. [`Locks::history`] tells who held a fence, and how that ended.
-//! - [`Lease::begin`] begins a fenced transaction. [`FencedTransaction::begin`] does the same under the token
-//!   of a lease that another process renews.
+//! # Reference
+//!
+//! - [`Locks`] has further ways to acquire: with options, several fences at once, or for an external lock.
+//! - [`Lease::begin`] begins a single fenced transaction. [`FencedTransaction::begin`] does the same under the
+//!   token of a lease that another process renews.
 #![cfg_attr(
     any(feature = "postgres-base", feature = "sqlite-base"),
-    doc = " - [`connect`] opens a database and a lock service."
-)]
-#![cfg_attr(
-    feature = "postgres-base",
-    doc = " - [`Lease::pool`] returns an sqlx pool that is fenced, for jobs and leaders.",
-    doc = " - [`Lease::guard`] fences each transaction on your own pool, and [`enter`] a single one.",
-    doc = " - [`migrate`] creates fencegate's tables and functions in Postgres."
+    doc = " - [`connect`] opens a database and a lock service by their URLs."
 )]
 #![cfg_attr(
     feature = "sqlite-base",

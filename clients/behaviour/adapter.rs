@@ -108,6 +108,15 @@ impl Adapter {
                 self.holding = Holding::One(self.locks.take(name, pending::<Result<bool, Failure>>).await?);
                 Ok("held".into())
             }
+            ["take", _, _, name, "renew=succeeds"] => {
+                let renew = || async { Ok::<_, Failure>(true) };
+                self.holding = Holding::One(self.locks.take(name, renew).await?);
+                Ok("held".into())
+            }
+            ["signal"] => {
+                let signal = self.leases().first().ok_or("no lease")?.cancelled();
+                Ok(if signal.is_cancelled() { "lost" } else { "held" }.into())
+            }
             ["nest", ttl, wait, name] => {
                 let options = AcquireOptions {
                     ttl: milliseconds(ttl)?,
@@ -115,7 +124,7 @@ impl Adapter {
                     ..AcquireOptions::default()
                 };
                 let lease = *self.leases().first().ok_or("no lease")?;
-                lease.run(self.locks.acquire_with(name, options)).await??;
+                drop(lease.run(self.locks.acquire_with(name, options)).await??);
                 Ok("held".into())
             }
             ["why"] => Ok(self.last_error.clone()),

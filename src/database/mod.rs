@@ -5,12 +5,14 @@ pub(crate) mod commit;
 #[cfg(feature = "postgres-base")]
 mod connection_shortage;
 #[cfg(feature = "postgres-base")]
+pub(crate) mod direct_session;
+#[cfg(feature = "postgres-base")]
 mod encryption_fallback;
 mod id;
 #[cfg(feature = "postgres-base")]
 pub(crate) mod kept_connection;
 #[cfg(feature = "postgres-base")]
-pub(crate) mod pooler;
+mod pooler;
 #[cfg(feature = "postgres-base")]
 pub mod postgres;
 #[cfg(feature = "postgres-base")]
@@ -144,8 +146,11 @@ impl DatabaseError {
                 let text = error.message().to_owned();
                 match code.as_ref() {
                     _ if is_read_only_server(&**error) => Self::Unavailable(text),
-                    // Postgres: serialization failure, deadlock, lock not available.
-                    "40001" | "40P01" | "55P03" => Self::Conflict(text),
+                    // Postgres: serialization failure, deadlock.
+                    "40001" | "40P01" => Self::Conflict(text),
+                    // Postgres: lock not available. The hint of a blocked takeover names the missing grant.
+                    #[cfg(feature = "postgres-base")]
+                    "55P03" => Self::Conflict(postgres::message_with_hint(&**error)),
                     // Postgres: the session was ended because it was idle in a transaction.
                     "25P03" => Self::Unavailable(text),
                     // Postgres: a prepared statement is missing, or is there already.

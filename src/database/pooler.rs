@@ -4,25 +4,13 @@
 //! every connection alike, so a name can then stand for another client's statement. Taking a direct
 //! connection for a pooled one only costs round trips, so every doubt counts as a pooler.
 //!
-//! The other clients compare the session's process id with the one that the server announced at login. sqlx
-//! keeps that id private, so this module checks how the session was started, who has used it, and whether
-//! a second connection gets the same one.
+//! A connection counts as direct only with the proof of [`direct_session`]. A pooler could forward startup
+//! messages and share its sessions all the same, so this module also checks who has used the session, and
+//! whether a second connection gets the same one.
 
 use sqlx::{Connection, PgConnection, Row, postgres::PgConnectOptions};
 
-/// sqlx sends these settings in its startup message. A pooler opens sessions with a startup message of its
-/// own, and applies its clients' settings later or never.
-///
-/// The application may have changed a setting since. Resetting it reveals its original source, and the last
-/// statement puts the values back in case the caller has a transaction open.
-const HAS_OWN_STARTUP: &str = "
-    select pg_catalog.set_config('fencegate.saved_' || name, pg_catalog.current_setting(name), true),
-           pg_catalog.set_config(name, null, true)
-      from (values ('datestyle'), ('timezone')) settings (name);
-    select count(*) = 2 as has_own_startup from pg_catalog.pg_settings
-     where source = 'client' and (name, setting) in (('DateStyle', 'ISO, MDY'), ('TimeZone', 'UTC'));
-    select pg_catalog.set_config(name, pg_catalog.current_setting('fencegate.saved_' || name), true)
-      from (values ('datestyle'), ('timezone')) settings (name)";
+use super::direct_session;
 
 /// A new session has no prepared statements, and none of the settings that `session::prepare` makes on direct
 /// connections.
@@ -43,9 +31,6 @@ const DUPLICATE_STATEMENT: &str = "42P05";
 /// SQLSTATE of a statement name that the session does not know.
 const UNKNOWN_STATEMENT: &str = "26000";
 
-/// SQLSTATE of a server or a role that has no connection left.
-const TOO_MANY_CONNECTIONS: &str = "53300";
-
 /// What is between this program and Postgres. Later variants need more care.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pooler {
@@ -59,19 +44,10 @@ pub(super) enum Pooler {
     ForgetsStatements,
 }
 
-/// Returns whether a connection pooler may be between this connection and Postgres. Leaves the session as it
-/// was.
-pub(crate) async fn is_pooled(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
-    let rows = sqlx::raw_sql(HAS_OWN_STARTUP).fetch_all(connection).await?;
-    Ok(!rows
-        .iter()
-        .any(|row| row.try_get("has_own_startup").unwrap_or(false)))
-}
-
 /// Examines a connection that has just been opened. A pooler which passes startup messages on is only
 /// revealed if the session has been used: see [`detect_sharing`].
 pub(super) async fn detect(connection: &mut PgConnection) -> Result<Pooler, sqlx::Error> {
-    if !is_pooled(connection).await? && has_unused_session(connection).await? {
+    if direct_session::has_proof(connection).await? && has_unused_session(connection).await? {
         return Ok(Pooler::Absent);
     }
     classify(connection).await
@@ -87,9 +63,7 @@ pub(super) async fn detect_sharing(
     let before = process_id(first).await?;
     let mut second = match PgConnection::connect_with(options).await {
         // A pooler would have needed no further session.
-        Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some(TOO_MANY_CONNECTIONS) => {
-            return Ok(Pooler::Absent);
-        }
+        Err(error) if direct_session::is_out_of_connections(&error) => return Ok(Pooler::Absent),
         second => second?,
     };
     let is_separate = has_unused_session(&mut second).await? && process_id(first).await? == before;

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use sqlx::{
     AssertSqlSafe, Connection, PgConnection, Postgres, Row, SqlSafeStr, SqlStr, Transaction,
     pool::PoolConnection,
-    postgres::{PgArguments, PgPoolOptions, PgRow},
+    postgres::{PgArguments, PgDatabaseError, PgPoolOptions, PgRow},
 };
 
 pub(crate) use super::commit::{commit, commit_within_deadline};
@@ -217,6 +217,14 @@ pub(crate) fn is_dead_connection(error: &sqlx::Error) -> bool {
 /// Returns whether the server refused a statement because it is a standby or read-only. Nothing was written.
 pub(crate) fn is_from_read_only_server(error: &sqlx::Error) -> bool {
     matches!(error, sqlx::Error::Database(error) if is_read_only_server(&**error))
+}
+
+/// Returns the server's message, followed by its hint if there is one.
+pub(super) fn message_with_hint(error: &dyn sqlx::error::DatabaseError) -> String {
+    match error.try_downcast_ref().and_then(PgDatabaseError::hint) {
+        Some(hint) => format!("{}. {hint}", error.message()),
+        None => error.message().to_owned(),
+    }
 }
 
 /// Returns whether a connection can be used after this error.

@@ -413,7 +413,7 @@ impl PrimaryPool {
     /// server runs short of connections.
     pub(crate) async fn listen(&self, channel: &str) -> Option<PgListener> {
         self.reload_login(MAX_LOGIN_AGE);
-        let options = PgConnectOptions::clone(&self.pool.connect_options());
+        let options = PgConnectOptions::clone(&self.pool.connect_options()).application_name("fencegate");
         let pool = PgPoolOptions::new().max_connections(1).connect_lazy_with(options);
         let listen = async {
             if ConnectionShortage::default()

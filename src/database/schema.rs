@@ -31,6 +31,13 @@ pub fn source_file(path: &str) -> &'static str {
 /// Brings tables, functions and protections up to this version. Safe to run twice at once, and on a live
 /// database. A newer schema stays as it is.
 ///
+/// ```no_run
+/// # async fn example(pool: sqlx::PgPool) -> Result<(), fencegate::Error> {
+/// fencegate::migrate(&pool).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
 /// # Errors
 /// [`DatabaseError::Refused`] if the schema belongs to another role, was made by a version from before
 /// the first release, or contains an object of the user's whose name fencegate needs.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use sqlx::postgres::PgConnectOptions;
 use tokio::time::Instant;
 
-use super::settings::Settings;
+use super::{direct_session, settings::Settings};
 use crate::server_url::UrlSource;
 
 /// There is at least one server.
@@ -117,7 +117,7 @@ fn for_fencegate(server: PgConnectOptions) -> PgConnectOptions {
         let _ = crate::tls_provider::require();
     }
     // PgBouncer refuses `extra_float_digits` by default.
-    let server = server.application_name("fencegate").extra_float_digits(None);
+    let server = direct_session::with_proof(server).extra_float_digits(None);
     // Without a cache, sqlx uses unnamed statements, which a pooler loses outside a transaction.
     server.statement_cache_capacity(100)
 }

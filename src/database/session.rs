@@ -41,8 +41,10 @@ const KEEPALIVES: &str = "
 /// Refuses servers that would give wrong answers, and sets up a session that belongs to this connection.
 pub(super) async fn prepare(connection: &mut PgConnection) -> Result<Session, sqlx::Error> {
     // A simple query, because behind PgBouncer an unnamed prepared statement may be gone when it is executed.
+    // The name of the login has a random part: see `direct_session`.
     let statement = sqlx::raw_sql(concat!(
         "select version() as version, pg_is_in_recovery() as is_standby,
+                set_config('application_name', 'fencegate', false),
                 to_regclass('pg_catalog.pg_dist_local_group') is not null as has_citus,
                 current_setting('synchronous_standby_names') <> '' as has_standby, ",
         waits_for_standby!()

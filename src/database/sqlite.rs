@@ -93,6 +93,7 @@ pub struct SqliteFile {
 }
 
 /// A transaction that holds the file's write lock from the beginning.
+#[must_use = "dropping a transaction rolls it back"]
 pub struct SqliteTransaction {
     transaction: Transaction<'static, Sqlite>,
     _writer: OwnedMutexGuard<()>,

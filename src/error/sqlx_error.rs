@@ -15,6 +15,18 @@ pub(crate) fn has_sqlstate(error: &sqlx::Error, code: &str) -> bool {
     matches!(error, sqlx::Error::Database(error) if error.code().as_deref() == Some(code))
 }
 
+/// The startup parameter with which a fenced pool has Postgres reject its logins after the lease has ended.
+pub(crate) const LEASE_IS_OVER_PARAMETER: &str = "fencegate_lease_is_over";
+
+/// SQLSTATE of an unknown parameter, among other objects.
+const UNDEFINED_OBJECT: &str = "42704";
+
+/// Returns whether the error itself says that a lease is over.
+pub(crate) fn names_loss(error: &sqlx::Error) -> bool {
+    has_sqlstate(error, RefusalReason::Stale.facts().sqlstate)
+        || has_sqlstate(error, UNDEFINED_OBJECT) && error.to_string().contains(LEASE_IS_OVER_PARAMETER)
+}
+
 /// For the errors of the application's own statements.
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {

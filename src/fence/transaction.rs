@@ -52,6 +52,7 @@ pub trait Database: Sync {
 
 /// A transaction that only the current holder of its fences can commit. It derefs to sqlx's connection, so `&mut *transaction` executes
 /// queries, and `transaction.begin()` makes a savepoint. Dropping it rolls back.
+#[must_use = "dropping a transaction rolls it back"]
 pub struct FencedTransaction<T> {
     pub(super) transaction: T,
     pub(super) claims: Claims,
@@ -62,6 +63,16 @@ pub struct FencedTransaction<T> {
 impl<T> FencedTransaction<T> {
     /// Begins a transaction under a token that another process renews. Programs with a lease use [`Lease::begin`](crate::Lease::begin), which
     /// also refuses to commit after the lease was lost.
+    ///
+    /// ```no_run
+    /// # use fencegate::{Error, FencedTransaction, Isolation, Token};
+    /// # async fn example(pool: sqlx::PgPool, token: Token) -> Result<(), Error> {
+    /// let fence = "billing".parse()?;
+    /// let mut transaction = FencedTransaction::begin(&pool, &fence, &token, Isolation::ReadCommitted).await?;
+    /// sqlx::query("update invoice set paid = true where id = 7").execute(&mut *transaction).await?;
+    /// transaction.commit().await
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Refused`] if the token may not write.

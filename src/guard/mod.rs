@@ -57,6 +57,14 @@ pub struct GuardedPool {
 
 impl<P: LeaseProvider> Lease<P> {
     /// Returns the pool as one that writes only while this lease lasts.
+    ///
+    /// ```no_run
+    /// # async fn example(lease: fencegate::Lease, pool: sqlx::PgPool) -> Result<(), fencegate::Error> {
+    /// let db = lease.guard(&pool);
+    /// sqlx::query("update invoice set paid = true where id = 7").execute(&db).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn guard(&self, pool: &PgPool) -> GuardedPool {
         let (pool, claims) = (pool.clone(), self.claims());
         GuardedPool { pool, claims }

@@ -9,7 +9,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::{GuardedPool, GuardedQuery, Steps};
 use crate::{
     background_release,
-    database::{pooler::is_pooled, postgres::is_usable_after, replication_warning::replicated},
+    database::{direct_session::is_direct, postgres::is_usable_after, replication_warning::replicated},
     error::{Error, after_commit},
     fence::postgres::{session, transaction::loss_behind},
 };
@@ -78,7 +78,7 @@ impl GuardedPool {
         let enter = || async {
             let delays = self.claims.delay_releases();
             let mut connection = self.pool.acquire().await.map_err(Error::Sql)?;
-            if is_pooled(&mut connection).await.map_err(Error::Sql)? {
+            if !is_direct(&mut connection, &self.pool).await.map_err(Error::Sql)? {
                 return Ok(None);
             }
             let connection = Some(connection);

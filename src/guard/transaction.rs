@@ -26,6 +26,7 @@ use crate::{
 /// A transaction that only the current holder can commit. As with sqlx's own, `&mut *transaction` executes
 /// queries, and dropping it rolls back. The release of its lease waits for it.
 #[derive(Debug)]
+#[must_use = "dropping a transaction rolls it back"]
 pub struct GuardedTransaction(GuardedConnection);
 
 /// The connection of a [`GuardedTransaction`], an sqlx [`Executor`]. It refuses statements that would end the

@@ -17,6 +17,7 @@ use crate::{
 ///
 /// Dropping it releases them in the background; [`LeaseGroup::release`] does so for certain.
 #[derive(Debug)]
+#[must_use = "dropping the leases releases them"]
 pub struct LeaseGroup {
     /// In the order of the fences' names; at least one.
     pub(super) leases: Vec<Lease>,

@@ -20,6 +20,9 @@ use crate::{
 /// How long the program's own lock service has to answer.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How often a lease from [`Locks::take`] checks its token. A successor does not wait for it to expire.
+pub(super) const TAKEN_CHECK_PAUSE: Duration = Duration::from_secs(1);
+
 /// The lock service of [`Locks::take`], in the history.
 const SERVICE_NAME: &str = "external";
 
@@ -48,6 +51,8 @@ impl Locks {
     /// `renew` renews the lock, and returns whether the program still holds it. It is called before the token
     /// is replaced, so that a late call cannot displace a newer holder, and again after a restart of the
     /// database server. It has ten seconds to answer.
+    ///
+    /// The lease checks its token once a second, and is lost when another client has taken the fence.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if `renew` returns `false`; [`Error::LockServiceUnavailable`] if it fails;

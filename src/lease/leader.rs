@@ -17,11 +17,20 @@ use crate::{
 impl Locks {
     /// Waits for the fence, and runs the work as its one leader. Returns when the work does.
     ///
+    /// ```no_run
+    /// # async fn schedule(_: &sqlx::PgPool) -> Result<(), fencegate::Error> { Ok(()) }
+    /// # async fn example(locks: fencegate::Locks, pool: sqlx::PgPool) -> Result<(), fencegate::Error> {
+    /// let work = async move |lease: &fencegate::Lease| schedule(&lease.pool(&pool).await?).await;
+    /// locks.lead("scheduler", std::time::Duration::from_secs(10), work).await
+    /// # }
+    /// ```
+    ///
     /// If the lease is lost, the work is dropped, and this client waits for the fence again. The same happens
     /// if the work fails after a guarded connection has, or while the lease cannot be renewed. Tasks that the
     /// work has spawned are not dropped with it: give them [`Lease::cancelled`], or keep them in a `JoinSet`.
     ///
-    /// A candidate outlasts an outage of the database or the lock service.
+    /// A candidate outlasts an outage of the database or the lock service. Statements that outlive the work
+    /// get one second to finish, and then the release terminates their sessions.
     ///
     /// For `tokio::spawn`, write the work as `async move |lease|`, and let it own what it uses, such as a
     /// clone of the pool. If it borrows, the compiler says that "`Send` is not general enough".
@@ -46,6 +55,7 @@ impl Locks {
         let fence = fence.try_into().map_err(|error| Error::Name(error.into()))?;
         loop {
             let lease = despite_outages(&fence, UNLIMITED_WAIT, || self.acquire(&fence, ttl)).await?;
+            lease.renewed.abandons_statements.store(true, Ordering::Relaxed);
             match lease.run_unbroken(work(&lease)).await {
                 Ok(Err(_)) if lease.is_cut_off().await => lease.set_outcome(Outcome::FAILED),
                 Ok(result) => {
@@ -74,6 +84,11 @@ impl Lease {
     /// Returns whether an outage or the loss of the lease may be why the work has failed. A write may be
     /// refused before a renewal has noticed the loss.
     async fn is_cut_off(&self) -> bool {
-        self.renewed.has_seen_outage.load(Ordering::Relaxed) || self.renew().await.is_err()
+        let is_cut_off = self.renewed.has_seen_outage.load(Ordering::Relaxed) || self.renew().await.is_err();
+        #[cfg(feature = "postgres-base")]
+        if !is_cut_off {
+            return self.has_lost_pool_connection().await;
+        }
+        is_cut_off
     }
 }

@@ -88,6 +88,17 @@ impl Locks {
 
     /// Acquires a lease that renews itself, if no other client holds the fence now.
     ///
+    /// ```no_run
+    /// # async fn example(locks: fencegate::Locks) -> Result<(), fencegate::Error> {
+    /// match locks.try_acquire("billing", std::time::Duration::from_secs(10)).await {
+    ///     Ok(lease) => println!("holding {}", lease.fence()),
+    ///     Err(fencegate::Error::Held { .. }) => println!("another process is billing"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`Locks::acquire`]; [`Error::Held`] if another client holds it.
     ///

@@ -11,6 +11,8 @@ mod kind;
 mod label;
 mod leader;
 mod locks;
+#[cfg(feature = "postgres-base")]
+mod loss;
 mod outages;
 #[cfg(feature = "postgres-base")]
 mod pool;
@@ -71,6 +73,7 @@ const OPEN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// Dropping a lease releases it in the background. [`Lease::release`] returns when that is done.
 #[derive(Debug)]
+#[must_use = "dropping a lease releases it"]
 pub struct Lease<P: LeaseProvider = Locks> {
     renewed: Arc<RenewedLease<P>>,
     released: AtomicBool,
@@ -165,6 +168,14 @@ impl<P: LeaseProvider> Lease<P> {
     }
 
     /// Runs a future, and drops it if the lease is lost first.
+    ///
+    /// ```no_run
+    /// # async fn example(lease: fencegate::Lease) -> Result<(), fencegate::Error> {
+    /// # async fn send_reminders() {}
+    /// lease.run(send_reminders()).await?; // stops sending after a loss
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if the lease was lost first. If the lease has a fenced pool, also if it is lost
@@ -272,6 +283,13 @@ impl<P: LeaseProvider> Lease<P> {
 
     /// Releases the lease: its token stops writing, and the fence is free for others.
     ///
+    /// ```no_run
+    /// # async fn example(lease: fencegate::Lease) -> Result<(), fencegate::Error> {
+    /// lease.release().await?; // the next holder need not wait for the TTL
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// An open transaction of a guarded or fenced pool can still commit. If it takes longer than a second,
     /// this returns, and the release follows in the background: after the transaction, or at the lease's
     /// deadline.
@@ -288,6 +306,7 @@ impl<P: LeaseProvider> Lease<P> {
             && timeout(OPEN_TRANSACTION_TIMEOUT, renewed.transactions.wait())
                 .await
                 .is_err()
+            && !renewed.abandons_statements.load(Ordering::Relaxed)
         {
             return Ok(());
         }
@@ -407,7 +426,11 @@ impl<P: LeaseProvider> Drop for Lease<P> {
         let (renewed, term) = (self.renewed.clone(), *self.renewed.term.lock());
         background_release::spawn_on(&self.renewed.runtime, async move {
             if ending == LeaseState::Released {
-                let _ = timeout(term.deadline.remaining(), renewed.transactions.wait()).await;
+                let mut patience = term.deadline.remaining();
+                if renewed.abandons_statements.load(Ordering::Relaxed) {
+                    patience = patience.min(OPEN_TRANSACTION_TIMEOUT);
+                }
+                let _ = timeout(patience, renewed.transactions.wait()).await;
             }
             let release = || renewed.release();
             background_release::retry_until(&renewed.fence, Moment::now() + term.ttl, release).await;
@@ -420,6 +443,13 @@ impl LeaseProvider for Locks {
 
     fn runtime(&self) -> Option<&'static Handle> {
         self.runtime
+    }
+
+    fn max_renewal_pause(&self) -> Duration {
+        match self.keeper.as_deref() {
+            Some(keeper::Keeper::Program(_)) => keeper::TAKEN_CHECK_PAUSE,
+            _ => Duration::MAX,
+        }
     }
 
     async fn renew_lease(&self, fence: &FenceName, token: &Token, ttl: Duration) -> Result<Term, Error> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use futures::future::select_all;
 use sqlx::PgPool;
 
-use super::{Lease, LeaseGroup, LeaseProvider};
+use super::{Lease, LeaseGroup, LeaseProvider, RenewedLease};
 use crate::{
     error::Error,
     fence::{
@@ -27,13 +27,12 @@ impl<P: LeaseProvider> Lease<P> {
     /// # }
     /// ```
     ///
-    /// The new pool opens connections of its own, with the settings and hooks of `pool`. The exception is
-    /// `before_acquire`: that hook and sqlx's ping are replaced by a check that the session is still in the
-    /// fence. Further calls with the same `pool` return the same fenced pool.
+    /// The new pool opens connections of its own, with the settings and hooks of `pool`. Further calls with
+    /// the same `pool` return the same fenced pool.
     ///
     /// When the lease ends, the pool is closed, and its calls fail with [`sqlx::Error::PoolClosed`]. The next
     /// holder terminates the connections that are still in use. A release waits for them, as for an open
-    /// transaction.
+    /// transaction. [`Lease::is_loss`] tells whether an error of the pool comes from a loss.
     ///
     /// # Errors
     /// [`Error::needs_new_lease`] after a loss. [`Error::Option`] behind a connection pooler such as
@@ -45,17 +44,28 @@ impl<P: LeaseProvider> Lease<P> {
         fenced_pool(std::slice::from_ref(self), pool).await
     }
 
-    /// Asks the database about a takeover or an outage, if the lease has a fenced pool. The errors of that
-    /// pool's statements go straight to the application, so the lease may not know of either.
+    /// Asks the database about a takeover, if the lease has a fenced pool. The errors of that pool's
+    /// statements go straight to the application, so the lease may not know of it.
     pub(super) async fn diagnose_pools(&self) {
-        for pool in self.pools() {
+        for pool in self.renewed.fenced_pools() {
             pool.diagnose().await;
         }
     }
 
-    fn pools(&self) -> Vec<Arc<FencedPool>> {
-        let pools = self.renewed.pools.lock();
-        pools.iter().filter_map(Weak::upgrade).collect()
+    /// Returns whether a connection of a fenced pool has just broken, or its server cannot be reached.
+    pub(super) async fn has_lost_pool_connection(&self) -> bool {
+        for pool in self.renewed.fenced_pools() {
+            if Box::pin(pool.has_lost_connection()).await {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+impl<P> RenewedLease<P> {
+    pub(super) fn fenced_pools(&self) -> Vec<Arc<FencedPool>> {
+        self.pools.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }
 
@@ -77,7 +87,8 @@ async fn fenced_pool<P: LeaseProvider>(leases: &[Lease<P>], source: &PgPool) -> 
     if claims.have_ended() {
         return Err(Error::LeaseLost);
     }
-    if let Some(known) = leases[0].pools().iter().find(|pool| pool.serves(source, &claims)) {
+    let pools = leases[0].renewed.fenced_pools();
+    if let Some(known) = pools.iter().find(|pool| pool.serves(source, &claims)) {
         return Ok(known.pool.clone());
     }
     let fenced = FencedPool::open(source, claims.clone()).await?;
@@ -89,7 +100,10 @@ async fn fenced_pool<P: LeaseProvider>(leases: &[Lease<P>], source: &PgPool) -> 
     let (pool, mut delays) = (fenced.pool.clone(), claims.delay_releases());
     // This task owns the fenced pool, which refers to the leases. So they hold only weak references to it.
     leases[0].renewed.runtime.spawn(async move {
-        first_end.await;
+        tokio::select! {
+            _ = first_end => {}
+            () = fenced.watch() => {}
+        }
         if claims.any_is(LeaseState::Lost) {
             delays.clear();
         }

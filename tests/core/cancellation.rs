@@ -91,7 +91,7 @@ async fn dropped_acquisition_leaves_the_fence_free() {
             }
         }
         wait_for_releases().await;
-        backend.locks.try_acquire("f", hour).await.unwrap();
+        drop(backend.locks.try_acquire("f", hour).await.unwrap());
     }
 }
 
@@ -117,11 +117,13 @@ async fn acquisition_that_is_dropped_at_its_commit_is_released() {
     acquiring.await.unwrap_err();
     wait_for_releases().await;
     admin.must("drop trigger dawdle on fencegate.current_token").await;
-    backend
-        .locks
-        .try_acquire("f", Duration::from_secs(1))
-        .await
-        .unwrap();
+    drop(
+        backend
+            .locks
+            .try_acquire("f", Duration::from_secs(1))
+            .await
+            .unwrap(),
+    );
 }
 
 #[test]

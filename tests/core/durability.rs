@@ -232,7 +232,7 @@ async fn commits_are_refused_while_many_wait_for_a_lost_standby() {
     admin
         .until("select count(*) = 0 from pg_stat_activity where wait_event = 'SyncRep'")
         .await;
-    backend.locks.try_acquire("after", LONG_TTL).await.unwrap();
+    drop(backend.locks.try_acquire("after", LONG_TTL).await.unwrap());
 }
 
 /// Pauses the process that writes asynchronous commits to the log. Despite its delay it does so at its start,

@@ -87,7 +87,7 @@ async fn lease_that_is_dropped_on_a_plain_thread_is_released() {
     };
     std::thread::spawn(acquire_and_drop).join().unwrap();
     wait_for_releases().await;
-    backend.locks.try_acquire("f", LONG_TTL).await.unwrap();
+    drop(backend.locks.try_acquire("f", LONG_TTL).await.unwrap());
 }
 
 #[tokio::test]
@@ -103,7 +103,7 @@ async fn acquisition_that_is_dropped_leaves_no_lease() {
     }
     drop(acquisition);
     wait_for_releases().await;
-    backend.locks.try_acquire("f", LONG_TTL).await.unwrap();
+    drop(backend.locks.try_acquire("f", LONG_TTL).await.unwrap());
 }
 
 #[tokio::test]
@@ -138,13 +138,26 @@ async fn work_that_waits_for_its_own_fence_gets_an_error() {
     let (_backend, locks, _) = program().await;
     let (_other_backend, other_database, _) = program().await;
     let work = async |_: &Lease| {
-        other_database.acquire("f", LONG_TTL).await?;
-        locks.acquire("g", LONG_TTL).await?;
+        drop(other_database.acquire("f", LONG_TTL).await?);
+        drop(locks.acquire("g", LONG_TTL).await?);
         Ok::<_, Error>(locks.acquire("f", LONG_TTL).await.unwrap_err())
     };
     let once = tokio::time::timeout(CONDITION_TIMEOUT, locks.once("f", LONG_TTL, work));
     let error = once.await.unwrap().unwrap().unwrap();
     assert!(matches!(error, Error::HeldByCaller(fence) if fence.as_str() == "f"));
+}
+
+#[tokio::test]
+async fn taken_lease_notices_its_successor_without_a_write() {
+    let (backend, locks, _) = program().await;
+    let lease = locks
+        .take("f", || ready(Ok::<_, Infallible>(true)))
+        .await
+        .unwrap();
+    backend.session().await.take("f").await;
+    // Before a renewal would be due.
+    let signal = tokio::time::timeout(lease.ttl() / 4, lease.lost()).await;
+    assert!(signal.is_ok() && lease.is_lost());
 }
 
 #[tokio::test]

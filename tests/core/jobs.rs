@@ -98,7 +98,7 @@ async fn leader_stands_again_after_its_work_has_ended() {
     leader.abort();
     leader.await.unwrap_err();
     wait_for_releases().await;
-    backend.locks.try_acquire("scheduler", LONG_TTL).await.unwrap();
+    drop(backend.locks.try_acquire("scheduler", LONG_TTL).await.unwrap());
 }
 
 #[tokio::test]

@@ -60,7 +60,7 @@ async fn dropped_lease_is_released_in_the_background() {
         let token = lease.token().clone();
         drop(lease);
         wait_for_releases().await;
-        backend.locks.try_acquire("f", backend.ttl).await.unwrap();
+        drop(backend.locks.try_acquire("f", backend.ttl).await.unwrap());
         assert!(backend.put("f", &token, "a", "late").await.is_err());
     }
 }
@@ -303,7 +303,7 @@ async fn late_request_acquires_nothing() {
     network.resume();
     let answered = tokio::time::timeout(CONDITION_TIMEOUT, answered).await;
     answered.expect("the server answers the late request").unwrap();
-    backend.locks.try_acquire("f", LONG_TTL).await.unwrap();
+    drop(backend.locks.try_acquire("f", LONG_TTL).await.unwrap());
 }
 
 #[tokio::test]

@@ -47,6 +47,7 @@ mod protected_tables;
 mod random_schedules;
 mod record_versions;
 mod records;
+mod registered_sessions;
 mod report_mode;
 mod request_fingerprints;
 mod roles;

@@ -42,11 +42,13 @@ async fn waiter_is_woken_long_before_its_pause_ends() {
         .must("delete from fencegate.waiter where expires_at > now() + interval '1 min'")
         .await;
     assert_eq!(admin.call("release", "f", &held).await, Ok(true));
-    timeout(Duration::from_millis(1500), waiter)
-        .await
-        .expect("no notification")
-        .unwrap()
-        .unwrap();
+    drop(
+        timeout(Duration::from_millis(1500), waiter)
+            .await
+            .expect("no notification")
+            .unwrap()
+            .unwrap(),
+    );
     until_listeners(&mut admin, 0).await;
 }
 

@@ -84,6 +84,7 @@ async fn program_cannot_get_around_the_rule() {
         "delete from fencegate.rejection",
         "delete from fencegate.rejections",
         "select holder from fencegate.ended_lease",
+        "delete from fencegate.fenced_session",
         "select nonce from fencegate.waiter",
         "select fencegate.record_lease(null, 'released')",
         "select fencegate.prune_history('f', 'failed', true)",
@@ -236,7 +237,7 @@ async fn restored_schema_is_migrated_without_the_right_to_create_schemas() {
 }
 
 /// Returns a database whose owner, the role `owner`, has migrated it and is no superuser. The roles `app` and `other` may use fencegate.
-async fn database_of_ordinary_owner(server: &Postgres) -> String {
+pub(crate) async fn database_of_ordinary_owner(server: &Postgres) -> String {
     let mut admin = Session::open(&server.url()).await;
     admin
         .must("create role owner login; create role app login; create role other login")

@@ -192,7 +192,7 @@ async fn wait_is_longer_than_the_timeout_of_a_proxy() {
         .retry_timeout(Duration::ZERO)
         .build()
         .unwrap();
-    client.acquire("a", CONDITION_TIMEOUT).await.unwrap();
+    drop(client.acquire("a", CONDITION_TIMEOUT).await.unwrap());
 }
 
 /// Below a path, nginx sends its own form of the rest.

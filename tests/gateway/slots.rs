@@ -78,5 +78,5 @@ async fn typed_client_renews_and_releases_its_slot() {
     assert!(acquire().await.unwrap_err().is_held());
     lease.renew().await.unwrap();
     lease.release().await.unwrap();
-    acquire().await.unwrap();
+    drop(acquire().await.unwrap());
 }

@@ -49,7 +49,7 @@ impl PgBouncer {
         Self::start_configured(server, connections, "extra_float_digits", settings).await
     }
 
-    async fn start_configured(
+    pub async fn start_configured(
         server: &Postgres,
         connections: u16,
         ignored_parameters: &str,

@@ -1,5 +1,5 @@
-//! Fenced sessions in Postgres. A session that has entered a fence holds the token's lock between its
-//! transactions too, so the next holder terminates it. That requires a direct connection.
+//! Fenced sessions in Postgres. A session that has entered a fence is registered in the database, so the next
+//! holder terminates it, also between its transactions. That requires a direct connection.
 
 use sqlx::PgConnection;
 

@@ -71,7 +71,7 @@ pub async fn enter(connection: &mut PgConnection, fence: &FenceName, token: &Tok
     entered
 }
 
-async fn try_enter(
+pub(super) async fn try_enter(
     connection: &mut PgConnection,
     fence: &FenceName,
     token: &Token,

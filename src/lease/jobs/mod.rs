@@ -30,6 +30,7 @@ const MAX_JOB_OUTAGE: Duration = Duration::from_secs(30);
 
 /// The result of [`Locks::once_for`].
 #[derive(Debug, Clone)]
+#[must_use = "the job may have been skipped"]
 pub enum Run<T> {
     /// The work ran here, and returned this.
     Ran(T),

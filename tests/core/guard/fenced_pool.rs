@@ -13,6 +13,7 @@ use sqlx::{
 use super::*;
 
 const INSERT: &str = "insert into entry values (1)";
+const KILL: &str = "select pg_terminate_backend(pg_backend_pid()), pg_sleep(60)";
 
 #[tokio::test]
 async fn pool_has_the_settings_and_hooks_of_the_applications_own() {
@@ -55,7 +56,7 @@ async fn pool_runs_migrations_and_writes_a_protected_table() {
         false,
     );
     Migrator::with_migrations(vec![migration]).run(&db).await.unwrap();
-    // It clears the setting in which the table's trigger finds the token.
+    // The table's trigger finds the token in a setting.
     db.execute("reset all").await.unwrap();
     db.execute("select add_entry(2)").await.unwrap();
     assert_eq!(rows(&mut session).await, "1 2");
@@ -79,9 +80,12 @@ async fn pool_needs_no_more_round_trips_than_a_plain_one() {
         requests.load(Relaxed) - before
     };
     let options: sqlx::postgres::PgConnectOptions = url.parse().unwrap();
-    for cache_size in [100, 1, 0] {
+    for (cache_size, pings) in [(100, true), (100, false), (1, true), (0, true)] {
         let options = options.clone().statement_cache_capacity(cache_size);
-        let pool = PgPoolOptions::new().max_connections(1).connect_lazy_with(options);
+        let pool = PgPoolOptions::new()
+            .max_connections(1)
+            .test_before_acquire(pings)
+            .connect_lazy_with(options);
         let db = lease.pool(&pool).await.unwrap();
         // The first statements connect and prepare.
         count(&pool).await;
@@ -101,16 +105,140 @@ async fn pool_prepares_no_statement_of_its_own() {
 }
 
 #[tokio::test]
-async fn session_that_has_dropped_its_locks_is_not_used_again() {
+async fn pool_runs_the_applications_before_acquire() {
+    let (backend, _, lease) = holder().await;
+    let options = PgPoolOptions::new().max_connections(1);
+    let options = options.before_acquire(|connection, _| {
+        Box::pin(async { connection.execute("set app.tenant = 7").await.map(|_| true) })
+    });
+    let db = lease
+        .pool(&options.connect_lazy(&backend.url).unwrap())
+        .await
+        .unwrap();
+    db.execute("set app.tenant = 1").await.unwrap();
+    db.execute("select add_entry(current_setting('app.tenant')::int)")
+        .await
+        .unwrap();
+    assert_eq!(rows(&mut backend.session().await).await, "7");
+}
+
+#[tokio::test]
+async fn session_that_has_dropped_its_locks_writes_nothing_stale() {
+    let (backend, pool, _lease) = holder().await;
+    let defaults = [
+        ("default_transaction_read_only", "on"),
+        ("synchronous_commit", "off"),
+    ];
+    let pool = PgPool::connect_lazy_with((*pool.connect_options()).clone().options(defaults));
     for unlock in ["discard all", "select pg_advisory_unlock_all()"] {
-        let (backend, pool, lease) = holder().await;
-        let db = lease.pool(&pool).await.unwrap();
-        db.execute(unlock).await.unwrap();
-        let mut kept = db.acquire().await.unwrap();
+        let lease = backend.locks.acquire("g", LONG_TTL).await.unwrap();
+        let mut kept = lease.pool(&pool).await.unwrap().acquire().await.unwrap();
+        kept.execute(unlock).await.unwrap();
+        kept.execute("set default_transaction_read_only = off")
+            .await
+            .unwrap();
+        let durability = sqlx::query_scalar::<_, String>("show synchronous_commit");
+        assert_eq!(durability.fetch_one(&mut *kept).await.unwrap(), "on");
         backend.locks.force_release(lease.fence()).await.unwrap();
-        kept.execute(INSERT).await.unwrap_err();
+        let late = kept.execute(INSERT).await;
         assert_eq!(rows(&mut backend.session().await).await, "", "{unlock}");
+        assert!(lease.is_loss(&late.unwrap_err()).await);
     }
+}
+
+#[tokio::test]
+async fn pool_on_an_older_schema_replaces_a_session_that_has_dropped_its_locks() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    // As in 0.1.4, `enter_session` only takes the lock.
+    let downgrade = "
+        create or replace function fencegate.register_session(fence text, token text, backend_start timestamptz)
+            returns void return pg_advisory_lock_shared(fencegate.token_lock(fencegate.token_hash(token)));
+        alter table fencegate.fenced_session rename to unused";
+    session.must(downgrade).await;
+    let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
+    let pool = PgPoolOptions::new().max_connections(1).connect_lazy(&backend.url);
+    let db = lease.pool(&pool.unwrap()).await.unwrap();
+    db.execute("discard all").await.unwrap();
+    let is_guarded = sqlx::query_scalar::<_, bool>("select fencegate.is_guarded('f')");
+    assert!(is_guarded.fetch_one(&db).await.unwrap());
+}
+
+#[tokio::test]
+async fn role_with_one_connection_can_use_both_pools() {
+    let (backend, _, lease) = holder().await;
+    let mut session = backend.session().await;
+    let role = "create role app login connection limit 1;
+                grant usage on schema fencegate to app; grant insert on entry to app";
+    session.must(role).await;
+    let pool = PgPoolOptions::new().max_connections(1);
+    let pool = pool
+        .connect_lazy(&backend.url.replace("postgres@", "app@"))
+        .unwrap();
+    let db = lease.pool(&pool).await.unwrap();
+    db.execute(INSERT).await.unwrap();
+    db.close().await;
+    lease
+        .guard(&pool)
+        .execute("call add_two_entries(2)")
+        .await
+        .unwrap();
+    assert_eq!(rows(&mut session).await, "1 2 3");
+}
+
+#[cfg(feature = "cli")] // For the subscriber.
+#[tokio::test]
+async fn pool_warns_if_the_next_holder_may_not_terminate_its_sessions() {
+    use tracing::instrument::WithSubscriber;
+
+    let server = Postgres::start().await;
+    let database = crate::roles::database_of_ordinary_owner(&server).await;
+    let locks = fencegate::connect(&database, None).await.unwrap();
+    let lease = locks.acquire("f", LONG_TTL).await.unwrap();
+    let log_of = async |role: &str| {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+        let pool = PgPool::connect_lazy(&database.replace("postgres@", &format!("{role}@"))).unwrap();
+        lease
+            .pool(&pool)
+            .with_subscriber(subscriber.finish())
+            .await
+            .unwrap();
+        std::fs::read_to_string(log).unwrap()
+    };
+    let grant = "grant pg_signal_backend to owner";
+    assert!(log_of("app").await.contains(grant));
+    assert!(!log_of("owner").await.contains("blocks takeovers"));
+    Session::open(&database).await.must(grant).await;
+    assert!(!log_of("app").await.contains("blocks takeovers"));
+    assert!(log_of("postgres").await.contains("not a superuser"));
+}
+
+#[tokio::test]
+async fn only_the_errors_of_a_takeover_are_a_loss() {
+    #[derive(Debug, thiserror::Error)]
+    #[error("billing failed")]
+    struct BillingError(#[source] Error);
+
+    let (backend, pool, lease) = holder().await;
+    let db = lease.pool(&pool).await.unwrap();
+    let killed = db.execute(KILL).await.unwrap_err();
+    assert!(!lease.is_loss(&killed).await);
+    let mistake = db.execute("select 1 / 0").await.unwrap_err();
+    let mut kept = db.acquire().await.unwrap();
+    backend.session().await.take("f").await;
+    let terminated = kept.execute(INSERT).await.unwrap_err();
+    assert!(lease.is_loss(&terminated).await);
+    let closed = db.execute(INSERT).await.unwrap_err();
+    let refused = lease.guard(&pool).execute(INSERT).await.unwrap_err();
+    for error in [terminated, closed, refused] {
+        assert!(lease.is_loss(&error).await, "{error}");
+        let wrapped = BillingError(error.into());
+        assert!(lease.is_loss(&wrapped).await, "{wrapped:?}");
+    }
+    let spawned = tokio::spawn(async move { lease.is_loss(&mistake).await });
+    assert!(!spawned.await.unwrap());
+    assert_eq!(rows(&mut backend.session().await).await, "");
 }
 
 #[tokio::test]
@@ -120,6 +248,7 @@ async fn takeover_closes_the_pool() {
     db.execute("select").await.unwrap();
     eventually(CONDITION_TIMEOUT, async || db.num_idle() == 1).await;
     session.take("f").await;
+    assert_loss(db.execute(INSERT).await.unwrap_err());
     let error = db.execute(INSERT).await.unwrap_err();
     assert!(matches!(error, sqlx::Error::PoolClosed), "{error:?}");
     assert!(lease.is_lost() && !Error::from(error).is_retryable());
@@ -149,7 +278,7 @@ async fn release_closes_the_pool_and_waits_for_its_transaction() {
     db.close_event().await;
     transaction.commit().await.unwrap();
     wait_for_releases().await;
-    backend.locks.try_acquire("f", LONG_TTL).await.unwrap();
+    drop(backend.locks.try_acquire("f", LONG_TTL).await.unwrap());
     assert_eq!(rows(&mut backend.session().await).await, "1");
 }
 
@@ -184,8 +313,16 @@ async fn pool_writes_after_a_restart() {
 #[tokio::test]
 async fn pool_is_refused_behind_a_pooler() {
     let (backend, _, lease) = holder().await;
-    for mode in ["pool_mode=transaction", "pool_mode=session"] {
-        let pooler = PgBouncer::start_with_startup(backend.postgres.as_ref().unwrap(), 2, mode).await;
+    // A pooler rejects the proof, or drops it.
+    for (mode, ignored) in [
+        ("transaction", ""),
+        ("transaction", ", options"),
+        ("session", ", options"),
+    ] {
+        let ignored = format!("extra_float_digits{ignored}");
+        let startup = format!("pool_mode={mode} {SQLX_STARTUP}");
+        let pooler =
+            PgBouncer::start_configured(backend.postgres.as_ref().unwrap(), 2, &ignored, &startup).await;
         let pool = PgPool::connect(&pooler.url()).await.unwrap();
         let error = lease.pool(&pool).await.unwrap_err();
         assert!(error.to_string().contains("use `guard`"), "{mode}: {error}");
@@ -249,6 +386,12 @@ async fn leader_campaigns_again_after_a_takeover_and_after_an_outage() {
         match term {
             1 => drop(backend.locks.force_release(lease.fence()).await?),
             2 => proxy.cut(),
+            3 => _ = connection.execute(KILL).await?,
+            // A connection that was closed cleanly is no reason to run the work again.
+            4 => {
+                connection.close().await?;
+                connection = lease.pool(&pool).await?.acquire().await?;
+            }
             _ => {}
         }
         connection.execute("select 1 / 0").await?;
@@ -256,7 +399,42 @@ async fn leader_campaigns_again_after_a_takeover_and_after_an_outage() {
     };
     let error = backend.locks.lead("leader", LONG_TTL, work).await.unwrap_err();
     assert!(
-        error.to_string().contains("division by zero") && term == 3,
+        error.to_string().contains("division by zero") && term == 4,
         "{term}: {error}"
     );
+}
+
+#[tokio::test]
+async fn leader_that_stops_during_a_slow_statement_hands_over() {
+    const SLOW: &str = "select add_entry(1), pg_sleep(3600)";
+    let (backend, pool, _lease) = holder().await;
+    let is_running = async || {
+        let sleeps = "select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'";
+        backend.session().await.until(sleeps).await;
+    };
+    let hands_over = async || {
+        let next = tokio::time::timeout(CONDITION_TIMEOUT, backend.locks.acquire("leader", LONG_TTL));
+        next.await.expect("a release").unwrap().release().await.unwrap();
+        assert_eq!(rows(&mut backend.session().await).await, "");
+    };
+
+    let returns = async |lease: &Lease| {
+        let db = lease.pool(&pool).await?;
+        tokio::select! {
+            result = db.execute(SLOW) => panic!("{result:?}"),
+            () = is_running() => {}
+        }
+        // Lets sqlx begin to wait for the abandoned statement.
+        tokio::task::yield_now().await;
+        Ok::<_, Error>(())
+    };
+    backend.locks.lead("leader", LONG_TTL, returns).await.unwrap();
+    hands_over().await;
+
+    let is_dropped = async |lease: &Lease| Ok::<_, Error>(lease.guard(&pool).execute(SLOW).await?);
+    tokio::select! {
+        result = backend.locks.lead("leader", LONG_TTL, is_dropped) => panic!("{result:?}"),
+        () = is_running() => {}
+    }
+    hands_over().await;
 }

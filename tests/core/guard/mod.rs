@@ -18,6 +18,9 @@ use crate::support::{
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 
+/// Makes a pooler's sessions look as if sqlx had opened them.
+const SQLX_STARTUP: &str = "datestyle=ISO timezone=UTC";
+
 const SCHEMA: &str = "
     create table entry (n int unique deferrable initially deferred);
     create function add_entry(n int) returns void language sql as 'insert into entry values (n)';
@@ -185,6 +188,7 @@ async fn successor_ends_a_statement_that_spans_transactions() {
     for statement in [
         "call add_two_entries(1)",
         "begin; select add_entry(1); commit; select pg_advisory_xact_lock(1), add_entry(2)",
+        "select pg_advisory_unlock_all(), add_entry(1); commit; select pg_advisory_xact_lock(1), add_entry(2)",
     ] {
         let (backend, pool, lease) = holder().await;
         let (db, mut session) = (lease.guard(&pool), backend.session().await);
@@ -291,7 +295,7 @@ async fn release_waits_for_an_open_transaction() {
     assert_loss(db.execute("select add_entry(2)").await.unwrap_err());
     transaction.commit().await.unwrap();
     wait_for_releases().await;
-    backend.locks.try_acquire("f", LONG_TTL).await.unwrap();
+    drop(backend.locks.try_acquire("f", LONG_TTL).await.unwrap());
     assert_eq!(rows(&mut session).await, "1");
 }
 
@@ -338,7 +342,7 @@ async fn guard_keeps_the_default_isolation_level() {
 #[tokio::test]
 async fn guard_behind_a_pooler_refuses_what_spans_transactions() {
     let (backend, _, lease) = holder().await;
-    let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 1).await;
+    let pooler = PgBouncer::start_with_startup(backend.postgres.as_ref().unwrap(), 1, SQLX_STARTUP).await;
     let db = lease.guard(&PgPool::connect(&pooler.url()).await.unwrap());
     db.execute("do 'begin perform add_entry(1); end'").await.unwrap();
     for statement in ["call add_two_entries(2)", "rollback; select add_entry(4)"] {

@@ -79,8 +79,8 @@ macro_rules! ways {
             assert_eq!(seen(on_pool(&fenced).await), plain);
             assert_eq!(take_changes(&mut session, &fenced).await, $changes, "held pool");
             backend.locks.force_release(lease.fence()).await.unwrap();
-            let late = seen(on_pool(&fenced).await);
-            assert!(lease.is_lost() && fenced.is_closed() && late != plain, "{late}");
+            let late = on_pool(&fenced).await.unwrap_err();
+            assert!(lease.is_lost() && fenced.is_closed() && lease.is_loss(&late).await, "{late}");
             assert_eq!(take_changes(&mut session, &pool).await, "", "lost pool");
         })*
     };
@@ -175,9 +175,12 @@ macro_rules! ways_after_a_helper {
             // sqlx sends the rollback of a cancelled helper with the next statement.
             let _ = (guarded.execute("select").await, fenced.execute("select").await);
             backend.locks.force_release(lease.fence()).await.unwrap();
-            guarded.execute(INSERT).await.unwrap_err();
-            guarded.commit().await.unwrap_err();
-            fenced.execute(INSERT).await.unwrap_err();
+            for late in [guarded.execute(INSERT).await.unwrap_err(), guarded.commit().await.unwrap_err()] {
+                let has_ended = late.to_string().contains("has ended the fenced transaction");
+                assert!(has_ended || lease.is_loss(&late).await, "{late}");
+            }
+            let late = fenced.execute(INSERT).await.unwrap_err();
+            assert!(lease.is_loss(&late).await, "{late}");
             assert_eq!(rows(&mut backend.session().await).await, "");
         })*
     };

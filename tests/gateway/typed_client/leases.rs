@@ -40,7 +40,7 @@ async fn lease_renews_itself_until_it_is_released() {
     assert!(client.renew(&fence("a"), &token).await.unwrap_err().is_lost());
     // A lease that is dropped is released in the background.
     drop(client.acquire("a", LONG_TTL).await.unwrap());
-    client.acquire("a", LONG_TTL).await.unwrap();
+    drop(client.acquire("a", LONG_TTL).await.unwrap());
 }
 
 #[tokio::test]
@@ -172,7 +172,7 @@ async fn abandoned_acquisition_leaves_the_fence_free(backend: GatewayBackend) {
     let _ = waiter.await;
     wait_for_releases().await;
     holder.release().await.unwrap();
-    client.acquire("a", LONG_TTL).await.unwrap();
+    drop(client.acquire("a", LONG_TTL).await.unwrap());
 }
 
 /// The gateway is a process, because the test blocks its own runtime.

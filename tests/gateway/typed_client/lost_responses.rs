@@ -128,7 +128,7 @@ async fn unreachable_gateway_is_retried_and_named() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!acquisition.is_finished());
     proxy.refuse(false).await;
-    acquisition.await.unwrap().unwrap();
+    drop(acquisition.await.unwrap().unwrap());
 }
 
 #[tokio::test]

@@ -158,7 +158,7 @@ async fn fences_and_rejections_are_shown(backend: GatewayBackend) {
         (&*holder.label, holder.number.as_ref(), &status.info.number),
         ("worker-7", Some(&number), &number)
     );
-    client.acquire("b", LONG_TTL).await.unwrap();
+    drop(client.acquire("b", LONG_TTL).await.unwrap());
     let fences: Vec<_> = client.fences("a").try_collect().await.unwrap();
     assert_eq!(
         (fences.len(), &fences[0].number, fences[0].held),

@@ -342,7 +342,7 @@ mod tests {
             panic!("on purpose");
         };
         run_to_release::<()>(ttl, work).await.unwrap_err();
-        locks.try_acquire("a", ttl).await.expect("the fence is free");
+        drop(locks.try_acquire("a", ttl).await.expect("the fence is free"));
         let pid = std::fs::read_to_string(folder.path().join("pid")).unwrap();
         let ended = async {
             while is_running(pid.trim()) {

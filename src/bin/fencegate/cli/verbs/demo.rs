@@ -41,7 +41,8 @@ Over HTTP, as above (docs/tutorial-curl.md):
 
 From Rust (docs/rust.md):
   let lease = locks.acquire(\"billing\", ttl).await?;
-  query.execute(&lease.guard(&pool)).await?;
+  let db = lease.pool(&pool).await?;
+  query.execute(&db).await?;
 
 From Python, Node.js, Java or Go: README.md";
 

@@ -1,0 +1,120 @@
+//! Opens the sessions of a fenced pool: logs in, proves that the session is direct, and enters the fences.
+
+use sqlx::{Connection, Executor, PgConnection, PgPool, Row};
+
+use super::older_schema;
+use crate::{
+    database::{DatabaseError, direct_session},
+    error::Error,
+    fence::{
+        claim::Claims,
+        postgres::{session, transaction::try_enter},
+    },
+};
+
+/// The startup setting that carries the proof of a direct session.
+const PROOF_SETTING: &str = "fencegate.connection";
+
+/// Whatever the session's defaults are: a read-only transaction could not register it.
+const BEGIN: &str = "begin isolation level read committed read write";
+
+/// Makes commits synchronous, as entering does for a transaction.
+const COMMIT_SYNCHRONOUSLY: &str = "
+    select pg_catalog.set_config('synchronous_commit', 'on', false)
+     where pg_catalog.current_setting('synchronous_commit') not in ('on', 'remote_apply')";
+
+/// `remedy` is null if the owner of the schema may terminate this session.
+const DESCRIBE_SESSION: &str = "
+    select pg_catalog.current_setting('fencegate.token') as tokens,
+           pg_catalog.current_setting('synchronous_commit') as synchronous_commit,
+           pg_catalog.to_regclass('fencegate.fenced_session') is null as has_older_schema,
+           case when me.rolsuper and not owner.rolsuper then 'connect as a role that is not a superuser'
+                when not pg_catalog.pg_has_role(owner.oid, me.oid, 'usage')
+                then 'have an administrator run: ' || fencegate.missing_grant() end as remedy
+      from pg_catalog.pg_namespace n, pg_catalog.pg_roles owner, pg_catalog.pg_roles me
+     where n.nspname = 'fencegate' and owner.oid = n.nspowner and me.rolname = session_user";
+
+const BEHIND_POOLER: &str = "a fenced pool needs a direct connection, and there is a connection pooler in \
+    between. fencegate cannot tell a pooler's mode, so that includes session mode: connect to Postgres \
+    itself, or use `guard` in place of `pool`";
+
+pub(super) struct Login {
+    /// The application's pool, whose settings the sessions have.
+    pub(super) source: PgPool,
+    pub(super) claims: Claims,
+    pub(super) has_older_schema: bool,
+    /// What entering sets, as startup settings. So `reset all` does not take the tokens from protected tables.
+    defaults: Vec<(&'static str, String)>,
+}
+
+impl Login {
+    /// Opens a first session, which shows what the later ones need. Its startup message has no token, because
+    /// a pooler would write that into its log.
+    pub(super) async fn first(source: &PgPool, claims: Claims) -> Result<(Self, PgConnection), Error> {
+        let mut login = Self {
+            source: source.clone(),
+            claims,
+            has_older_schema: false,
+            defaults: Vec::new(),
+        };
+        let mut connection = login.open().await?;
+        let session = connection.fetch_one(DESCRIBE_SESSION).await;
+        let session = session.map_err(DatabaseError::from)?;
+        login.defaults = vec![
+            ("fencegate.token", session.try_get("tokens")?),
+            ("synchronous_commit", session.try_get("synchronous_commit")?),
+        ];
+        login.has_older_schema = session.try_get("has_older_schema")?;
+        if let Some::<&str>(remedy) = session.try_get("remedy")? {
+            tracing::warn!(
+                "fenced pool blocks takeovers by other roles and forced releases, because fencegate may not \
+                 terminate its sessions: {remedy}"
+            );
+        }
+        Ok((login, connection))
+    }
+
+    /// Returns a new connection whose session has entered the fences.
+    pub(super) async fn open(&self) -> Result<PgConnection, Error> {
+        let open = || async {
+            let connection = self.connect_directly().await.map_err(DatabaseError::from)?;
+            let mut connection = connection.ok_or_else(|| Error::Option(BEHIND_POOLER.into()))?;
+            self.enter(&mut connection).await?;
+            Ok(connection)
+        };
+        let opened = Box::pin(self.claims.admit(open)).await;
+        opened.inspect_err(|error| self.claims.report(error))
+    }
+
+    /// Connects as the application's pool would. Returns `None` without proof of a direct session.
+    async fn connect_directly(&self) -> sqlx::Result<Option<PgConnection>> {
+        let proof = direct_session::random_value();
+        let server = (*self.source.connect_options()).clone();
+        let server = server
+            .options([(PROOF_SETTING, &proof)])
+            .options(self.defaults.clone());
+        // sqlx does not expose a pool's `after_connect`, but a pool with the same options runs it.
+        let copy = self.source.options().clone().min_connections(0);
+        let mut connection = match copy.connect_lazy_with(server).acquire().await {
+            Err(error) if direct_session::is_startup_rejected(&error) => return Ok(None),
+            connection => connection?.detach(),
+        };
+        let is_direct = direct_session::began_with(&mut connection, PROOF_SETTING, &proof).await?;
+        Ok(is_direct.then_some(connection))
+    }
+
+    async fn enter(&self, connection: &mut PgConnection) -> Result<(), Error> {
+        let set = connection.execute(COMMIT_SYNCHRONOUSLY).await;
+        set.map_err(DatabaseError::from)?;
+        let mut transaction = connection.begin_with(BEGIN).await.map_err(DatabaseError::from)?;
+        // A refusal by `enter_session` would abort the transaction, which could then not query the reason.
+        for (fence, token) in self.claims.tokens() {
+            try_enter(&mut transaction, fence, token, false).await?;
+        }
+        session::enter(&mut transaction, &self.claims, false).await?;
+        if self.has_older_schema {
+            older_schema::mark(&mut transaction).await?;
+        }
+        Ok(transaction.commit().await.map_err(DatabaseError::from)?)
+    }
+}
