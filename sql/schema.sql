@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 31;
+    revision constant int := 32;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -108,11 +108,14 @@ as $$
         ('ended_lease', null),
         ('enter', 'fence,token'),
         ('enter_session', 'fence,token'),
+        ('exit_lock', ''),
         ('fence_nonce', 'nonce,fence'),
         ('fence_state', 'fence'),
+        ('fenced_session', null),
         ('fences', null),
         ('force_release', 'fence,number'),
         ('forget_future_runs', 'fence'),
+        ('forget_reused_pid', 'pid,backend_start'),
         ('format_duration', 'span,precise_below'),
         ('format_section', 'heading,titles,cells'),
         ('format_table', 'titles,cells'),
@@ -123,10 +126,12 @@ as $$
         ('history', null),
         ('history_of', 'fence'),
         ('history_report', 'fence,max_leases'),
+        ('holds_lock', 'pid,key'),
         ('idempotency_key', null),
         ('inherits_trigger', 'relation,name'),
         ('is_brief', 't'),
         ('is_completed', 't'),
+        ('is_connected', 's'),
         ('is_far_ahead', 'scheduled_for'),
         ('is_fence_column', 'relation,name'),
         ('is_fence_name', 'name'),
@@ -155,6 +160,7 @@ as $$
         ('leave_session', 'fence,token'),
         ('left_open', 'fence,token,waits_for_readers'),
         ('limit_idle_time', 'longest'),
+        ('lock_token', 'holder'),
         ('longest_lock_wait', ''),
         ('make_token', 'number,nonce,server_run'),
         ('migration', null),
@@ -175,6 +181,7 @@ as $$
         ('prune_history', 'fence,outcome,all_fences'),
         ('prune_rejections', 'keep'),
         ('prune_runs', 'fence'),
+        ('prune_sessions', ''),
         ('read_fence', 'fence'),
         ('record', null),
         ('record_late_release', 'fence,hash,outcome,exit_code,job'),
@@ -184,6 +191,8 @@ as $$
         ('refuse', 'reason,fence,tokens,current,relation'),
         ('refuse_fence_column', 'relation,name,is_report'),
         ('refuse_release', 'fence'),
+        ('register_session', 'fence,token,backend_start'),
+        ('registered_sessions', 'key'),
         ('reject_request', 'code,subject'),
         ('rejection', null),
         ('rejections', null),
@@ -231,9 +240,11 @@ as $$
         ('token_lock', 'holder'),
         ('troubled_fences', null),
         ('try_enter', 'fence,token'),
+        ('try_lock_token', 'holder'),
         ('uninstall', 'delete_records'),
         ('unprotect', 'target'),
         ('unprotect_schema', 'target'),
+        ('unregister_session', 'key'),
         ('use_token', 'token'),
         ('value_in_utc', 'value,sample'),
         ('wait', 'fence,timeout,ttl,label,token'),
@@ -848,6 +859,24 @@ $file$)
 -- The JSON that a request returned: a row, the counts of a bulk write, or the result of a function.
 alter table fencegate.idempotency_key add column body text;
 $file$)
+,(20261231000100, 'register sessions',
+  '3e3ceb5397948ece0d2fc2b3ec52040b2269f03865fafe20a867e65d381dd9190230b96bfd1dd39856330b31cfce4256', $file$
+-- One row for each call of fencegate.enter_session. Unlogged, because no session survives a crash.
+create unlogged table fencegate.fenced_session (
+    -- The key of the token's advisory lock.
+    key           bigint not null,
+    pid           int not null,
+    -- The other columns tell the session from a later one with the same process id.
+    role          oid not null,
+    server_start  timestamptz not null,
+    -- Null if `set role` has hidden it from the session itself.
+    backend_start timestamptz
+);
+
+create index fenced_session_key on fencegate.fenced_session (key, pid);
+
+comment on table fencegate.fenced_session is 'Sessions that the next holder of their fence has to terminate.';
+$file$)
 ,(20261231000200, 'create latest run',
   'a281c3cc5637dda9a5887d5cfc86dc6ebbbb877a738c32ee775f725505d049b718f9606b51f41cf7eb01dd9313b312e2', $file$
 -- A table of its own, because altering fencegate.schedule could deadlock with jobs, which lock that table both
@@ -905,7 +934,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 31$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 32$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1630,15 +1659,36 @@ end;
 $$;
 $file$;
 
+-- sql/sessions/registered_sessions.sql
+execute $file$
+-- The process ids of the other sessions that have entered with a token, given the key of its lock.
+create or replace function fencegate.registered_sessions(key bigint) returns setof int
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+    perform pg_stat_clear_snapshot();
+    return query
+        select distinct s.pid from fencegate.fenced_session s
+         where s.key = registered_sessions.key and s.pid <> pg_backend_pid() and fencegate.is_connected(s)
+           -- See fencegate.unregister_session.
+           and s.xmax = 0 and not fencegate.holds_lock(s.pid, fencegate.exit_lock());
+end;
+$$;
+$file$;
+
 -- sql/leases/writers.sql
 execute $file$
--- The sessions whose transactions write under a token, given the key of its advisory lock.
+-- The sessions that write under a token, given the key of its advisory lock. A registered session counts as one
+-- long transaction.
 create or replace function fencegate.writers(key bigint, out pid int, out transaction text) returns setof record
-    language sql stable
+    language sql volatile
 begin atomic
+    with registered as (select r.pid from fencegate.registered_sessions(key) r (pid))
+    select r.pid, 'session ' || r.pid from registered r
+    union all
     select l.pid, l.virtualtransaction from pg_locks l
      where l.locktype = 'advisory' and l.mode = 'ShareLock' and l.granted and l.objsubid = 1
-       and l.pid is distinct from pg_backend_pid()
+       and l.pid is distinct from pg_backend_pid() and not exists (select from registered r where r.pid = l.pid)
        and (l.classid::bigint << 32 | l.objid::bigint) = key
        and l.database = (select d.oid from pg_database d where d.datname = current_database());
 end;
@@ -2344,7 +2394,9 @@ begin
            for update skip locked
     loop
         if seen.holder is not null then
-            continue when not pg_try_advisory_xact_lock(fencegate.token_lock(seen.holder));
+            -- An older snapshot could hide a registered session.
+            continue when current_setting('transaction_isolation') not like 'read %';
+            continue when not fencegate.try_lock_token(seen.holder);
             token_locks := token_locks + 1;
             perform fencegate.record_lease(seen, 'expired');
         end if;
@@ -2368,7 +2420,7 @@ $file$;
 -- sql/leases/end_own_sessions.sql
 execute $file$
 -- Ends the sessions that still write under a replaced lease, as far as the caller may: each role may end its own. `key` is that of the token's
--- advisory lock, from the error of fencegate.end_writers. Returns whether a session was ended.
+-- advisory lock, from the error of fencegate.end_writers. Returns whether a session was ended, or turned out to be gone.
 create or replace function fencegate.end_own_sessions(key text) returns boolean
     language plpgsql volatile strict set search_path = pg_catalog, pg_temp
 as $$
@@ -2379,6 +2431,8 @@ begin
     if key !~ '^-?[0-9]+$' then
         return false;
     end if;
+    perform fencegate.forget_reused_pid(a.pid, a.backend_start)
+       from fencegate.registered_sessions(key::bigint) r (pid), pg_stat_get_activity(r.pid) a;
     for writer in select w.pid from fencegate.writers(key::bigint) w loop
         begin
             ended := pg_terminate_backend(writer) or ended;
@@ -2386,7 +2440,7 @@ begin
             null;
         end;
     end loop;
-    return ended;
+    return ended or not found;
 end;
 $$;
 $file$;
@@ -2439,7 +2493,8 @@ begin
                 if session_user <> current_user
                    and pg_has_role(session_user, (select a.usesysid from pg_stat_get_activity(writer) a), 'usage') then
                     raise exception 'the last holder''s transaction is still open'
-                        using errcode = 'lock_not_available', detail = key, hint = 'Try again after its end.';
+                        using errcode = 'lock_not_available', detail = key, hint = 'Try again after its end.'
+                            || coalesce(' To have fencegate end it: ' || fencegate.missing_grant(), '');
                 end if;
                 raise log 'fencegate: session % still writes under a lease that is over, and % may not end it: pg_signal_backend allows that, '
                           'but not for superusers', writer, current_user;
@@ -2447,7 +2502,7 @@ begin
         end loop;
         earlier_transactions := transactions;
         begin
-            perform pg_advisory_xact_lock(key);
+            perform fencegate.lock_token(holder);
             return true;
         exception when lock_not_available then
             if clock_timestamp() > give_up then
@@ -2725,6 +2780,26 @@ end;
 $$;
 $file$;
 
+-- sql/leases/lock_token.sql
+execute $file$
+-- Like fencegate.try_lock_token, but waits. Raises lock_not_available after the caller's lock_timeout.
+create or replace function fencegate.lock_token(holder bytea) returns void
+    language plpgsql volatile
+as $$
+declare
+    give_up timestamptz := clock_timestamp() + current_setting('lock_timeout')::interval;
+begin
+    perform pg_advisory_xact_lock(fencegate.token_lock(holder));
+    while not fencegate.try_lock_token(holder) loop
+        if clock_timestamp() > give_up then
+            raise lock_not_available;
+        end if;
+        perform pg_sleep(0.005);
+    end loop;
+end;
+$$;
+$file$;
+
 -- sql/leases/missing_grant.sql
 execute $file$
 -- Returns the statement that lets fencegate end the session of any job that stalls and keeps the next one waiting; null if it may do so already.
@@ -2928,7 +3003,7 @@ declare
 begin
     update fencegate.current_token t set holder = null, ttl = null, lock_ttl = null, expires_at = null
      where t.holder = hash and t.name = fence collate "POSIX" and t.server_run = fencegate.server_run()
-       and not fencegate.is_scheduled_run(t) and pg_try_advisory_xact_lock(fencegate.token_lock(hash))
+       and not fencegate.is_scheduled_run(t) and fencegate.try_lock_token(hash)
     returning t.* into ended;
     if not found then
         return false;
@@ -3046,7 +3121,7 @@ declare
     run text := fencegate.server_run();
 begin
     perform fencegate.prepare_handover();
-    if seen.holder is not null and not pg_try_advisory_xact_lock(fencegate.token_lock(seen.holder))
+    if seen.holder is not null and not fencegate.try_lock_token(seen.holder)
        and not fencegate.end_writers(seen.holder, case when next.holder is not null then seen end) then
         return false;
     end if;
@@ -3091,7 +3166,7 @@ declare
 begin
     perform fencegate.prepare_handover();
     ended := array(
-        select case when t.holder is null then '' when pg_try_advisory_xact_lock(fencegate.token_lock(t.holder)) then t.holder end
+        select case when t.holder is null then '' when fencegate.try_lock_token(t.holder) then t.holder end
           from unnest(fences) with ordinality w(fence, n)
           left join lateral (select t.holder from fencegate.current_token t
                               where t.name = w.fence offset 0) t on true
@@ -3348,6 +3423,29 @@ create or replace function fencegate.takeover_lock(holder bytea) returns bigint
     return ~fencegate.token_lock(holder);
 $file$;
 
+-- sql/leases/try_lock_token.sql
+execute $file$
+-- Takes a token's lock exclusively, without waiting. Returns true if nothing writes under the token: no
+-- transaction, and no registered session. That stays so until this transaction ends. Needs read committed.
+create or replace function fencegate.try_lock_token(holder bytea) returns boolean
+    language plpgsql volatile
+as $$
+declare
+    lock_key bigint := fencegate.token_lock(holder);
+begin
+    if not pg_try_advisory_xact_lock(lock_key) then
+        return false;
+    end if;
+    -- In a later statement, which sees every session that has entered before the lock was free.
+    perform from fencegate.fenced_session s where s.key = lock_key;
+    if not found then
+        return true;
+    end if;
+    return not exists (select from fencegate.registered_sessions(lock_key));
+end;
+$$;
+$file$;
+
 -- sql/leases/wait.sql
 execute $file$
 -- `create or replace` refuses to rename a parameter.
@@ -3390,7 +3488,7 @@ create or replace function fencegate.wait_for_writers(fence text, token text) re
     language plpgsql volatile set lock_timeout = '500ms'
 as $$
 begin
-    perform pg_advisory_xact_lock(fencegate.token_lock(fencegate.token_hash(token)));
+    perform fencegate.lock_token(fencegate.token_hash(token));
 exception when lock_not_available then
     perform fencegate.refuse_release(fence);
 end;
@@ -4127,6 +4225,144 @@ begin
         drop event trigger if exists fencegate_ddl_command_start;
         drop event trigger if exists fencegate_ddl_command_end;
         drop event trigger if exists fencegate_sql_drop;
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/sessions/exit_lock.sql
+execute $file$
+-- Key of the advisory lock that a session shares if it has left its fences, and could not delete its rows.
+create or replace function fencegate.exit_lock() returns bigint
+    language sql immutable parallel safe
+    return hashtextextended('fencegate.exit_lock', 7411);
+$file$;
+
+-- sql/sessions/forget_reused_pid.sql
+execute $file$
+-- Deletes the rows of earlier sessions with the process id of one that began at `backend_start`. The caller
+-- sees that time for its own role, even where the owner of the schema does not.
+create or replace function fencegate.forget_reused_pid(pid int, backend_start timestamptz) returns void
+    language sql volatile security definer set search_path = pg_catalog, pg_temp
+begin atomic
+    delete from fencegate.fenced_session where ctid = any (array(
+        select s.ctid from fencegate.fenced_session s
+         where s.pid = forget_reused_pid.pid and s.backend_start < forget_reused_pid.backend_start
+           and pg_has_role(session_user, s.role, 'usage')
+           for update skip locked));
+end;
+$file$;
+
+-- sql/sessions/holds_lock.sql
+execute $file$
+-- Returns whether a session, or its transaction, holds an advisory lock.
+create or replace function fencegate.holds_lock(pid int, key bigint) returns boolean
+    language plpgsql volatile
+as $$
+begin
+    return exists (
+        select from pg_locks l
+         where l.pid = holds_lock.pid and l.locktype = 'advisory' and l.objsubid = 1
+           and (l.classid::bigint << 32 | l.objid::bigint) = key);
+end;
+$$;
+$file$;
+
+-- sql/sessions/is_connected.sql
+execute $file$
+-- Returns whether a registered session may still exist. Call pg_stat_clear_snapshot() first: Postgres keeps
+-- its list of sessions for the whole transaction, so the list may be older than the row.
+--
+-- Without pg_read_all_stats, the start of another role's session is hidden. A later session with the same
+-- process id, role and database then counts as the registered one, which is the safe mistake.
+create or replace function fencegate.is_connected(s fencegate.fenced_session) returns boolean
+    language plpgsql stable
+as $$
+begin
+    return s.server_start = pg_postmaster_start_time() and exists (
+        select from pg_stat_get_activity(s.pid) a join pg_database d on d.oid = a.datid
+         where a.usesysid = s.role and d.datname = current_database()
+           and (a.backend_start = s.backend_start) is not false);
+end;
+$$;
+$file$;
+
+-- sql/sessions/prune_sessions.sql
+execute $file$
+-- Deletes the rows of sessions that have disconnected or left. It waits for no other transaction, and does
+-- nothing above read committed, where two such deletes would conflict.
+create or replace function fencegate.prune_sessions() returns void
+    language plpgsql volatile set enable_seqscan = on
+as $$
+begin
+    if current_setting('transaction_isolation') like 'read %' then
+        perform pg_stat_clear_snapshot();
+        delete from fencegate.fenced_session where ctid = any (array(
+            select s.ctid from fencegate.fenced_session s
+             where s.xmax <> 0 or not fencegate.is_connected(s) for update skip locked));
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/sessions/register_session.sql
+execute $file$
+-- The work of fencegate.enter_session. The session takes each token's lock, and is registered in a table.
+-- `discard all` and pg_advisory_unlock_all() drop the lock, but not the row.
+--
+-- The transaction that inserts the row has entered the fence. So a client that has the token's lock
+-- exclusively sees the rows of all sessions that will ever enter with this token.
+create or replace function fencegate.register_session(fence text, token text, backend_start timestamptz)
+    returns void
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    -- Of every token, so that leave_session need not know which one was the fence's.
+    keys bigint[] := array(
+        select fencegate.token_lock(fencegate.token_hash(t)) from string_to_table(token, ' ') t);
+begin
+    perform fencegate.enter(fence, token);
+    if current_setting('transaction_read_only') = 'off' then
+        if fencegate.holds_lock(pg_backend_pid(), fencegate.exit_lock()) then
+            delete from fencegate.fenced_session s where s.pid = pg_backend_pid();
+            perform pg_advisory_unlock_shared(fencegate.exit_lock());
+        end if;
+        perform fencegate.prune_sessions();
+        insert into fencegate.fenced_session
+        select key, a.pid, a.usesysid, pg_postmaster_start_time(), register_session.backend_start
+          from unnest(keys) key, pg_stat_get_activity(pg_backend_pid()) a;
+    end if;
+    perform pg_advisory_lock_shared(key) from unnest(keys) key;
+end;
+$$;
+$file$;
+
+-- sql/sessions/unregister_session.sql
+execute $file$
+-- Undoes one registration of this session, which has just released the token's lock with this key.
+--
+-- A client may leave in a transaction that a script of the application has left open. That may be rolled back,
+-- so a row is void as soon as its `xmax` shows a delete or a row lock. If that transaction is in the fence, the row
+-- is only locked, or a release would count the delete as its write. A read-only transaction can do neither, and
+-- takes fencegate.exit_lock.
+create or replace function fencegate.unregister_session(key bigint) returns void
+    language plpgsql volatile set enable_seqscan = off set jit = off
+as $$
+declare
+    registration tid := (
+        select s.ctid from fencegate.fenced_session s
+         where s.key = unregister_session.key and s.pid = pg_backend_pid() and s.xmax = 0
+         order by s.backend_start desc limit 1);
+begin
+    if registration is null then
+        return;
+    elsif current_setting('transaction_read_only') = 'on' then
+        perform pg_advisory_lock_shared(fencegate.exit_lock())
+          where not fencegate.holds_lock(pg_backend_pid(), fencegate.exit_lock());
+    elsif fencegate.holds_lock(pg_backend_pid(), key) then
+        perform from fencegate.fenced_session s where s.ctid = registration for update;
+    else
+        delete from fencegate.fenced_session s where s.ctid = registration;
     end if;
 end;
 $$;
@@ -5178,21 +5414,21 @@ $file$;
 execute $file$
 -- Lets this session write under the fence until fencegate.leave_session, for a statement that spans
 -- transactions: a procedure that commits, `create index concurrently`. Returns true, or raises an error as
--- fencegate.enter does. Until then, the next holder disconnects the session even if it is idle.
+-- fencegate.enter does. Until then, the next holder disconnects the session even if it is idle, or has run
+-- `discard all`.
 --
 -- Call both outside a transaction block. Behind a pooler in transaction mode they guard nothing, and the next
 -- client of the connection would write with the token.
 create or replace function fencegate.enter_session(fence text, token text) returns boolean
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
     -- With the whole text, even if the connection has it already: leave_session takes one copy away.
     tokens text := rtrim(token || ' ' || coalesce(current_setting('fencegate.token', true), ''));
 begin
-    perform fencegate.enter(fence, token);
-    -- The session shares the lock of each token, so leave_session need not know which one was the fence's.
-    perform pg_advisory_lock_shared(fencegate.token_lock(fencegate.token_hash(t)))
-       from string_to_table(token, ' ') t;
+    -- With the caller's rights, because the owner of the schema may not see when this session began.
+    perform fencegate.register_session(
+        fence, token, (select a.backend_start from pg_stat_get_activity(pg_backend_pid()) a));
     return set_config('fencegate.token', tokens, false) is not null;
 end;
 $$;
@@ -5204,13 +5440,17 @@ as $$
 declare
     tokens text := current_setting('fencegate.token', true) || ' ';
     place int := strpos(tokens, token || ' ');
+    keys bigint[] := array(
+        select fencegate.token_lock(fencegate.token_hash(t)) from string_to_table(token, ' ') t);
+    had_entered boolean;
 begin
     if place > 0 then
         tokens := rtrim(overlay(tokens placing '' from place for length(token) + 1));
         perform set_config('fencegate.token', tokens, false);
     end if;
-    return (select bool_and(pg_advisory_unlock_shared(fencegate.token_lock(fencegate.token_hash(t))))
-              from string_to_table(token, ' ') t);
+    had_entered := (select bool_and(pg_advisory_unlock_shared(key)) from unnest(keys) key);
+    perform fencegate.unregister_session(key) from unnest(keys) key;
+    return had_entered;
 end;
 $$;
 $file$;
@@ -5731,6 +5971,14 @@ grant execute on function
     fencegate.check_schema_change(),
     fencegate.check_concurrent_change(),
     fencegate.check_concurrently_changed(regclass)
+to public;
+$file$;
+
+-- sql/sessions/grants.sql
+execute $file$
+-- Public functions of other folders call these with the program's own rights.
+grant execute on function
+    fencegate.register_session, fencegate.registered_sessions, fencegate.forget_reused_pid
 to public;
 $file$;
 
