@@ -133,6 +133,17 @@ async fn ordinary_role_terminates_its_reset_session_and_others_learn_the_grant()
 
 #[tokio::test]
 async fn later_session_with_the_same_process_id_stays_connected() {
+    let backend = Backend::postgres().await;
+    drop(reset_session(&backend.url).await);
+    let mut later = backend.session().await;
+    let reuse = "update fencegate.fenced_session set pid = pg_backend_pid()";
+    later.must(reuse).await;
+    backend.session().await.take("f").await;
+    assert_eq!(later.run("select").await, Ok(1), "the later session");
+}
+
+#[tokio::test]
+async fn ordinary_roles_recognize_a_reused_process_id() {
     let server = Postgres::start().await;
     let database = database_of_ordinary_owner(&server).await;
     let url = |role: &str| database.replace("postgres@", &format!("{role}@"));

@@ -73,7 +73,7 @@ defects! {
         fails "the session outlived take";
     "reused process id counts as registered" is_connected: "a.backend_start = s.backend_start" => "true",
         "registered_sessions::later_session_with_the_same_process_id_stays_connected"
-        fails "pg_read_all_stats .. left: Err(";
+        fails "the later session left: Err(";
     "rollback leaves a session registered" registered_sessions: "s.xmax = 0 and " => "",
         "registered_sessions::session_stays_connected_in_whichever_transaction_it_has_left" fails "begin";
     "holder with an old snapshot is refused" admits:
