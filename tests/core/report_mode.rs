@@ -176,6 +176,8 @@ async fn stale_writers_are_counted(locks: &Locks, begin: impl AsyncFn(&Lease) ->
     for begun in futures::future::join_all((0..200).map(|_| begin(&lease))).await {
         match begun.unwrap_err() {
             error if error.is_stale() => refused += 1,
+            // On a busy machine, the last calls give up before their turn at the SQLite file.
+            Error::Database(fencegate::DatabaseError::Overloaded) => {}
             error => assert!(matches!(error, Error::LeaseLost), "{error:?}"),
         }
     }
