@@ -146,8 +146,7 @@ impl ClientError {
     /// Returns whether a write may have failed before its idempotency key was looked up. Such an error says
     /// nothing about an earlier attempt.
     pub(super) fn precedes_idempotency_check(&self) -> bool {
-        matches!(self, Self::Credentials(_))
-            || self.is_problem("unauthenticated")
+        self.is_problem("unauthenticated")
             || self.is_problem("forbidden")
             || (self.is_temporary() && !self.is_outcome_unknown())
     }

@@ -74,7 +74,9 @@ impl Client {
         let Some(key) = idempotency_key else {
             return self.send_once(request).await;
         };
-        let request = request.header("Idempotency-Key", key);
+        // A key belongs to one client. A retry with the credential of another one would write again.
+        let authorization = self.authorization(REQUEST_TIMEOUT).await?;
+        let request = request.header("Idempotency-Key", key).headers(authorization);
         let may_have_written = AtomicBool::new(false);
         let attempt = || async {
             let answer = self
@@ -143,17 +145,24 @@ impl Client {
         }
     }
 
+    /// Returns the header `Authorization` with the current credential, if the client has one.
+    async fn authorization(&self, timeout: Duration) -> Result<header::HeaderMap, ClientError> {
+        let mut headers = header::HeaderMap::new();
+        if let Some(token) = &self.bearer_token {
+            let too_slow = |_| ClientError::Credentials("the function for the token timed out".into());
+            let value = tokio::time::timeout(timeout, token.header()).await;
+            headers.insert(header::AUTHORIZATION, value.map_err(too_slow)??);
+        }
+        Ok(headers)
+    }
+
     pub(super) async fn execute(
         &self,
         mut request: reqwest::Request,
     ) -> Result<(StatusCode, header::HeaderMap, Vec<u8>), ClientError> {
-        if let Some(token) = &self.bearer_token {
-            let limit = request.timeout().copied().unwrap_or(REQUEST_TIMEOUT);
-            let too_slow = |_| ClientError::Credentials("the function for the token timed out".into());
-            let value = tokio::time::timeout(limit, token.header())
-                .await
-                .map_err(too_slow)??;
-            request.headers_mut().insert(header::AUTHORIZATION, value);
+        if !request.headers().contains_key(header::AUTHORIZATION) {
+            let timeout = request.timeout().copied().unwrap_or(REQUEST_TIMEOUT);
+            request.headers_mut().extend(self.authorization(timeout).await?);
         }
         let gateway = match request.url().as_str().starts_with(&self.base_url) {
             true => self.base_url.clone(),

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use fencegate::client::{Client, ClientError, WriteOptions};
+use fencegate::client::{Client, ClientError, Condition, WriteOptions};
 use serde_json::json;
 
 use super::{LONG_TTL, fence, key};
@@ -48,15 +48,16 @@ async fn token_is_fetched_for_each_request() {
 }
 
 #[tokio::test]
-async fn outcome_stays_unknown_if_the_token_expires_before_the_retry() {
+async fn retry_keeps_the_credential_of_its_write() {
     let folder = folder("credentials");
-    let port = gateway(accept_hs256(folder.path())).await.port();
-    let proxy = Proxy::start(format!("127.0.0.1:{port}")).await;
-    let requests = Arc::new(AtomicUsize::new(0));
+    let mut accepted = accept_hs256(folder.path());
+    let port = gateway(accepted.clone()).await.port();
+    let mut proxy = Proxy::start(format!("127.0.0.1:{port}")).await;
+    let calls = Arc::new(AtomicUsize::new(0));
     let client = Client::builder(&format!("http://{}", proxy.addr())).bearer_token_with(move || {
-        // After the acquisition and the first attempt.
-        let is_retry = requests.fetch_add(1, Ordering::Relaxed) == 2;
-        std::future::ready(Ok::<_, String>(jwt(if is_retry { 1 } else { in_an_hour() })))
+        let subject = format!("worker-{}", calls.fetch_add(1, Ordering::Relaxed));
+        let claims = json!({"sub": subject, "exp": in_an_hour(), "fencegate": {"*": ["lease", "write"]}});
+        std::future::ready(Ok::<_, String>(sign(&claims)))
     });
     let lease = client
         .build()
@@ -64,20 +65,28 @@ async fn outcome_stays_unknown_if_the_token_expires_before_the_retry() {
         .acquire(fence("f"), LONG_TTL)
         .await
         .unwrap();
-    let lost = proxy.cut_on_request(|request| request.starts_with(b"PUT /v1/fences/f/records"));
-    let options = WriteOptions {
-        idempotency_key: Some("once".into()),
-        ..WriteOptions::default()
+    let create_and_lose_response = async |proxy: &Proxy, name: &str| {
+        let lost = proxy.cut_on_request(|request| request.starts_with(b"PUT /v1/fences/f/records"));
+        let options = WriteOptions {
+            condition: Condition::Absent,
+            idempotency_key: Some(name.into()),
+        };
+        let written = lease.put(&key(name), b"v".to_vec(), "text/plain", options).await;
+        lost.await.unwrap();
+        written
     };
-    let error = lease
-        .put(&key("k"), b"v".to_vec(), "text/plain", options)
-        .await
-        .unwrap_err();
-    lost.await.unwrap();
-    assert!(
-        error.is_outcome_unknown() && error.to_string().contains("expired"),
-        "{error}"
-    );
+    create_and_lose_response(&proxy, "once").await.unwrap();
+
+    // If the retry's credential is rejected, the first attempt may still have written.
+    accepted.audiences = vec!["another".into()];
+    let rejecting = gateway(accepted).await.port();
+    proxy
+        .lead_new_connections_to(format!("127.0.0.1:{rejecting}"))
+        .await;
+    let error = create_and_lose_response(&proxy, "unknown").await.unwrap_err();
+    assert!(error.is_outcome_unknown(), "{error}");
+    assert!(error.to_string().contains("unauthenticated"), "{error}");
+    proxy.lead_to(format!("127.0.0.1:{port}")).await;
     lease.release().await.unwrap();
 }
 
