@@ -102,7 +102,8 @@ pub enum Error {
         /// What is wrong, and what to write instead.
         detail: String,
     },
-    /// Not returned any more. Up to version 0.1.4, only the process that acquired a lock in ZooKeeper could renew it.
+    /// Not returned any more. Up to version 0.1.4, only the process that acquired a lock in ZooKeeper
+    /// could renew it.
     #[error("another process acquired the lease, and only that process can renew it{}", match gateway {
         Some(gateway) => format!(": send the request to {gateway}"),
         None => String::new(),

@@ -14,7 +14,8 @@ as $$
         select replace(i.type, 'statistics object', 'statistics') as kind, i.identity,
                coalesce(regexp_replace(p.proname, '_v[0-9]+$', ''),
                         case when i.type in ('table', 'view', 'statistics object') then i.name end) as name,
-               coalesce(array_to_string(p.proargnames[:p.pronargs], ','), repeat('?', p.pronargs)) as parameters
+               coalesce(array_to_string(p.proargnames[:p.pronargs], ','),
+                        repeat('?', p.pronargs)) as parameters
           from pg_depend d
          cross join pg_identify_object(d.classid, d.objid, 0) i
           left join pg_proc p on (p.tableoid, p.oid) = (d.classid, d.objid)

@@ -39,7 +39,8 @@ begin
     if foreign_object is not null then
         raise exception 'nothing was removed, because the schema fencegate contains objects of yours: %',
             foreign_object
-            using errcode = 'dependent_objects_still_exist', hint = 'Move them, then uninstall again: ' || moves;
+            using errcode = 'dependent_objects_still_exist',
+                  hint = 'Move them, then uninstall again: ' || moves;
     end if;
     -- Dropping fencegate's objects would take them along.
     select string_agg(distinct pg_describe_object(d.classid, d.objid, d.objsubid), ', ') into foreign_object
@@ -83,10 +84,11 @@ begin
                     -- Each of fencegate's transactions begins with this table.
                     lock table fencegate.current_token in access exclusive mode;
                     set local client_min_messages = warning;
-                    select format('drop routine %s cascade; drop view if exists %s cascade; drop table %s cascade',
-                                  string_agg(o.identity, ', ') filter (where o.kind in ('function', 'procedure')),
-                                  string_agg(o.identity, ', ') filter (where o.kind = 'view'),
-                                  string_agg(o.identity, ', ') filter (where o.kind = 'table'))
+                    select format(
+                        'drop routine %s cascade; drop view if exists %s cascade; drop table %s cascade',
+                        string_agg(o.identity, ', ') filter (where o.kind in ('function', 'procedure')),
+                        string_agg(o.identity, ', ') filter (where o.kind = 'view'),
+                        string_agg(o.identity, ', ') filter (where o.kind = 'table'))
                       into drops from fencegate.schema_objects() o where o.is_own;
                     execute drops;
                     -- Without cascade, so that it fails if an object has been created there since the check.

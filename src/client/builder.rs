@@ -57,9 +57,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Like [`bearer_token`](Self::bearer_token), but calls a function before each request. The function should
-    /// cache its token, and must not block the thread. If it fails, or outlasts the request's timeout, the
-    /// request fails with [`ClientError::Credentials`].
+    /// Like [`bearer_token`](Self::bearer_token), but calls a function before each request. The function
+    /// should cache its token, and must not block the thread. If it fails, or outlasts the request's timeout,
+    /// the request fails with [`ClientError::Credentials`].
     pub fn bearer_token_with<F, E>(mut self, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<String, E>> + Send + 'static,

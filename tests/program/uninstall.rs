@@ -207,7 +207,12 @@ async fn table_that_is_created_during_the_removal_stays() {
 async fn migrate_does_not_replace_an_object_with_one_of_its_names() {
     let (_backend, mut session, terminal) = open().await;
     terminal.run("fencegate uninstall");
-    session.must("create schema fencegate; create function fencegate.clock() returns timestamptz return null::timestamptz").await;
+    session
+        .must(
+            "create schema fencegate;
+             create function fencegate.clock() returns timestamptz return null::timestamptz",
+        )
+        .await;
     let error = terminal.run("! fencegate migrate 2>&1");
     assert!(error.contains("of yours: function fencegate.clock()"), "{error}");
     session

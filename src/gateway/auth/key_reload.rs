@@ -1,5 +1,5 @@
-//! Reloads the keys for JWTs when their files change. Issuers rotate their keys, and Kubernetes sends no signal
-//! when it updates a mounted file.
+//! Reloads the keys for JWTs when their files change. Issuers rotate their keys, and Kubernetes sends no
+//! signal when it updates a mounted file.
 
 use std::{sync::Arc, time::Duration};
 

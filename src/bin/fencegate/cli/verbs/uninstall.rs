@@ -41,7 +41,10 @@ impl UninstallCommand {
         let mut connection = postgres::acquire(&pool).await?;
         // A schema from an older version lacks these. A newer one keeps its own list of objects.
         let create = sqlx::raw_sql(AssertSqlSafe(format!(
-            "do $create$ begin {} if to_regproc('fencegate.schema_objects') is null then {} end if; end $create$",
+            "do $create$ begin
+                 {}
+                 if to_regproc('fencegate.schema_objects') is null then {} end if;
+             end $create$",
             source_file("install/uninstall.sql"),
             source_file("install/schema_objects.sql"),
         )));
