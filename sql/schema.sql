@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 32;
+    revision constant int := 33;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -262,7 +262,8 @@ as $$
         select replace(i.type, 'statistics object', 'statistics') as kind, i.identity,
                coalesce(regexp_replace(p.proname, '_v[0-9]+$', ''),
                         case when i.type in ('table', 'view', 'statistics object') then i.name end) as name,
-               coalesce(array_to_string(p.proargnames[:p.pronargs], ','), repeat('?', p.pronargs)) as parameters
+               coalesce(array_to_string(p.proargnames[:p.pronargs], ','),
+                        repeat('?', p.pronargs)) as parameters
           from pg_depend d
          cross join pg_identify_object(d.classid, d.objid, 0) i
           left join pg_proc p on (p.tableoid, p.oid) = (d.classid, d.objid)
@@ -934,7 +935,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 32$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 33$$;
 
 
 -- sql/leases/lease_end.sql
@@ -5787,7 +5788,8 @@ begin
     if foreign_object is not null then
         raise exception 'nothing was removed, because the schema fencegate contains objects of yours: %',
             foreign_object
-            using errcode = 'dependent_objects_still_exist', hint = 'Move them, then uninstall again: ' || moves;
+            using errcode = 'dependent_objects_still_exist',
+                  hint = 'Move them, then uninstall again: ' || moves;
     end if;
     -- Dropping fencegate's objects would take them along.
     select string_agg(distinct pg_describe_object(d.classid, d.objid, d.objsubid), ', ') into foreign_object
@@ -5831,10 +5833,11 @@ begin
                     -- Each of fencegate's transactions begins with this table.
                     lock table fencegate.current_token in access exclusive mode;
                     set local client_min_messages = warning;
-                    select format('drop routine %s cascade; drop view if exists %s cascade; drop table %s cascade',
-                                  string_agg(o.identity, ', ') filter (where o.kind in ('function', 'procedure')),
-                                  string_agg(o.identity, ', ') filter (where o.kind = 'view'),
-                                  string_agg(o.identity, ', ') filter (where o.kind = 'table'))
+                    select format(
+                        'drop routine %s cascade; drop view if exists %s cascade; drop table %s cascade',
+                        string_agg(o.identity, ', ') filter (where o.kind in ('function', 'procedure')),
+                        string_agg(o.identity, ', ') filter (where o.kind = 'view'),
+                        string_agg(o.identity, ', ') filter (where o.kind = 'table'))
                       into drops from fencegate.schema_objects() o where o.is_own;
                     execute drops;
                     -- Without cascade, so that it fails if an object has been created there since the check.
