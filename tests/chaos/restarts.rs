@@ -15,7 +15,9 @@ use rustix::process::Signal;
 use crate::support::{
     Backend, Etcd, Process, ZooKeeper,
     backend::{etcd_url, name},
-    gateway::{Program, load_balancer::start_haproxy},
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, Program, load_balancer::start_haproxy},
     ports::Port,
 };
 
@@ -71,6 +73,7 @@ async fn leases_survive_restarts(locks: &str) {
                 for (index, gateway) in gateways.iter_mut().enumerate() {
                     gateway.end_by(signal).await;
                     *gateway = serve(index).await;
+                    wait_until_serving(ports[index].number()).await;
                 }
             }
         }
@@ -86,6 +89,15 @@ async fn leases_survive_restarts(locks: &str) {
     }
     let stored = backend.session().await.must("select from fencegate.record").await;
     assert_eq!(stored, writes.iter().sum::<usize>());
+}
+
+/// Waits until a gateway has answered a rival through HAProxy. Stopping the other one earlier is an outage.
+async fn wait_until_serving(port: u16) {
+    let gateway = HttpClient::new(port);
+    eventually(CONDITION_TIMEOUT, async || {
+        gateway.get("/metrics").await.text().contains(r#"status="409""#)
+    })
+    .await;
 }
 
 /// Creates records, and returns how many. A write that happened twice would fail its condition.
