@@ -7,13 +7,14 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 33;
+    revision constant int := 34;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
     messages text := pg_catalog.current_setting('client_min_messages');
+    propagation text := pg_catalog.current_setting('citus.enable_ddl_propagation', true);
     -- The newest migration that a dump without data has made.
     dumped bigint;
     step record;
@@ -935,7 +936,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 33$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 34$$;
 
 
 -- sql/leases/lease_end.sql
@@ -5859,6 +5860,8 @@ begin
 end;
 $$;
 $file$;
+    -- Citus would copy each function that these name to its workers, which fails for one that reads a view.
+    perform set_config('citus.enable_ddl_propagation', 'off', true) where propagation is not null;
 
 -- sql/install/revoke.sql
 execute $file$
@@ -6028,6 +6031,7 @@ grant execute on function
     fencegate.timeline()
 to public;
 $file$;
+    perform set_config('citus.enable_ddl_propagation', propagation, true) where propagation is not null;
 
 -- sql/install/advance_sequences.sql
 execute $file$
