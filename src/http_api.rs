@@ -390,6 +390,9 @@ pub struct ProblemDetails {
     /// Of an interrupted bulk write: the last line that was tried, or 0. No later line was executed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_line: Option<usize>,
+    /// For `outcome-unknown`: whether the write can still commit. If it is false, a read shows the result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub may_still_commit: Option<bool>,
     /// Whether nothing was changed and the same request may succeed later.
     #[serde(default)]
     pub retryable: bool,

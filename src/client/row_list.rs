@@ -25,6 +25,7 @@ use crate::{text::quote, token::Token};
 #[derive(Debug, Clone, Default)]
 pub struct RowFilter {
     parameters: Vec<(String, String)>,
+    order: Vec<String>,
 }
 
 macro_rules! comparisons {
@@ -68,6 +69,18 @@ impl RowFilter {
         self
     }
 
+    /// Sorts the rows by this column, after the columns of earlier calls. Nulls come last.
+    pub fn order_by(mut self, column: &str) -> Self {
+        self.order.push(quote(column));
+        self
+    }
+
+    /// Like [`RowFilter::order_by`], but nulls and the highest values come first.
+    pub fn order_by_descending(mut self, column: &str) -> Self {
+        self.order.push(quote(column) + ".desc");
+        self
+    }
+
     /// Sets the most rows of a page, from 1 to 1,000. Defaults to 100.
     pub fn page_length(mut self, rows: u32) -> Self {
         self.parameters.push(("limit".into(), rows.to_string()));
@@ -85,7 +98,7 @@ fn quoted_list(items: impl IntoIterator<Item = impl Display>) -> String {
     items.collect::<Vec<_>>().join(",")
 }
 
-/// The pages of a list of rows. Each begins after the key of the last row, so no row is missed while other
+/// The pages of a list of rows. Each begins after the position of the last row, so no row is missed while other
 /// clients write.
 #[derive(Debug, Clone)]
 pub struct RowList {
@@ -99,6 +112,9 @@ pub struct RowList {
 impl RowList {
     pub(super) fn new(client: Client, path: String, filter: &RowFilter, token: Option<Token>) -> Self {
         let mut query = url::form_urlencoded::Serializer::new(String::new());
+        if !filter.order.is_empty() {
+            query.append_pair("order", &filter.order.join(","));
+        }
         Self {
             client,
             path,

@@ -10,10 +10,17 @@ use sqlx::{
     postgres::{PgDatabaseError, PgRow, PgSeverity},
 };
 
-use super::{DatabaseError, postgres::STATEMENT_TIMEOUT, replication_warning::replicated};
+use super::{
+    DatabaseError,
+    postgres::{STATEMENT_TIMEOUT, Statement},
+    replication_warning::replicated,
+};
 
 /// SQLSTATE of a statement in an aborted transaction.
 const ABORTED: &str = "25P02";
+
+/// The function in which Postgres terminates a session, for an administrator or after a timeout.
+const TERMINATING_ROUTINE: &str = "ProcessInterrupts";
 
 /// Lets the warning about a standby through. It also fails in an aborted transaction, where `commit` would
 /// roll back and report a success.
@@ -43,12 +50,15 @@ impl CommitOutcome {
     /// `may_be_committing` is false if the server's results end before the `commit`.
     fn of_error(error: sqlx::Error, may_be_committing: bool) -> Self {
         let is_rolled_back = match &error {
-            // The server sends the results that it has before its error. A pooler's error, of the class 08,
-            // comes without them.
+            // A pooler has lost its server.
             sqlx::Error::Database(cause) if cause.code().is_some_and(|code| code.starts_with("08")) => false,
+            // Postgres sends the results that it has before it terminates a session. Any other fatal error may
+            // be a pooler's, which has an SQLSTATE of its own choice, and has dropped the results.
             sqlx::Error::Database(cause) => {
-                let severity = cause.try_downcast_ref().map(PgDatabaseError::severity);
-                severity == Some(PgSeverity::Error) || !may_be_committing
+                cause.try_downcast_ref().is_some_and(|cause: &PgDatabaseError| {
+                    cause.severity() == PgSeverity::Error
+                        || !may_be_committing && cause.routine() == Some(TERMINATING_ROUTINE)
+                })
             }
             // Nothing was sent.
             sqlx::Error::Encode(_) | sqlx::Error::PoolTimedOut | sqlx::Error::PoolClosed => true,
@@ -72,6 +82,26 @@ impl CommitOutcome {
             Self::RolledBack(error) => Err(error.into()),
             Self::Unknown(error) => Err(DatabaseError::outcome_unknown(&error)),
         }
+    }
+}
+
+/// Sends a statement that commits by itself. It must return a row, because only that row tells whether a
+/// terminated session had reached its commit.
+///
+/// # Cancel safety
+/// The statement may or may not be committed.
+pub(crate) async fn autocommit(connection: &mut PgConnection, statement: Statement<'_>) -> CommitOutcome {
+    let mut rows = Vec::new();
+    let sent = replicated(async {
+        let mut results = statement.fetch(connection);
+        while let Some(row) = results.try_next().await? {
+            rows.push(row);
+        }
+        Ok(())
+    });
+    match sent.await {
+        Ok(()) => CommitOutcome::Committed(rows),
+        Err(error) => CommitOutcome::of_error(error, !rows.is_empty()),
     }
 }
 

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use sqlx::{
     AssertSqlSafe, Connection, PgConnection, Postgres, Row, SqlSafeStr, SqlStr, Transaction,
     pool::PoolConnection,
-    postgres::{PgArguments, PgDatabaseError, PgPoolOptions, PgRow},
+    postgres::{PgArguments, PgDatabaseError, PgPoolOptions, PgRow, PgSeverity},
 };
 
 pub(crate) use super::commit::{commit, commit_within_deadline};
@@ -229,7 +229,10 @@ pub(super) fn message_with_hint(error: &dyn sqlx::error::DatabaseError) -> Strin
 
 /// Returns whether a connection can be used after this error.
 pub(crate) fn is_usable_after(error: &sqlx::Error) -> bool {
-    matches!(error, sqlx::Error::Database(_)) && !is_dead_connection(error)
+    let cause = error
+        .as_database_error()
+        .and_then(|cause| cause.try_downcast_ref());
+    cause.map(PgDatabaseError::severity) == Some(PgSeverity::Error) && !is_dead_connection(error)
 }
 
 /// Calls `attempt` with a connection, and again with another one while connections are dead.

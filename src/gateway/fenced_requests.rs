@@ -20,8 +20,8 @@ use crate::{
     error::{Error, Refusal, RefusalReason},
     name::FenceName,
     store::{
-        Change, Condition, IdempotencyKey, Operation, RowChange, StoreError, Transaction, TransactionOutcome,
-        WriteResult,
+        Change, Condition, IdempotencyKey, Operation, Resolution, RowChange, StoreError, Transaction,
+        TransactionOutcome, WriteResult,
     },
     token::{Token, TokenDigest},
 };
@@ -83,7 +83,7 @@ impl WriteRequest {
                 table.into_iter().chain(key.map(String::as_str)).collect()
             }
             [Operation::Bulk(bulk)] => vec!["tables", bulk.fence.as_str(), &bulk.table.name],
-            [Operation::Call(call)] => vec!["functions", call.function.fence.as_str(), &call.function.name],
+            [Operation::Call(call)] => vec!["functions", call.fence.as_str(), &call.function.name],
             _ => vec!["transactions"],
         }
     }
@@ -163,6 +163,7 @@ impl Gateway {
         let mut transaction = Transaction {
             operations: request.operations,
             returns_rows: request.returns_rows,
+            result_memory: Some(self.body_memory.results.clone()),
             ..Transaction::default()
         };
         let has_rows = transaction.has_rows();
@@ -354,7 +355,7 @@ pub(super) fn change_name(operation: &Operation) -> &'static str {
             RowChange::Patch(..) => "patch",
             RowChange::Delete(_) => "delete",
         },
-        Operation::Bulk(bulk) if bulk.is_upsert => "bulk-upsert",
+        Operation::Bulk(bulk) if bulk.resolution == Some(Resolution::Merge) => "bulk-upsert",
         Operation::Bulk(_) => "bulk-insert",
         Operation::Call(_) => "call",
         Operation::Complete(_) => "complete",

@@ -168,7 +168,7 @@ impl Telemetry {
                 ("table", row.table.name.as_str().into()),
             ],
             Operation::Bulk(bulk) => vec![
-                ("rows", bulk.rows.len().into()),
+                ("rows", bulk.rows.count().into()),
                 ("table", bulk.table.name.as_str().into()),
             ],
             Operation::Call(call) => vec![("function", call.function.name.as_str().into())],

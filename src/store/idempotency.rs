@@ -9,8 +9,8 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 
 use super::{
-    Change, Columns, Condition, Operation, RecordOperation, RowChange, RowOperation, StoreError, Transaction,
-    Version, WriteResult,
+    BulkOperation, Change, Condition, Operation, RecordOperation, Resolution, RowChange, RowOperation,
+    StoreError, Transaction, Version, WriteResult, rows::Members,
 };
 use crate::database::DatabaseError;
 
@@ -61,8 +61,8 @@ impl Transaction {
                 Operation::Record(operation) => operation.add_to(&mut hash),
                 Operation::Row(operation) => operation.add_to(&mut hash),
                 // The key's scope has the fence, the name and the kind of these two.
-                Operation::Bulk(operation) => operation.rows.iter().for_each(|row| row.add_to(&mut hash)),
-                Operation::Call(call) => call.arguments.add_to(&mut hash),
+                Operation::Bulk(operation) => operation.add_to(&mut hash),
+                Operation::Call(call) => call.arguments.members().add_to(&mut hash),
                 Operation::Complete(fence) => {
                     // No other operation begins with an empty part, because that is its fence.
                     for part in ["", "complete", fence.as_str()] {
@@ -111,19 +111,30 @@ impl RowOperation {
             RowChange::Delete(key) => format!("delete {key}"),
         };
         add_part(hash, change.as_bytes());
-        match &self.change {
-            RowChange::Insert(columns) | RowChange::Put(_, columns) | RowChange::Patch(_, columns) => {
-                columns.add_to(hash)
-            }
-            RowChange::Delete(_) => Columns::default().add_to(hash),
-        }
+        self.change.members().add_to(hash);
         self.condition.add_to(hash);
     }
 }
 
-impl Columns {
+impl BulkOperation {
     fn add_to(&self, hash: &mut Sha256) {
-        add_part(hash, &(self.0.len() as u64).to_be_bytes());
+        for index in 0..self.rows.count() {
+            self.rows.members(index).add_to(hash);
+        }
+        // The key's scope tells an upsert from an insert, but has no kind for this.
+        if self.resolution == Some(Resolution::Ignore) {
+            add_part(hash, b"ignore");
+        }
+        for name in self.on_conflict.iter().flatten() {
+            add_part(hash, b"on conflict");
+            add_part(hash, name.as_bytes());
+        }
+    }
+}
+
+impl Members<'_> {
+    fn add_to(&self, hash: &mut Sha256) {
+        add_part(hash, &(self.iter().len() as u64).to_be_bytes());
         for (name, value) in self.iter() {
             add_part(hash, name.as_bytes());
             add_part(hash, value.get().as_bytes());

@@ -17,8 +17,9 @@ use std::{fmt, sync::Arc};
 pub use idempotency::{IdempotencyKey, TransactionOutcome};
 pub use merge_patch::{MergeError, MergePatch};
 pub use rows::{
-    BulkOperation, Columns, Function, FunctionCall, JsonRow, Limits, RowChange, RowError, RowKey,
-    RowOperation, RowPage, RowQuery, SessionSettings, Table, TableFence, Violation, WrittenRows,
+    BulkOperation, Columns, Function, FunctionCall, FunctionFence, JsonRow, Limits, Resolution, ResultMemory,
+    RowBatch, RowChange, RowError, RowKey, RowOperation, RowPage, RowQuery, Served, SessionSettings, Table,
+    TableFence, Violation, WrittenRows,
 };
 pub use stats::{BatchObserver, BatchStats, StoreLoad};
 pub use transaction::{Operation, RecordOperation, Transaction};
@@ -160,7 +161,7 @@ pub struct WriteResult {
     pub version: Option<Version>,
     /// Whether there was a record before.
     pub existed: bool,
-    /// The key of the row of a [`RowChange::Insert`].
+    /// The key of the row of a [`RowChange::Insert`], or of a request that has a composite key as one value.
     pub inserted_key: Option<RowKey>,
     /// The JSON for the caller: rows as they are stored, [`WrittenRows`], or the result of a function.
     pub body: Option<String>,
@@ -246,6 +247,9 @@ pub enum StoreError {
     /// After [`DatabaseError::OutcomeUnknown`], the commit may also happen later.
     #[error("the database did not confirm the commit, which may have happened: {0}")]
     Unconfirmed(String),
+    /// The [`ResultMemory`] is full. Nothing was changed.
+    #[error("results that clients have not read yet use all memory for bodies")]
+    TooManyResults,
     /// Citus manages this table of fencegate's. Nothing was changed.
     #[error(
         "Citus manages {0}, and fencegate's tables have to stay on the coordinator: run \
@@ -286,7 +290,7 @@ impl StoreError {
     pub fn is_retryable(&self) -> bool {
         match self.cause() {
             Self::Database(error) => error.is_retryable(),
-            Self::KeyInFlight | Self::Locked => true,
+            Self::KeyInFlight | Self::Locked | Self::TooManyResults => true,
             _ => false,
         }
     }
@@ -355,6 +359,11 @@ pub trait Store: fmt::Debug + Send + Sync {
         _functions: &[Arc<Function>],
     ) -> Result<Vec<String>, StoreError> {
         Ok(Vec::new())
+    }
+
+    /// Returns the name of the schema that has this table or function.
+    async fn schema(&self, _served: Served<'_>) -> Result<String, StoreError> {
+        Ok(String::new())
     }
 
     /// Returns a row of the fence.

@@ -3,11 +3,14 @@
 //! The effect on records is computed here, for all stores, from the records that a store has read under
 //! lock. The store then writes the final state of each record.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{
-    BulkOperation, Change, Condition, FunctionCall, Limits, MergeError, RowOperation, StoreError, Value,
-    Version, Write, WriteResult,
+    BulkOperation, Change, Condition, FunctionCall, Limits, MergeError, ResultMemory, RowOperation,
+    StoreError, Value, Version, Write, WriteResult,
 };
 use crate::{
     name::{FenceName, RecordKey},
@@ -27,6 +30,8 @@ pub struct Transaction {
     pub returns_rows: bool,
     /// The limits of its time and its result.
     pub limits: Limits,
+    /// Where the caller counts the result.
+    pub result_memory: Option<Arc<ResultMemory>>,
 }
 
 /// One write of a transaction.
@@ -51,7 +56,7 @@ impl Operation {
             Self::Record(operation) => &operation.fence,
             Self::Row(operation) => &operation.fence,
             Self::Bulk(operation) => &operation.fence,
-            Self::Call(call) => &call.function.fence,
+            Self::Call(call) => &call.fence,
             Self::Complete(fence) => fence,
         }
     }
@@ -125,6 +130,15 @@ impl Transaction {
                 Operation::Row(_) | Operation::Bulk(_) | Operation::Call(_)
             )
         })
+    }
+
+    /// Fails if the result may be long, and there is no memory for it.
+    pub(crate) fn require_result_memory(&self) -> Result<(), StoreError> {
+        let has_result = self.returns_rows || matches!(self.operations[..], [Operation::Call(_)]);
+        if has_result && self.result_memory.as_ref().is_some_and(|memory| memory.is_full()) {
+            return Err(StoreError::TooManyResults);
+        }
+        Ok(())
     }
 
     /// Returns the error for a failed operation.

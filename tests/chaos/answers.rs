@@ -158,7 +158,7 @@ impl Write {
             );
         }
         let promise = match self.is_written(database).await {
-            Ok(Some(is_written)) if !first.text().contains("may still happen") => Promise::AsRead(is_written),
+            Ok(Some(is_written)) if first.json()["may_still_commit"] == false => Promise::AsRead(is_written),
             _ => Promise::None,
         };
         (promise, first.text())
@@ -290,7 +290,7 @@ async fn every_answer_is_true_under_faults() {
                 use Kind::*;
                 let write = Write {
                     kind: *random.pick(&[Insert, Put, Patch, Delete, Bulk, Call, PutRecord, DeleteRecord]),
-                    table: *random.pick(&TABLES),
+                    table: TABLES[random.below(TABLES.len())],
                     id: next_id.replace(next_id.get() + 1) + 1,
                     has_key: random.percent(25),
                 };

@@ -36,6 +36,8 @@ struct NetworkState {
 /// Waits for one request, and drops its reply.
 struct ReplyCut {
     matches: Predicate,
+    /// What the client gets instead.
+    substitute: Vec<u8>,
     triggered: oneshot::Sender<()>,
 }
 
@@ -138,9 +140,19 @@ impl Proxy {
         &self,
         matches: impl FnMut(&[u8]) -> bool + Send + 'static,
     ) -> oneshot::Receiver<()> {
+        self.replace_reply(matches, Vec::new())
+    }
+
+    /// Like [`Proxy::cut_on_request`], and sends these bytes before the connection ends, as a pooler does.
+    pub fn replace_reply(
+        &self,
+        matches: impl FnMut(&[u8]) -> bool + Send + 'static,
+        substitute: Vec<u8>,
+    ) -> oneshot::Receiver<()> {
         let (triggered, receiver) = oneshot::channel();
         *self.reply_cut.lock().unwrap() = Some(ReplyCut {
             matches: Box::new(matches),
+            substitute,
             triggered,
         });
         receiver

@@ -193,6 +193,16 @@ def test_many_rows(lease: Lease, sql: Sql) -> None:
     assert sql(COUNT) == 151
 
 
+def test_upsert_by_a_unique_column_and_ordered_pages(lease: Lease) -> None:
+    invoices = lease.table("invoice")
+    invoices.insert_many([{"reference": "a/+", "amount": 1}, {"reference": "b&", "amount": 2}])
+    assert invoices.upsert_many([{"reference": "b&", "amount": 3}], on_conflict="reference").updated == 1
+    rows = [{"reference": "a/+", "amount": 9}, {"reference": "c", "amount": 3}]
+    assert invoices.upsert_many(rows, on_conflict="reference", ignore_duplicates=True).inserted == 1
+    listed = invoices.list(order="amount.desc,reference", page_size=1)
+    assert [row["reference"] for row in listed] == ["b&", "c", "a/+"]
+
+
 @pytest.mark.parametrize("gateway", ["plain", "secure"])
 def test_oversized_body_is_rejected_without_doubt(servers: Variables, gateway: str) -> None:
     key = servers["GATEWAY_API_KEY"] if gateway == "secure" else None

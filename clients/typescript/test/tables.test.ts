@@ -161,6 +161,17 @@ test('many rows', async () => {
   assert.equal(await count(), 151)
 })
 
+test('an upsert by a unique column, and ordered pages', async () => {
+  await using lease = await locks.lock('billing')
+  const invoices = lease.table<{ reference: string; amount: number }>('invoice')
+  const row = (reference: string, amount: number) => ({ reference, amount })
+  await invoices.insertMany([row('a/+', 1), row('b&', 2)])
+  await invoices.upsertMany([row('b&', 3)], { onConflict: 'reference' })
+  await invoices.upsertMany([row('a/+', 9), row('c', 3)], { onConflict: 'reference', ignoreDuplicates: true })
+  const options = { select: 'reference,amount', order: 'amount.desc,reference', pageSize: 1 }
+  assert.deepEqual(await all(invoices.list({}, options)), [row('b&', 3), row('c', 3), row('a/+', 1)])
+})
+
 test('a transaction under two fences', async () => {
   await using lease = await locks.lock(['billing', 'ledger'])
   const billing = { fence: 'billing' }

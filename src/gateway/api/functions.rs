@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::rows::json_response;
+use super::rows::write_result;
 use crate::{
     gateway::{
         Gateway,
@@ -18,7 +18,7 @@ use crate::{
         openapi::*,
         problem::{ApiError, types::*},
     },
-    store::{Columns, FunctionCall, Operation},
+    store::{Columns, FunctionCall, FunctionFence, Operation, Served},
 };
 
 /// Call a function
@@ -52,7 +52,7 @@ pub(super) async fn call(
         let detail = "the gateway serves only the functions that its --function names, and in that spelling";
         ApiError::new(FUNCTION_NOT_FOUND, detail)
     })?;
-    if function.fence != fence {
+    if matches!(&function.fence, FunctionFence::Fixed(own) if *own != fence) {
         let detail = format!("fence {fence} does not guard this function: use the function's own fence");
         return Err(ApiError::new(FENCE_MISMATCH, detail));
     }
@@ -62,6 +62,7 @@ pub(super) async fn call(
         "let the function check the condition",
     )?;
     Preferences::of(&headers)?;
+    check_row_headers(&gateway, &headers, Served::Function(&function)).await?;
     let idempotency_key = idempotency_key(&headers)?;
     let (bytes, permit) = read_body(&gateway, body, gateway.config.max_value).await?;
     require_json(&bytes, &media_type(&headers))?;
@@ -69,18 +70,23 @@ pub(super) async fn call(
         b"" => Columns::default(),
         json => parse_columns(json)?,
     };
+    drop(bytes);
     let request = WriteRequest {
         idempotency_key,
         body: permit,
         ..WriteRequest::single(
             client,
             token,
-            Operation::Call(FunctionCall { function, arguments }),
+            Operation::Call(FunctionCall {
+                fence,
+                function,
+                arguments,
+            }),
         )
     };
     let (replayed, _, written) = gateway.write(request).await?.into_single()?;
     Ok(match written.body {
-        Some(json) => (replayed, json_response(json)).into_response(),
+        Some(json) => (replayed, write_result(&gateway, json)).into_response(),
         None => (StatusCode::NO_CONTENT, replayed, ()).into_response(),
     })
 }

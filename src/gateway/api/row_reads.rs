@@ -11,13 +11,12 @@ use axum::{
 use super::rows::{json_response, served_table, table_path};
 use crate::{
     gateway::{Gateway, auth::*, extract::*, openapi::*, problem::ApiError},
-    store::{JsonRow, RowError, RowPage},
+    store::{JsonRow, RowError, RowPage, Served},
 };
 
 /// List rows
 ///
-/// Rows come in the order of their key. Each other parameter is a filter, `COLUMN=OPERATOR.VALUE`, with the
-/// operator `eq`, `neq`, `lt`, `lte`, `gt`, `gte`, `in` or `is`. With a token, the list is fenced.
+/// Rows come in the order of `order`, and then of their key. With a token, the list is fenced.
 #[utoipa::path(
     get, path = "/v1/fences/{fence}/tables/{table}", operation_id = "listRows", tag = "rows",
     params(parameters::Fence, parameters::Table, parameters::OptionalToken, parameters::RowList),
@@ -33,8 +32,10 @@ pub(super) async fn list(
     ReadableFence(fence): ReadableFence,
     token: Option<FencingToken>,
     uri: Uri,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let table = served_table(&gateway.config, &path::row(uri.path())?.table)?;
+    check_row_headers(&gateway, &headers, Served::Table(&table)).await?;
     let (path, text) = (table_path(&fence, &table), uri.query().unwrap_or_default());
     let query = row_query::parse(text)?;
     // Before the read. In the other order, an older holder could write between the read and the check.
@@ -79,6 +80,7 @@ pub(super) async fn read(
     mut headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let table = served_table(&gateway.config, &path.table)?;
+    check_row_headers(&gateway, &headers, Served::Table(&table)).await?;
     let key = path.key.ok_or_else(route_not_found)?;
     // Before the read. In the other order, an older holder could write between the read and the check.
     if let Some(token) = token {

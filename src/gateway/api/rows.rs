@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{
     Json,
-    body::Body,
+    body::{Body, Bytes},
     extract::FromRequestParts,
     http::{StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
@@ -24,10 +24,13 @@ use crate::{
     http_api::{RowOperationKind, RowOperationRequest, WrittenRow},
     name::FenceName,
     store::{
-        BulkOperation, Columns, Condition, Operation, RowChange, RowError, RowKey, RowOperation, Table,
-        Violation, WrittenRows, rows::scalar_text,
+        BulkOperation, Columns, Condition, Operation, Resolution, RowChange, RowError, RowKey, RowOperation,
+        Served, Table, Violation, WrittenRows, rows::scalar_text,
     },
 };
+
+/// No index in Postgres has more columns.
+const MAX_KEY_COLUMNS: usize = 32;
 
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const JSON_LINES: [&str; 4] = [
@@ -57,6 +60,7 @@ pub(super) struct RowWriteRequest {
     idempotency_key: Option<String>,
     conditions: Vec<Condition>,
     preferences: Preferences,
+    on_conflict: Option<Vec<String>>,
     media_type: String,
 }
 
@@ -77,13 +81,27 @@ impl FromRequestParts<Arc<Gateway>> for RowWriteRequest {
         let mut preferences = Preferences::of(&parts.headers)?;
         // A preference that is not applied is no error, and the response shows it.
         preferences.returns_rows &= client.has(Right::Read, &fence);
+        let on_conflict = row_query::parse_on_conflict(parts.uri.query().unwrap_or_default())?;
+        if on_conflict.is_some() && preferences.resolution.is_none() {
+            return Err(malformed_query(
+                "on_conflict needs the header Prefer, with resolution=merge-duplicates or resolution=ignore-duplicates",
+            ));
+        }
+        if key.is_some() && preferences.resolution == Some(Resolution::Ignore) {
+            let detail =
+                "resolution=ignore-duplicates is only for POST: send a PUT with If-None-Match: * instead";
+            return Err(ApiError::new(HEADER_MALFORMED, detail));
+        }
+        let table = served_table(&gateway.config, &table)?;
+        check_row_headers(gateway, &parts.headers, Served::Table(&table)).await?;
         Ok(Self {
             gateway: gateway.clone(),
             client,
             preferences,
             media_type: media_type(&parts.headers),
             fence,
-            table: served_table(&gateway.config, &table)?,
+            table,
+            on_conflict,
             key,
             token: FencingToken::from_request_parts(parts, gateway).await?,
             idempotency_key: idempotency_key(&parts.headers)?,
@@ -127,6 +145,7 @@ impl RowWriteRequest {
             inserted: 1,
             updated: 0,
         });
+        let gateway = self.gateway.clone();
         let (replayed, Operation::Row(operation), mut written) =
             self.send(operation, body).await?.into_single()?
         else {
@@ -139,7 +158,10 @@ impl RowWriteRequest {
         let tag = written
             .version
             .map(|version| [(header::ETAG, entity_tag(version))]);
-        let location = written.inserted_key.as_ref();
+        let location = written
+            .inserted_key
+            .as_ref()
+            .filter(|_| operation.change.key().is_none());
         let location = location.map(|key| {
             [(
                 header::LOCATION,
@@ -147,7 +169,7 @@ impl RowWriteRequest {
             )]
         });
         let body = match (written.body.take(), written.version) {
-            (Some(row), _) => representation(row),
+            (Some(row), _) => representation(&gateway, row),
             (None, None) => return Ok((StatusCode::NO_CONTENT, replayed, ()).into_response()),
             (None, Some(version)) => {
                 let row = WrittenRow {
@@ -170,14 +192,16 @@ impl RowWriteRequest {
     ) -> Result<Response, ApiError> {
         let Preferences {
             returns_rows,
-            is_upsert,
+            resolution,
         } = self.preferences;
         let operation = Operation::Bulk(BulkOperation {
             fence: self.fence.clone(),
             table: self.table.clone(),
             rows,
-            is_upsert,
+            resolution,
+            on_conflict: self.on_conflict.clone(),
         });
+        let gateway = self.gateway.clone();
         let outcome = self
             .send(operation, body)
             .await
@@ -194,9 +218,14 @@ impl RowWriteRequest {
         let respond = if returns_rows {
             representation
         } else {
-            json_response
+            write_result
         };
-        Ok((status, replayed, respond(written.body.unwrap_or_default())).into_response())
+        Ok((
+            status,
+            replayed,
+            respond(&gateway, written.body.unwrap_or_default()),
+        )
+            .into_response())
     }
 }
 
@@ -207,7 +236,8 @@ impl RowWriteRequest {
 /// keeps those columns.
 #[utoipa::path(
     post, path = "/v1/fences/{fence}/tables/{table}", operation_id = "insertRow", tag = "rows",
-    params(parameters::Fence, parameters::Table, parameters::Token, parameters::IdempotencyKey, parameters::Prefer),
+    params(parameters::Fence, parameters::Table, parameters::Token, parameters::IdempotencyKey, parameters::Prefer,
+           parameters::OnConflict),
     request_body(content = Object, description = "Values by the names of their columns"),
     responses(
         (status = 200, description = "No row is new", body = WrittenRows),
@@ -222,21 +252,21 @@ pub(super) async fn insert(write: RowWriteRequest, PlainBody(body): PlainBody) -
     let (bytes, permit) =
         read_body(&write.gateway, body, config.max_transaction.max(config.max_value)).await?;
     require_json(&bytes, &write.media_type)?;
-    let mut body = RowsBody::parse(&bytes, config.max_value)?;
+    let body = RowsBody::parse(&bytes, config.max_value)?;
     drop(bytes);
     let Preferences {
         returns_rows,
-        is_upsert,
+        resolution,
     } = write.preferences;
     // The response to JSON Lines is a list, however many rows they have.
     let is_list = JSON_LINES.contains(&&*write.media_type);
-    match (&body.places, body.rows.len()) {
+    match (&body.places, body.rows.count()) {
         (RowPlaces::Lines(_), 0) if !is_list => {
             Err(malformed_body("a JSON object or array is required here"))
         }
-        (RowPlaces::Lines(_), 1) if !(is_upsert || is_list && returns_rows) => {
+        (RowPlaces::Lines(_), 1) if !(resolution.is_some() || is_list && returns_rows) => {
             write
-                .write_one(RowOperationKind::Insert, body.rows.pop(), permit)
+                .write_one(RowOperationKind::Insert, body.rows.into_first(), permit)
                 .await
         }
         _ => write.write_many(body, permit).await,
@@ -284,7 +314,10 @@ pub(super) async fn patch(write: RowWriteRequest, PlainBody(body): PlainBody) ->
     let (columns, permit) = write.read_columns(body).await?;
     // RFC 7396 would keep the other members of an object. For all other values it means the same.
     if write.media_type == MERGE_PATCH
-        && let Some((name, _)) = columns.iter().find(|(_, value)| value.get().starts_with('{'))
+        && let Some((name, _)) = columns
+            .members()
+            .iter()
+            .find(|(_, value)| value.get().starts_with('{'))
     {
         let reason = "would be replaced, not merged: send its whole value as application/json";
         return Err(RowError::Invalid(Violation::of_column(name, reason)).into());
@@ -368,7 +401,7 @@ pub(super) fn table_path(fence: &FenceName, table: &Table) -> String {
 }
 
 /// Responds with JSON that Postgres has made.
-pub(super) fn json_response(json: String) -> Response {
+pub(super) fn json_response(json: impl IntoResponse) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "application/json"),
         (header::CACHE_CONTROL, "no-store"),
@@ -376,17 +409,23 @@ pub(super) fn json_response(json: String) -> Response {
     (headers, json).into_response()
 }
 
-fn representation(json: String) -> Response {
+/// Responds with the result of a write, whose memory counts until the client has read it.
+pub(super) fn write_result(gateway: &Gateway, json: String) -> Response {
+    json_response(Bytes::from_owner(gateway.body_memory.results.count(json)))
+}
+
+fn representation(gateway: &Gateway, json: String) -> Response {
     (
         [(PREFERENCE_APPLIED, "return=representation")],
-        json_response(json),
+        write_result(gateway, json),
     )
         .into_response()
 }
 
 /// Reads one value, or a list of values.
 fn parse_key(key: &RawValue) -> Result<RowKey, ApiError> {
-    let values = serde_json::from_str::<Vec<&RawValue>>(key.get()).unwrap_or_else(|_| vec![key]);
+    let values = serde_json::from_str::<BoundedList<&RawValue, MAX_KEY_COLUMNS>>(key.get());
+    let values = values.map_or_else(|_| vec![key], |list| list.0);
     let texts: Option<Vec<_>> = values.into_iter().map(scalar_text).collect();
     let malformed = || malformed_body("key is a string or a number, or a list of them for a composite key");
     texts.map(RowKey).ok_or_else(malformed)

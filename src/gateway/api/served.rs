@@ -10,7 +10,7 @@ use super::fences::uncached;
 use crate::{
     gateway::{Gateway, auth::*, extract::*, openapi::*},
     name::FenceName,
-    store::TableFence,
+    store::{FunctionFence, TableFence},
 };
 
 #[derive(Serialize, ToSchema)]
@@ -38,14 +38,16 @@ struct ServedTable {
 struct ServedFunction {
     /// Its name in paths.
     name: String,
-    /// The fence whose holder may call it.
+    /// The fence whose holder may call it. It is empty if there is a `fence_argument`.
     fence: String,
+    /// The argument that gets the fence of the path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fence_argument: Option<String>,
 }
 
 /// List the served tables and functions
 ///
-/// A client sees those of the fences that it may read. A table without a fixed fence needs that right on all
-/// fences.
+/// A client sees those of the fences that it may read. One without a fixed fence needs that right on all fences.
 #[utoipa::path(
     get, path = "/v1/served", operation_id = "listServed", tag = "rows",
     responses((status = 200, description = "As the gateway's flags name them", body = ServedList), responses::Served),
@@ -72,14 +74,16 @@ pub(super) async fn list(
             read_only: table.key.is_some(),
         })
     });
-    let functions = gateway
-        .config
-        .functions
-        .iter()
-        .filter(|function| may_see(Some(&function.fence)));
-    let functions = functions.map(|function| ServedFunction {
-        name: function.name.clone(),
-        fence: function.fence.to_string(),
+    let functions = gateway.config.functions.iter().filter_map(|function| {
+        let (fence, fence_argument) = match &function.fence {
+            FunctionFence::Fixed(fence) => (Some(fence), None),
+            FunctionFence::Argument(name) => (None, Some(name.clone())),
+        };
+        may_see(fence).then(|| ServedFunction {
+            name: function.name.clone(),
+            fence: fence.map(FenceName::to_string).unwrap_or_default(),
+            fence_argument,
+        })
     });
     uncached(ServedList {
         tables: tables.collect(),

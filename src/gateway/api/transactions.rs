@@ -39,10 +39,10 @@ const MAX_OPERATIONS: usize = 128;
 struct TransactionBody {
     /// Tokens, by fence. All are checked, also those without an operation.
     #[schema(value_type = BTreeMap<String, String>)]
-    tokens: UniqueKeys<String>,
+    tokens: UniqueKeys<String, MAX_OPERATIONS>,
     /// Executed in this order.
     #[schema(value_type = Vec<AnyOperation>, min_items = 1, max_items = 128)]
-    operations: Vec<Box<RawValue>>,
+    operations: BoundedList<Box<RawValue>, MAX_OPERATIONS>,
 }
 
 /// The operations in the description of the API. `table` and `op` tell them apart.
@@ -58,7 +58,7 @@ enum AnyOperation {
 #[derive(Deserialize)]
 struct OperationTarget {
     table: Option<IgnoredAny>,
-    op: Option<serde_json::Value>,
+    op: Option<String>,
 }
 
 /// Write several records and rows under several fences: all or none
@@ -85,6 +85,7 @@ pub(super) async fn transact(
     let idempotency_key = idempotency_key(&headers)?;
     let (bytes, body) = read_body(&gateway, body, config.max_transaction).await?;
     let (tokens, operations) = parse(&bytes, config, &client)?;
+    drop(bytes);
     let request = WriteRequest {
         client,
         tokens,
@@ -107,7 +108,8 @@ fn parse(
     client: &Principal,
 ) -> Result<(BTreeMap<FenceName, FencingToken>, Vec<Operation>), ApiError> {
     let request: TransactionBody = parse_json(bytes)?;
-    if !(1..=MAX_OPERATIONS).contains(&request.operations.len()) || request.tokens.0.len() > MAX_OPERATIONS {
+    if !(1..=MAX_OPERATIONS).contains(&request.operations.0.len()) || request.tokens.0.len() > MAX_OPERATIONS
+    {
         return Err(malformed_body(format!(
             "a transaction has 1 to {MAX_OPERATIONS} operations, and at most {MAX_OPERATIONS} tokens"
         )));
@@ -119,8 +121,8 @@ fn parse(
         let token = FencingToken::parse(token).map_err(|error| ApiError::from(error).fence(&fence))?;
         tokens.insert(fence, token);
     }
-    let mut operations = Vec::with_capacity(request.operations.len());
-    for (index, operation) in request.operations.iter().enumerate() {
+    let mut operations = Vec::with_capacity(request.operations.0.len());
+    for (index, operation) in request.operations.0.iter().enumerate() {
         let operation = parse_any_operation(operation.get().as_bytes(), config, client);
         let operation = operation.map_err(|error| error.operation(index))?;
         client.require(&[Right::Write], operation.fence())?;

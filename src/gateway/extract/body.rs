@@ -12,7 +12,7 @@ use axum::{
 use futures::StreamExt;
 use serde::{
     Deserialize, Deserializer,
-    de::{DeserializeOwned, Error, MapAccess, Visitor},
+    de::{DeserializeOwned, Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use utoipa::{
@@ -25,6 +25,7 @@ use crate::{
         Config, Gateway,
         problem::{ApiError, types::*},
     },
+    store::ResultMemory,
     text,
 };
 
@@ -42,6 +43,8 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct BodyMemory {
     permits: Arc<Semaphore>,
     total: usize,
+    /// The results of writes, which have a limit of their own.
+    pub results: Arc<ResultMemory>,
 }
 
 /// The memory of one body. It has to live as long as the bytes, also if they outlive their request.
@@ -55,6 +58,7 @@ impl BodyMemory {
         Self {
             permits: Arc::new(Semaphore::new(total)),
             total,
+            results: ResultMemory::new(total / 2),
         }
     }
 
@@ -241,15 +245,16 @@ pub fn without_surroundings(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes).trim_ascii()
 }
 
-/// A JSON object without a key twice: one of two tokens or values would be ignored.
-pub struct UniqueKeys<T>(pub BTreeMap<String, T>);
+/// A JSON object without a key twice: one of two tokens would be ignored. As in a [`BoundedList`], one
+/// member more than `MAX` is kept.
+pub struct UniqueKeys<T, const MAX: usize>(pub BTreeMap<String, T>);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for UniqueKeys<T> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for UniqueKeys<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct UniqueKeysVisitor<T>(PhantomData<T>);
+        struct UniqueKeysVisitor<T, const MAX: usize>(PhantomData<T>);
 
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for UniqueKeysVisitor<T> {
-            type Value = UniqueKeys<T>;
+        impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for UniqueKeysVisitor<T, MAX> {
+            type Value = UniqueKeys<T, MAX>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a JSON object")
@@ -261,12 +266,42 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for UniqueKeys<T> {
                     if values.contains_key(&key) {
                         return Err(A::Error::custom(format!("the object has {key:.200?} twice")));
                     }
-                    values.insert(key, value);
+                    if values.len() <= MAX {
+                        values.insert(key, value);
+                    }
                 }
                 Ok(UniqueKeys(values))
             }
         }
         deserializer.deserialize_map(UniqueKeysVisitor(PhantomData))
+    }
+}
+
+/// A JSON array, of which one element more than `MAX` is kept. So the caller can reject a longer array, whose
+/// elements could take many times the memory of its text.
+pub struct BoundedList<T, const MAX: usize>(pub Vec<T>);
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for BoundedList<T, MAX> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(Self(Vec::new()))
+    }
+}
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for BoundedList<T, MAX> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Result<Self, A::Error> {
+        while let Some(element) = elements.next_element()? {
+            self.0.push(element);
+            if self.0.len() > MAX {
+                return IgnoredAny.visit_seq(elements).map(|_| self);
+            }
+        }
+        Ok(self)
     }
 }
 

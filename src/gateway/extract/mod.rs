@@ -5,14 +5,15 @@ pub mod conditions;
 mod headers;
 pub mod path;
 mod query;
+mod row_headers;
 pub mod row_query;
 mod rows;
 pub mod token;
 
 pub use self::{
     body::{
-        BodyMemory, BodyPermit, JsonDuration, OptionalJson, PlainBody, UniqueKeys, count_response, discard,
-        malformed_body, parse_json, read_body, without_surroundings,
+        BodyMemory, BodyPermit, BoundedList, JsonDuration, OptionalJson, PlainBody, UniqueKeys,
+        count_response, discard, malformed_body, parse_json, read_body, without_surroundings,
     },
     conditions::entity_tag,
     headers::{
@@ -23,6 +24,7 @@ pub use self::{
     query::{
         ListQuery, NoQuery, StrictQuery, check_names, malformed_query, next_page, page_limit, page_number,
     },
-    rows::{PREFERENCE_APPLIED, Preferences, RowPlaces, RowsBody, media_type, parse_columns, require_json},
+    row_headers::{PREFERENCE_APPLIED, Preferences, check_row_headers},
+    rows::{RowPlaces, RowsBody, media_type, parse_columns, require_json},
     token::{FENCING_TOKEN, FencingToken, LeaseToken},
 };

@@ -26,7 +26,7 @@ pub struct PathFence(pub FenceName);
 /// The record in the path. Its slashes may be encoded or not. Requests for one record have no query.
 pub struct PathRecord(pub RecordKey);
 
-/// The table in the path, and the row if there is one. Only a list has a query.
+/// The table in the path, and the row if there is one. Requests for one row have no query.
 pub struct PathRow {
     pub table: String,
     pub key: Option<RowKey>,
@@ -58,8 +58,11 @@ impl<S: Sync> FromRequestParts<S> for PathRow {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        NoQuery::from_request_parts(parts, state).await?;
-        row(parts.uri.path())
+        let row = row(parts.uri.path())?;
+        if row.key.is_some() {
+            NoQuery::from_request_parts(parts, state).await?;
+        }
+        Ok(row)
     }
 }
 

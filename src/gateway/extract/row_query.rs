@@ -1,4 +1,4 @@
-//! The query of a list of rows, in PostgREST's spelling: `?paid=eq.false&select=id,amount&limit=100`.
+//! The query of a request for many rows, in PostgREST's spelling: `?paid=eq.false&select=id,amount&limit=100`.
 
 use std::collections::HashSet;
 
@@ -7,13 +7,16 @@ use crate::{
     gateway::problem::ApiError,
     store::{
         RowKey, RowQuery,
-        rows::{Filter, Predicate},
+        rows::{Filter, Predicate, SortColumn},
     },
 };
 
 /// The most filters of a query, and the most values of one `in`.
 const MAX_FILTERS: usize = 100;
 const MAX_VALUES: usize = 1000;
+
+/// The most columns of an order. No index has more.
+const MAX_SORT_COLUMNS: usize = 32;
 
 const COMPARISONS: [(&str, &str); 6] = [
     ("eq", "="),
@@ -31,15 +34,18 @@ const IS_VALUES: [(&str, &str); 5] = [
     ("unknown", "unknown"),
 ];
 
-/// Parses a query. Each parameter is `select`, `limit`, `after` or a filter.
+/// Parses a query. Each parameter is `select`, `order`, `limit`, `after` or a filter.
 pub fn parse(query: &str) -> Result<RowQuery, ApiError> {
     if percent_encoding::percent_decode_str(query).decode_utf8().is_err() {
         return Err(malformed_query("the decoded query is not UTF-8"));
     }
     let (mut filters, mut columns, mut after, mut limit) = (Vec::new(), None, None, None);
+    let mut order = None;
     for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
         let is_repeated = match &*name {
             "select" => columns.replace(parse_select(&value)?).is_some(),
+            // `order=eq.7` filters a column of that name.
+            "order" if parse_filter(&name, &value).is_err() => order.replace(parse_order(&value)?).is_some(),
             "limit" => limit.replace(value).is_some(),
             "after" => {
                 let key = value
@@ -64,18 +70,67 @@ pub fn parse(query: &str) -> Result<RowQuery, ApiError> {
     Ok(RowQuery {
         filters,
         columns: columns.flatten(),
+        order: order.unwrap_or_default(),
         after,
         limit: page_limit(limit.as_deref())?,
     })
 }
 
-/// Returns the query of the page that follows the row with this key.
+/// Returns the query of the page that follows the row at this position.
 pub fn next_page(query: &str, last: &RowKey) -> String {
     let others = url::form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| name != "after");
     let mut next = url::form_urlencoded::Serializer::new(String::new());
     next.extend_pairs(others)
         .append_pair("after", &last.to_string())
         .finish()
+}
+
+/// Parses the query of a write of many rows, and returns the columns of `on_conflict`.
+pub fn parse_on_conflict(query: &str) -> Result<Option<Vec<String>>, ApiError> {
+    let mut columns = None;
+    for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        if name != "on_conflict" || columns.is_some() {
+            return Err(malformed_query(
+                "this request takes only the parameter on_conflict, and only once",
+            ));
+        }
+        let names = split_list(&value).filter(|names| !names.is_empty());
+        columns =
+            Some(names.ok_or_else(|| malformed_query("on_conflict must list columns, such as tenant,sku"))?);
+    }
+    Ok(columns)
+}
+
+fn parse_order(mut text: &str) -> Result<Vec<SortColumn>, ApiError> {
+    let malformed = || {
+        malformed_query(format!(
+            "order must list 1 to {MAX_SORT_COLUMNS} columns, such as due.desc.nullslast,amount"
+        ))
+    };
+    let mut columns = Vec::new();
+    while columns.len() < MAX_SORT_COLUMNS {
+        let (name, rest) = split_item(text, &['.', ','])
+            .filter(|(name, _)| !name.is_empty())
+            .ok_or_else(malformed)?;
+        let (options, rest) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
+        let (is_descending, has_nulls_first) = match options.trim_end() {
+            "" | ".asc" | ".nullslast" | ".asc.nullslast" => (false, false),
+            ".nullsfirst" | ".asc.nullsfirst" => (false, true),
+            ".desc" | ".desc.nullsfirst" => (true, true),
+            ".desc.nullslast" => (true, false),
+            _ => break,
+        };
+        columns.push(SortColumn {
+            name,
+            is_descending,
+            has_nulls_first,
+        });
+        match rest.strip_prefix(',') {
+            Some(rest) => text = rest,
+            None => return Ok(columns),
+        }
+    }
+    Err(malformed())
 }
 
 /// Returns `None` for all columns.
@@ -120,7 +175,7 @@ fn parse_filter(name: &str, text: &str) -> Result<Filter, ApiError> {
         }
         _ => {
             let rule = "a filter is COLUMN=OPERATOR.VALUE, with one of eq, neq, lt, lte, gt, gte, in and is. The \
-                        other parameters are select, limit and after, and rows come in the order of their key";
+                        other parameters are select, order, limit and after";
             Predicate::Compare(
                 find(&COMPARISONS, operator).ok_or_else(|| malformed(rule))?,
                 value.to_owned(),
@@ -143,26 +198,29 @@ fn parse_filter(name: &str, text: &str) -> Result<Filter, ApiError> {
 fn split_list(text: &str) -> Option<Vec<String>> {
     let (mut items, mut rest) = (Vec::new(), text);
     while !rest.is_empty() {
-        let mut item = String::new();
-        if let Some(quoted) = rest.trim_start().strip_prefix('"') {
-            let mut characters = quoted.chars();
-            loop {
-                match characters.next()? {
-                    '"' => break,
-                    '\\' => item.push(characters.next()?),
-                    character => item.push(character),
-                }
-            }
-            rest = characters.as_str().trim_start();
-        } else {
-            let plain;
-            (plain, rest) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
-            item.push_str(plain.trim());
-        }
+        let item;
+        (item, rest) = split_item(rest, &[','])?;
         items.push(item);
         if !rest.is_empty() {
             rest = rest.strip_prefix(',').filter(|rest| !rest.is_empty())?;
         }
     }
     Some(items)
+}
+
+/// Returns the first item of a list, and the text after it. An item without quotes ends at one of `ends`.
+fn split_item<'a>(text: &'a str, ends: &[char]) -> Option<(String, &'a str)> {
+    let Some(quoted) = text.trim_start().strip_prefix('"') else {
+        let (plain, rest) = text.split_at(text.find(ends).unwrap_or(text.len()));
+        return Some((plain.trim().to_owned(), rest));
+    };
+    let mut item = String::new();
+    let mut characters = quoted.chars();
+    loop {
+        match characters.next()? {
+            '"' => return Some((item, characters.as_str().trim_start())),
+            '\\' => item.push(characters.next()?),
+            character => item.push(character),
+        }
+    }
 }

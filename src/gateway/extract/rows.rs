@@ -1,54 +1,16 @@
-//! Bodies and preferences of requests for rows and functions.
+//! Bodies of requests for rows and functions.
 
-use axum::http::{HeaderMap, HeaderName, header};
+use axum::http::{HeaderMap, header};
 use serde_json::value::RawValue;
 
-use super::body::{UniqueKeys, malformed_body, parse_json, without_surroundings};
+use super::body::{BoundedList, malformed_body, without_surroundings};
 use crate::{
     gateway::problem::{ApiError, types::*},
-    store::Columns,
+    store::{Columns, RowBatch},
 };
 
 /// The most rows of one request.
 const MAX_ROWS: usize = 100_000;
-
-pub const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
-
-/// The header `Prefer` (RFC 7240), as PostgREST reads it.
-#[derive(Default, Clone, Copy)]
-pub struct Preferences {
-    /// `return=representation`
-    pub returns_rows: bool,
-    /// `resolution=merge-duplicates`
-    pub is_upsert: bool,
-}
-
-impl Preferences {
-    /// Ignores unknown preferences, as the RFC demands, except for those that would change what is written.
-    pub fn of(headers: &HeaderMap) -> Result<Self, ApiError> {
-        let mut preferences = Self::default();
-        for line in headers.get_all("prefer") {
-            let line = String::from_utf8_lossy(line.as_bytes())
-                .to_ascii_lowercase()
-                .replace([' ', '\t', '"'], "");
-            for preference in line.split([',', ';']) {
-                match preference.split_once('=') {
-                    Some(("return", "representation")) => preferences.returns_rows = true,
-                    Some(("resolution", "merge-duplicates")) => preferences.is_upsert = true,
-                    Some(("resolution", _) | ("tx", "rollback")) => {
-                        let detail = format!(
-                            "Prefer: {preference:.50} is not supported. The gateway knows return=representation \
-                             and resolution=merge-duplicates"
-                        );
-                        return Err(ApiError::new(HEADER_MALFORMED, detail));
-                    }
-                    _ => {}
-                }
-            }
-        }
-        Ok(preferences)
-    }
-}
 
 /// Returns the media type of a request's body, without its parameters.
 pub fn media_type(headers: &HeaderMap) -> String {
@@ -61,7 +23,23 @@ pub fn media_type(headers: &HeaderMap) -> String {
 
 /// Parses a JSON object of columns or arguments.
 pub fn parse_columns(json: &[u8]) -> Result<Columns, ApiError> {
-    parse_json(json).map(|UniqueKeys(columns)| Columns(columns))
+    let json = str::from_utf8(without_surroundings(json));
+    let json = json.map_err(|error| malformed_body(format!("the body is not UTF-8: {error}")))?;
+    require_object(json)?;
+    Columns::new(json).map_err(malformed_json)
+}
+
+/// serde's own error would quote the whole value.
+fn require_object(json: &str) -> Result<(), ApiError> {
+    if json.starts_with('{') {
+        Ok(())
+    } else {
+        Err(malformed_body("a JSON object is required here"))
+    }
+}
+
+fn malformed_json(error: serde_json::Error) -> ApiError {
+    malformed_body(error.to_string())
 }
 
 /// Names the format of a body that is not JSON. The body decides, because curl calls every body a form.
@@ -84,7 +62,7 @@ pub fn require_json(body: &[u8], media_type: &str) -> Result<(), ApiError> {
 
 /// The rows of a body that is a JSON array, JSON Lines or one object.
 pub struct RowsBody {
-    pub rows: Vec<Columns>,
+    pub rows: RowBatch,
     pub places: RowPlaces,
 }
 
@@ -92,7 +70,7 @@ pub struct RowsBody {
 pub enum RowPlaces {
     Elements,
     /// The number of each row's line, from 1.
-    Lines(Vec<usize>),
+    Lines(Vec<u32>),
 }
 
 impl RowPlaces {
@@ -100,7 +78,7 @@ impl RowPlaces {
     pub fn locate(&self, error: ApiError, index: usize) -> ApiError {
         match self {
             Self::Elements => error.element(index + 1),
-            Self::Lines(lines) => error.line(lines[index]),
+            Self::Lines(lines) => error.line(lines[index] as usize),
         }
     }
 }
@@ -109,12 +87,12 @@ impl RowsBody {
     /// `max_length` is the most bytes of one row.
     pub fn parse(body: &[u8], max_length: usize) -> Result<Self, ApiError> {
         let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
-        let (objects, places) = match body.trim_ascii_start().starts_with(b"[") {
-            true => {
-                let objects = serde_json::from_slice(body).map_err(|error| malformed_body(error.to_string()));
-                (objects?, RowPlaces::Elements)
-            }
-            false => split_lines(body)?,
+        let (objects, places) = if body.trim_ascii_start().starts_with(b"[") {
+            let list: BoundedList<&RawValue, MAX_ROWS> =
+                serde_json::from_slice(body).map_err(malformed_json)?;
+            (list.0, RowPlaces::Elements)
+        } else {
+            split_lines(body)?
         };
         if objects.len() > MAX_ROWS {
             let detail =
@@ -122,26 +100,24 @@ impl RowsBody {
             return Err(ApiError::new(BODY_TOO_LARGE, detail));
         }
         let is_lone = objects.len() == 1 && matches!(places, RowPlaces::Lines(_));
-        let rows = objects
-            .iter()
-            .enumerate()
-            .map(|(index, object): (_, &&RawValue)| {
-                let row = match object.get().len() <= max_length {
-                    true => parse_columns(object.get().as_bytes()),
-                    false => Err(ApiError::new(
-                        BODY_TOO_LARGE,
-                        format!("a row may have at most {max_length} bytes"),
-                    )),
-                };
-                row.map_err(|error| {
-                    if is_lone {
-                        error
-                    } else {
-                        places.locate(error, index)
-                    }
-                })
-            });
-        let rows = rows.collect::<Result<_, _>>()?;
+        let mut rows = RowBatch::with_capacity(body.len());
+        for (index, json) in objects.into_iter().map(RawValue::get).enumerate() {
+            let added = if json.len() > max_length {
+                Err(ApiError::new(
+                    BODY_TOO_LARGE,
+                    format!("a row may have at most {max_length} bytes"),
+                ))
+            } else {
+                require_object(json).and_then(|()| rows.push(json).map_err(malformed_json))
+            };
+            added.map_err(|error| {
+                if is_lone {
+                    error
+                } else {
+                    places.locate(error, index)
+                }
+            })?;
+        }
         Ok(Self { rows, places })
     }
 }
@@ -155,12 +131,12 @@ fn split_lines(body: &[u8]) -> Result<(Vec<&RawValue>, RowPlaces), ApiError> {
         && objects.len() <= MAX_ROWS
     {
         // The error has the line and the column.
-        let value = value.map_err(|error| malformed_body(error.to_string()))?;
+        let value = value.map_err(malformed_json)?;
         let start = values.byte_offset() - value.get().len();
         line += body[counted..start].iter().filter(|byte| **byte == b'\n').count();
         counted = start;
         objects.push(value);
-        lines.push(line);
+        lines.push(line as u32);
     }
     Ok((objects, RowPlaces::Lines(lines)))
 }

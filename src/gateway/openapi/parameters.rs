@@ -4,7 +4,7 @@ use utoipa::{
     IntoParams,
     openapi::{
         ObjectBuilder, Required, Type,
-        path::{Parameter, ParameterBuilder, ParameterIn},
+        path::{Parameter, ParameterBuilder, ParameterIn, ParameterStyle},
         schema::Schema,
     },
 };
@@ -32,16 +32,21 @@ parameters! {
     Record: [path("key", RecordKey::MAX_LENGTH, r"^[^\x00-\x1f\x7f-\x9f]+$", "Key of the record: at most 1,024 bytes of UTF-8, without control characters. It may contain slashes.")];
     Table: [any_path("table", "Name of the table, as in the gateway's `--table`, without quotes.")];
     Row: [any_path("key", "Primary key of the row. Slashes separate the values of a composite key, \
-                           each of which is percent-encoded.")];
+                           each of which is percent-encoded. A composite key may be encoded once more as a whole.")];
     Function: [any_path("function", "Name of the function, as in the gateway's `--function`, without quotes.")];
     RowList: [
         query("select", Type::String, "The columns to return, separated by commas. Defaults to all."),
         query("limit", Type::Integer, "The most rows of the page, from 1 to 1,000. Defaults to 100."),
-        query("after", Type::String, "The page begins after the row with this key, which is written as in a path.")
+        query("after", Type::String, "The position after which the page begins, from the header `Link`. Without `order`, it is a key as in a path."),
+        query("order", Type::String, "The columns that sort the rows, such as `due.desc.nullslast,amount`."),
+        filters()
     ];
+    OnConflict: [query("on_conflict", Type::String, "The unique columns by which a `resolution` finds existing rows, \
+                                                     separated by commas. Defaults to the primary key.")];
     Prefer: [header("Prefer", false, "^[ -~]*$",
                     "`return=representation` returns the rows as they are stored, if the client has the right `read`. \
-                     `resolution=merge-duplicates` turns a POST into an upsert.")];
+                     `resolution=merge-duplicates` turns a POST into an upsert, and `resolution=ignore-duplicates` \
+                     inserts only the new rows.")];
     RowReadConditions: [
         header("If-None-Match", false, READ_VERSION,
                "The response is 304 if the row still has this version."),
@@ -86,6 +91,18 @@ fn any_path(name: &str, description: &str) -> Parameter {
 fn query(name: &str, kind: Type, description: &str) -> Parameter {
     let mut parameter = parameter(name, ParameterIn::Query, false, ObjectBuilder::new(), description);
     parameter.schema = Some(ObjectBuilder::new().schema_type(kind).into());
+    parameter
+}
+
+/// An object, each of whose members is a parameter of the query.
+fn filters() -> Parameter {
+    let description = "Filters by the names of their columns. Each is `OPERATOR.VALUE`, with the operator `eq`, `neq`, \
+                       `lt`, `lte`, `gt`, `gte`, `in` or `is`.";
+    let mut parameter = query("filters", Type::Object, description);
+    let text = ObjectBuilder::new().schema_type(Type::String);
+    parameter.schema = Some(ObjectBuilder::new().additional_properties(Some(text)).into());
+    parameter.style = Some(ParameterStyle::Form);
+    parameter.explode = Some(true);
     parameter
 }
 

@@ -50,6 +50,7 @@ const WRITE_PROBLEMS: &[ProblemType] = &[
     STATEMENT_CANCELLED,
 ];
 const ROW_PROBLEMS: &[ProblemType] = &[
+    HEADER_MALFORMED,
     TABLE_NOT_FOUND,
     ROW_INVALID,
     ROW_REFUSED,

@@ -56,11 +56,7 @@ impl From<Error> for ApiError {
                  write. The holders of leases can still write, unless the database is restarted",
             )
             .cause(detail),
-            Error::LeaseElsewhere { .. } => Self::new(
-                LEASE_ELSEWHERE,
-                "another gateway granted the lease, and only that one can renew it. It has no URL to redirect to: start every \
-                 gateway with --advertise, the URL at which clients reach exactly that one",
-            ),
+            Error::LeaseElsewhere { .. } => Self::new(LEASE_ELSEWHERE, detail),
             Error::ExternalLock(fence) => Self::new(LOCK_EXTERNAL, detail).fence(&fence),
             Error::ExternalLockNotHeld { fence, number } => {
                 let mut error = Self::new(TOKEN_STALE, detail).fence(&fence);
@@ -120,7 +116,9 @@ impl From<StoreError> for ApiError {
                 "the database did not confirm the commit. The statement is over, so a read shows the result. Or \
                  repeat the request with the same Idempotency-Key",
             )
+            .over()
             .cause(detail),
+            StoreError::TooManyResults => Self::new(TOO_MANY_BODIES, format!("{detail}: try again later")),
             StoreError::Database(error) => error.into(),
         }
     }

@@ -41,6 +41,8 @@ struct ErrorParts {
     written: Option<usize>,
     failed: Option<Vec<FailedLine>>,
     last_line: Option<usize>,
+    /// Whether the write of an `outcome-unknown` is known to be over.
+    is_over: bool,
     header: Option<(HeaderName, &'static str)>,
 }
 
@@ -61,6 +63,7 @@ impl ApiError {
             written: None,
             failed: None,
             last_line: None,
+            is_over: false,
             header: None,
         }))
     }
@@ -77,6 +80,12 @@ impl ApiError {
     /// Adds a cause, which only the log shows.
     pub(super) fn cause(mut self, cause: impl fmt::Display) -> Self {
         self.0.cause = Some(cause.to_string());
+        self
+    }
+
+    /// Says that a write with an unknown outcome cannot commit any more.
+    fn over(mut self) -> Self {
+        self.0.is_over = true;
         self
     }
 

@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use super::ApiError;
+use super::{ApiError, types::OUTCOME_UNKNOWN};
 use crate::http_api::{HolderInfo, ProblemDetails};
 
 impl ApiError {
@@ -34,6 +34,7 @@ impl ApiError {
             written: parts.written,
             failed: parts.failed.clone(),
             last_line: parts.last_line,
+            may_still_commit: (problem.name == OUTCOME_UNKNOWN.name).then_some(!parts.is_over),
             retryable: problem.is_retryable,
             request_id: request_id.map(str::to_owned),
             retry_after: None,

@@ -1,4 +1,4 @@
-//! Diagnosis of writes that fail because Citus manages one of fencegate's tables.
+//! Diagnosis of requests that fail because of the way in which Citus was set up.
 
 use sqlx::Row;
 
@@ -10,18 +10,27 @@ use crate::{
     store::StoreError,
 };
 
-/// Returns [`StoreError::Distributed`] if that is the cause of an error, or else the error itself. Citus has
-/// no error code for it, and its messages name no table.
-pub(super) async fn explain(pool: &PrimaryPool, error: StoreError) -> StoreError {
-    if let StoreError::Database(DatabaseError::Refused(_)) = error
-        && let Ok(Some(table)) = managed_table(pool).await
+/// Selects whether the workers lack the functions of `sql/rows`. Citus copies only those that are created after it.
+pub const WORKERS_LACK_FUNCTIONS: &str = "
+    select exists (select from pg_dist_node where groupid <> 0)
+       and not exists (select from pg_dist_object
+                        where classid = 'pg_proc'::regclass and objid = to_regproc('fencegate.row_json'))";
+
+/// Replaces an error by its cause, if that is Citus. It has no error codes for these causes.
+pub(super) async fn explain<T>(pool: &PrimaryPool, result: Result<T, StoreError>) -> Result<T, StoreError> {
+    let error = match result {
+        Ok(output) => return Ok(output),
+        Err(error) => error,
+    };
+    if let StoreError::Database(DatabaseError::Refused(_)) = error.cause()
+        && let Ok(Some(cause)) = Box::pin(cause(pool)).await
     {
-        return StoreError::Distributed(table);
+        return Err(cause);
     }
-    error
+    Err(error)
 }
 
-async fn managed_table(pool: &PrimaryPool) -> Result<Option<String>, DatabaseError> {
+async fn cause(pool: &PrimaryPool) -> Result<Option<StoreError>, DatabaseError> {
     let extension = || sqlx::query("select from pg_extension where extname = 'citus'");
     if database::optional(pool, extension).await?.is_none() {
         return Ok(None);
@@ -33,5 +42,11 @@ async fn managed_table(pool: &PrimaryPool) -> Result<Option<String>, DatabaseErr
               where c.relnamespace = 'fencegate'::regnamespace",
         )
     });
-    Ok(table.await?.try_get(0)?)
+    if let Some(table) = table.await?.try_get(0)? {
+        return Ok(Some(StoreError::Distributed(table)));
+    }
+    let row = database::one(pool, || sqlx::query(WORKERS_LACK_FUNCTIONS)).await?;
+    let lack_functions: bool = row.try_get(0)?;
+    let cause = DatabaseError::NotMigrated("the workers of Citus lack fencegate's functions".into());
+    Ok(lack_functions.then(|| cause.into()))
 }

@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use super::session::RequestSession;
 use crate::database::{DatabaseError, postgres::PrimaryPool};
 
-/// Requests that wait for a connection or for a lock, before more are refused.
+/// Requests that wait for a connection, before more are refused.
 const MAX_QUEUED_REQUESTS: usize = 1024;
 
 /// How many of the reserved connections one fence may use, and one table.
@@ -97,7 +97,8 @@ impl ConnectionPermit<'_> {
     }
 
     /// Leaves a session to the next request. Idle sessions take at most half of the pool.
-    pub(super) fn keep(self, session: RequestSession) {
+    pub(super) fn keep(self, mut session: RequestSession) {
+        session.shrink_buffers();
         let mut idle = self.share.idle.lock();
         if idle.len() < self.share.pool.options().get_max_connections() as usize / 2 {
             idle.push(session);

@@ -1,6 +1,6 @@
 //! Idempotency keys, in the transaction of their write.
 
-use sqlx::Row;
+use sqlx::{AssertSqlSafe, Row};
 
 use super::{session::RequestSession, statement::literal};
 use crate::{
@@ -13,6 +13,9 @@ use crate::{
 
 /// Keys deleted in one transaction.
 const DELETE_BATCH_SIZE: u64 = 1000;
+
+/// Keeps a request from waiting for a running one with the same key. [`insert_key`] resets it.
+pub(super) const SETTINGS: &str = "set local lock_timeout = '300ms'";
 
 /// Inserts the key, or returns the answer that is stored under it.
 ///
@@ -31,7 +34,7 @@ pub(super) async fn insert_key(
             set fingerprint = excluded.fingerprint, versions = null, existed = null, inserted_keys = null,
                 body = null, expires_at = excluded.expires_at
           where k.expires_at <= clock_timestamp()
-         returning true",
+         returning pg_catalog.set_config('lock_timeout', null, true)",
     )
     .bind(key.scope())
     .bind(&fingerprint[..])
@@ -71,25 +74,41 @@ pub(super) async fn insert_key(
     replay(transaction, row.try_get("fingerprint")?, written.collect()).map(Some)
 }
 
-/// Returns the statement that stores the answer with its key, and selects `versions` and `body`. These two
-/// are SQL expressions. It has no parameters, so that it can be sent together with the commit.
-pub(super) fn store_answer(
+/// Returns the start of a statement that updates the row of a key, which this transaction has inserted.
+///
+/// A plain `update` would read the table. Under serializable, requests with different keys would then conflict.
+fn update_key(scope: &str) -> String {
+    format!(
+        "insert into fencegate.idempotency_key as k (scope, fingerprint, expires_at)
+         values ({scope}, {scope}, now()) on conflict (scope) do update"
+    )
+}
+
+/// Stores the JSON of the answer, which may be too long for the text of a statement.
+pub(super) async fn store_body(
+    session: &mut RequestSession,
     key: &IdempotencyKey,
-    written: &[WriteResult],
-    versions: &str,
     body: &str,
-) -> String {
+) -> Result<(), sqlx::Error> {
+    let query = sqlx::query(AssertSqlSafe(format!("{} set body = $2", update_key("$1"))));
+    session.fetch(query.bind(key.scope()).bind(body)).await.map(drop)
+}
+
+/// Returns the statement that stores the rest of the answer, which is the row `answer` of a `with` clause. It has
+/// no parameters, so that it can be sent together with the commit.
+pub(super) fn store_answer(key: &IdempotencyKey, written: &[WriteResult]) -> String {
     let existed = database::column(written, |written| written.existed.to_string()).join(", ");
     let keys = database::column(written, |written| {
         literal(written.inserted_key.as_ref().map(RowKey::to_string).as_deref())
     });
-    format!(
-        "update fencegate.idempotency_key
-            set versions = {versions}, existed = array[{existed}], inserted_keys = array[{}], body = {body}
-          where scope = pg_catalog.decode('{}', 'hex')
-         returning versions, body",
-        keys.join(", "),
+    let update = update_key(&format!(
+        "pg_catalog.decode('{}', 'hex')",
         hex::encode(key.scope())
+    ));
+    format!(
+        "{update} set versions = (select versions from answer), existed = array[{existed}],
+                      inserted_keys = array[{}], body = coalesce((select body from answer), k.body)",
+        keys.join(", "),
     )
 }
 

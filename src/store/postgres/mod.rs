@@ -1,7 +1,7 @@
 //! Records and rows in Postgres.
 
 mod batch;
-mod citus;
+pub mod citus;
 mod connection_share;
 mod group_commit;
 mod idempotency;
@@ -33,8 +33,8 @@ use self::{
 };
 use super::{
     BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Record, RecordInfo, RowKey, RowPage, RowQuery,
-    SessionSettings, Store, StoreError, StoreLoad, Table, Transaction, TransactionOutcome, Value, Version,
-    transaction::prefix_end,
+    Served, SessionSettings, Store, StoreError, StoreLoad, Table, Transaction, TransactionOutcome, Value,
+    Version, transaction::prefix_end,
 };
 use crate::{
     database::{DatabaseError, postgres as database, schema, timestamp::Timestamp},
@@ -86,7 +86,11 @@ impl PostgresStore {
         };
         let Some(write) = write else {
             // Boxed, because otherwise every write would allocate memory for it.
-            return Box::pin(self.runner.run(&TransactionRequest { transaction, key }, timeout)).await;
+            return Box::pin(
+                self.runner
+                    .run(&TransactionRequest::new(transaction, key), timeout),
+            )
+            .await;
         };
         match self.group_commit.write(write, timeout).await {
             Ok(written) => Ok(TransactionOutcome {
@@ -200,6 +204,10 @@ impl Store for PostgresStore {
         self.runner.catalog().check(tables, functions).await
     }
 
+    async fn schema(&self, served: Served<'_>) -> Result<String, StoreError> {
+        self.runner.catalog().schema(served).await
+    }
+
     async fn read_row(
         &self,
         table: &Table,
@@ -213,7 +221,8 @@ impl Store for PostgresStore {
             key,
             max_length: limits.max_length,
         };
-        self.runner.run(&request, limits.timeout).await
+        let result = self.runner.run(&request, limits.timeout).await;
+        citus::explain(&self.pool, result).await
     }
 
     async fn list_rows(
@@ -229,7 +238,8 @@ impl Store for PostgresStore {
             query,
             max_length: limits.max_length,
         };
-        self.runner.run(&request, limits.timeout).await
+        let result = self.runner.run(&request, limits.timeout).await;
+        citus::explain(&self.pool, result).await
     }
 
     async fn transact(
@@ -237,10 +247,8 @@ impl Store for PostgresStore {
         transaction: &Transaction,
         key: Option<&IdempotencyKey>,
     ) -> Result<TransactionOutcome, StoreError> {
-        match self.execute(transaction, key).await {
-            Ok(outcome) => Ok(outcome),
-            Err(error) => Err(Box::pin(citus::explain(&self.pool, error)).await),
-        }
+        let result = self.execute(transaction, key).await;
+        citus::explain(&self.pool, result).await
     }
 
     async fn delete_expired_keys(&self) -> Result<u64, StoreError> {

@@ -2,8 +2,8 @@
 //!
 //! A transaction checks its tokens in the order of their fences, then locks its records in the order of
 //! theirs, as the batches of group commit do. A batch with conditions leaves that order where another writer
-//! has just inserted a record. So a transaction waits for a lock for less time than Postgres takes to look
-//! for a deadlock, then rolls back and starts again: no batch is ever the victim of a deadlock.
+//! has just inserted a record. It is never the victim of a deadlock, because it waits for a lock for less
+//! time than Postgres takes to look for one.
 
 use std::collections::BTreeMap;
 
@@ -77,18 +77,21 @@ async fn lock_records(
                   for update) r on true
           order by w.n"
     ));
-    let rows = session.fetch(statement.query()).await;
-    let rows = rows.map_err(classify_own)?;
+    let mut rows = session.fetch(statement.query()).await.map_err(classify_own)?;
+    // Another transaction has inserted a record after that snapshot. It is locked now, and a new snapshot has it.
+    if rows
+        .iter()
+        .any(|row| matches!(row.try_get("version"), Ok(None::<i64>)))
+    {
+        rows = session.fetch(statement.query()).await.map_err(classify_own)?;
+    }
     if rows.len() != ids.len() {
         return Err(DatabaseError::Corrupt("fewer records than were locked".into()).into());
     }
     let (mut records, mut now) = (BTreeMap::new(), 0);
     for (id, row) in ids.into_keys().zip(rows) {
         now = row.try_get("now")?;
-        // Another transaction has inserted the record after that snapshot. The next attempt sees it.
-        let version = row
-            .try_get::<Option<i64>, _>("version")?
-            .ok_or(StoreError::Locked)?;
+        let version: i64 = row.try_get("version")?;
         let bytes: Option<Vec<u8>> = row.try_get("value")?;
         let content_type = row.try_get("content_type")?;
         let state = match version {

@@ -1,24 +1,24 @@
-//! Runs a request on a session of its own, within its timeout, and retries it where that can help.
+//! Runs a request on a session of its own, within its timeout. It waits for locks in Postgres' own queue.
 //!
 //! When the caller gets an error, the request's statement is over. The only exception is
 //! [`DatabaseError::OutcomeUnknown`], which says so.
 
-use std::{pin::pin, time::Duration};
+use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     connection_share::{ConnectionPermit, ConnectionShare},
-    rows::{Catalog, Definitions, Served},
+    rows::{Catalog, Definitions},
     session::RequestSession,
-    session_marker::CHECK_INTERVAL,
+    session_marker::STOP_TIMEOUT,
 };
 use crate::{
     database::{DatabaseError, postgres::PrimaryPool},
     name::FenceName,
     retry::pauses,
-    store::{RowError, StoreError},
+    store::{RowError, Served, StoreError},
 };
 
 /// The first and the longest pause between two attempts. A request holds no connection meanwhile.
@@ -48,6 +48,11 @@ pub(super) trait Request: Sync {
         session: &mut RequestSession,
         definitions: &Definitions,
     ) -> Result<Self::Output, StoreError>;
+
+    /// Returns the refusal of a token, if a new holder is the reason that the request has lost its session.
+    async fn refusal_after_takeover(&self, _pool: &PrimaryPool) -> Option<StoreError> {
+        None
+    }
 }
 
 pub(super) struct Runner {
@@ -82,24 +87,16 @@ impl Runner {
         let deadline = Instant::now() + timeout;
         let served = request.served();
         let mut pauses = pauses(FIRST_PAUSE, LONGEST_PAUSE);
-        let (mut conflicts, mut has_raced, mut was_locked) = (0, false, false);
+        let mut conflicts = 0;
+        let mut has_raced = false;
         loop {
             let definitions = timeout_at(deadline, self.catalog.cached(&served)).await;
             let definitions = definitions.map_err(|_| no_answer())??;
-            // If this attempt has most of the time for itself, earlier waits for a lock are not to blame.
-            let has_waited = was_locked && deadline.saturating_duration_since(Instant::now()) < timeout / 2;
             let error = match self.attempt(request, &served, &definitions, deadline).await {
                 Ok(output) => return Ok(output),
                 Err(error) => error,
             };
             match error.cause() {
-                // The time ran out during one more wait for the lock.
-                StoreError::TimedOut if has_waited => return Err(StoreError::Locked),
-                // Other requests that wait for the lock have kept the connections busy.
-                StoreError::Database(DatabaseError::Overloaded) if was_locked => {
-                    return Err(StoreError::Locked);
-                }
-                StoreError::Locked => was_locked = true,
                 StoreError::Database(DatabaseError::Conflict(_)) if conflicts < MAX_CONFLICT_RETRIES => {
                     conflicts += 1
                 }
@@ -170,9 +167,13 @@ impl Runner {
             let result = match result {
                 Some(result) if !session.may_be_running() => result,
                 unconfirmed => {
-                    return Err(
-                        Box::pin(self.abandon(session, unconfirmed.and_then(Result::err), deadline)).await,
-                    );
+                    return Err(Box::pin(self.abandon(
+                        request,
+                        session,
+                        unconfirmed.and_then(Result::err),
+                        deadline,
+                    ))
+                    .await);
                 }
             };
             if result.is_err() && session.was_stale() && std::mem::take(&mut may_replace_session) {
@@ -183,10 +184,7 @@ impl Runner {
             if session.roll_back().await && !is_late {
                 permit.keep(session);
             }
-            return result.map_err(|error| match error.cause() {
-                StoreError::Cancelled(_) if is_late => StoreError::TimedOut,
-                _ => error,
-            });
+            return result;
         }
     }
 
@@ -200,20 +198,28 @@ impl Runner {
         deadline: Instant,
     ) -> Option<Result<R::Output, StoreError>> {
         let marker = session.marker();
-        let mut statements = pin!(request.attempt(session, definitions));
-        if let Ok(result) = timeout_at(deadline.min(Instant::now() + CHECK_INTERVAL), &mut statements).await {
-            return Some(result);
-        }
-        tokio::select! {
+        let mut was_blocked = false;
+        let watch = async {
+            if timeout_at(deadline, marker.until_lost(&self.pool)).await.is_err() {
+                Box::pin(marker.cancel(&self.pool, &mut was_blocked)).await;
+            }
+        };
+        let result = tokio::select! {
             biased;
-            result = statements => Some(result),
-            () = Box::pin(marker.watch(&self.pool, deadline)) => None,
-        }
+            result = request.attempt(session, definitions) => result,
+            () = watch => return None,
+        };
+        Some(result.map_err(|error| match error.cause() {
+            StoreError::Cancelled(_) if was_blocked => StoreError::Locked,
+            StoreError::Cancelled(_) if Instant::now() >= deadline => StoreError::TimedOut,
+            _ => error,
+        }))
     }
 
     /// Terminates a session whose statement may still be running. Returns the true error.
     async fn abandon(
         &self,
+        request: &impl Request,
         session: RequestSession,
         error: Option<StoreError>,
         deadline: Instant,
@@ -229,8 +235,15 @@ impl Runner {
             (true, true) => StoreError::Unconfirmed(cause),
             (true, false) => DatabaseError::OutcomeUnknown(cause).into(),
             (false, true) if is_late => StoreError::TimedOut,
-            // No commit was sent, so the transaction can only be rolled back.
-            (false, _) => error.unwrap_or_else(|| no_answer().into()),
+            // The transaction has not reached its commit, so it can only be rolled back.
+            (false, false) => DatabaseError::Unavailable(cause).into(),
+            (false, true) => {
+                let refusal = timeout(STOP_TIMEOUT, request.refusal_after_takeover(&self.pool)).await;
+                refusal
+                    .ok()
+                    .flatten()
+                    .unwrap_or(DatabaseError::Unavailable(cause).into())
+            }
         }
     }
 }

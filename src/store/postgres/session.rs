@@ -3,7 +3,7 @@
 //! Connected to Postgres itself, the session gets its settings once, and a request of one statement needs no
 //! `begin` and `commit`. Behind a pooler, every request is a transaction that begins with the same settings.
 
-use sqlx::{AssertSqlSafe, Executor, Postgres, pool::PoolConnection, postgres::PgRow};
+use sqlx::{AssertSqlSafe, Connection, Executor, Postgres, pool::PoolConnection, postgres::PgRow};
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{group_commit::MAX_IDLE_WITHOUT_PING, session_marker::SessionMarker};
@@ -11,18 +11,15 @@ use crate::database::{
     DatabaseError,
     commit::{self, CommitOutcome},
     postgres::{self as database, PrimaryPool, STATEMENT_TIMEOUT, Statement},
-    replication_warning::replicated,
 };
 
-/// The settings of all requests, as names and SQL literals.
-const SETTINGS: [(&str, &str); 4] = [
-    // Below `deadlock_timeout`. A request that has waited so long rolls back, and frees its connection.
-    ("lock_timeout", "'300ms'"),
+/// The settings of all requests, as names and SQL literals. Lock timeouts and the isolation level stay those of
+/// the role, because they change what the user's SQL does.
+const SETTINGS: [(&str, &str); 2] = [
     // If this process is suspended in a transaction, no other process waits for its locks.
     ("idle_in_transaction_session_timeout", "'5s'"),
     // For the warning that a synchronous standby lacks a commit.
     ("client_min_messages", "'warning'"),
-    ("default_transaction_isolation", "'read committed'"),
 ];
 
 /// The settings that psql would have, and that sqlx overrides when it connects. The values are SQL literals.
@@ -138,14 +135,15 @@ impl RequestSession {
     /// Begins a request whose statements need no common transaction.
     pub(super) async fn begin_if_pooled(&mut self) -> Result<(), sqlx::Error> {
         match self.is_pooled {
-            true => self.begin("").await,
+            true => self.begin("begin", &[]).await,
             false => self.set_up().await,
         }
     }
 
-    /// Begins a read committed transaction, with these statements.
-    pub(super) async fn begin(&mut self, first_statements: &str) -> Result<(), sqlx::Error> {
-        let mut begin = String::from("begin isolation level read committed");
+    /// Sends this `begin`, and the first statements of its transaction.
+    pub(super) async fn begin(&mut self, begin: &str, first_statements: &[&str]) -> Result<(), sqlx::Error> {
+        let mut begin = begin.to_owned();
+        let first_statements = first_statements.join("; ");
         match self.is_pooled {
             true => begin += &format!("; {}", self.settings()),
             false => self.set_up().await?,
@@ -188,14 +186,14 @@ impl RequestSession {
         rows.inspect_err(|error| self.note_failure(error))
     }
 
-    /// Runs a statement that writes. Outside a transaction it commits by itself.
+    /// Runs a statement that writes, and returns a row. Outside a transaction it commits by itself.
     pub(super) async fn write(&mut self, statement: Statement<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
         if self.is_in_transaction() {
             return self.fetch(statement).await;
         }
         self.state = TransactionState::Committing;
-        let rows = replicated(statement.fetch_all(&mut **self.connection())).await;
-        self.settle(CommitOutcome::of_statement(rows), TransactionState::Idle)
+        let outcome = commit::autocommit(self.connection(), statement).await;
+        self.settle(outcome, TransactionState::Idle)
     }
 
     /// Sends these statements and commits, if a transaction is open. Returns their rows.
@@ -219,8 +217,8 @@ impl RequestSession {
                 Ok(rows)
             }
             CommitOutcome::RolledBack(error) => {
-                self.state = after_error;
                 self.note_failure(&error);
+                self.state = after_error;
                 Err(error)
             }
             CommitOutcome::Unknown(error) => {
@@ -240,6 +238,11 @@ impl RequestSession {
         }
         self.used = Instant::now();
         self.is_usable()
+    }
+
+    /// Frees the memory of the longest statement and result so far, which sqlx would keep.
+    pub(super) fn shrink_buffers(&mut self) {
+        self.connection().shrink_buffers();
     }
 
     /// Rolls back after an error, so that queries can look for its cause. Returns whether they can.

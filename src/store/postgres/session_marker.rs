@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use sqlx::{PgConnection, Row};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::database::postgres::{self as database, PrimaryPool, STATEMENT_TIMEOUT};
 
 /// How often a running statement is checked for a connection that died without a sign.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a cancelled statement has to report its own end, and then its session to terminate.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,6 +23,7 @@ const SIGNAL_PAUSE: Duration = Duration::from_millis(50);
 /// none, because this server would then show rows that a failover loses.
 const QUERY: &str = "
     select coalesce(a.state like 'idle%' and a.state_change < clock_timestamp() - interval '4 s', false) as is_idle,
+           a.wait_event_type is not distinct from 'Lock' as is_blocked,
            case when a.wait_event = 'SyncRep' then false
                 when $1 = 'cancel' then pg_cancel_backend(a.pid)
                 when $1 = 'terminate' then pg_terminate_backend(a.pid) end
@@ -45,6 +46,8 @@ pub(super) enum SessionMarker {
 #[derive(PartialEq, Eq)]
 enum SessionState {
     Running,
+    /// It waits for a lock.
+    Blocked,
     /// It has waited for its client for seconds.
     Idle,
     Gone,
@@ -79,21 +82,22 @@ impl SessionMarker {
         }
     }
 
-    /// Returns when the client should stop waiting for the session: it is lost, or its statement has not
-    /// ended although it was cancelled at the deadline.
-    pub(super) async fn watch(self, pool: &PrimaryPool, deadline: Instant) {
-        let until_lost = async {
-            while !matches!(
-                self.signal(pool, "none").await,
-                Some(SessionState::Idle | SessionState::Gone)
-            ) {
-                sleep(CHECK_INTERVAL).await;
+    /// Returns when the session is gone, or waits for a client whose messages do not reach it.
+    pub(super) async fn until_lost(self, pool: &PrimaryPool) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let state = Box::pin(self.signal(pool, "none")).await;
+            if matches!(state, Some(SessionState::Idle | SessionState::Gone)) {
+                return;
             }
-        };
-        if Instant::now() < deadline && tokio::time::timeout_at(deadline, until_lost).await.is_ok() {
-            return;
         }
+    }
+
+    /// Cancels the session's statements, and returns when the client should stop waiting for their end. The
+    /// caller usually drops the future before that, so `was_blocked` tells whether they waited for a lock.
+    pub(super) async fn cancel(self, pool: &PrimaryPool, was_blocked: &mut bool) {
         let cancel = async {
+            *was_blocked = self.signal(pool, "none").await == Some(SessionState::Blocked);
             loop {
                 self.signal(pool, "cancel").await;
                 sleep(SIGNAL_PAUSE).await;
@@ -128,6 +132,7 @@ impl SessionMarker {
         };
         Some(match database::optional(pool, query).await.ok()? {
             Some(row) if row.try_get("is_idle").ok()? => SessionState::Idle,
+            Some(row) if row.try_get("is_blocked").ok()? => SessionState::Blocked,
             Some(_) => SessionState::Running,
             None => SessionState::Gone,
         })

@@ -49,7 +49,12 @@ impl Parameters {
 }
 
 impl Statement {
-    pub(super) fn query(&self) -> database::Statement<'_> {
+    /// Like [`Statement::query`], and frees the parameters, of which the query has a copy.
+    pub(super) fn into_query(self) -> database::Statement<'static> {
+        self.query()
+    }
+
+    pub(super) fn query(&self) -> database::Statement<'static> {
         let query = sqlx::query(AssertSqlSafe(self.sql.as_str()));
         self.parameters
             .iter()
@@ -60,17 +65,23 @@ impl Statement {
     }
 }
 
-/// Returns an expression for a text, where a statement can have no parameters. It has the text's bytes as
-/// hexadecimal digits, so nothing in the text can become SQL.
-pub(super) fn literal(text: Option<&str>) -> String {
-    match text {
-        // In a subquery, so that the collation of a column outranks it, as it does that of a parameter.
-        Some(text) => format!(
-            r#"(select pg_catalog.convert_from(pg_catalog.decode('{}', 'hex'), 'UTF8') collate "default")"#,
-            hex::encode(text)
-        ),
-        None => "null::text".into(),
+/// Returns a string constant, whose value the planner knows. ASCII other than letters and digits is written as
+/// hexadecimal escapes, so nothing in the text can become SQL, whatever the session's settings are.
+pub(super) fn constant(text: &str) -> String {
+    let mut constant = String::from("E'");
+    for character in text.chars() {
+        if character.is_ascii_alphanumeric() || !character.is_ascii() {
+            constant.push(character);
+        } else {
+            constant += &format!(r"\x{:02x}", u32::from(character));
+        }
     }
+    constant + "'"
+}
+
+/// Returns an expression of type `text`, where a statement can have no parameters.
+pub(super) fn literal(text: Option<&str>) -> String {
+    text.map_or("null".into(), constant) + "::text"
 }
 
 /// Why a statement has rolled itself back with `fencegate.reject_request`.
@@ -92,10 +103,14 @@ pub(super) enum Rejection {
     Generated,
     /// The result is too long. The subject is the limit.
     TooLong,
+    /// A write of many rows has not written all of them.
+    Incomplete,
+    /// The argument for the fence has another value. The subject is the argument.
+    FenceArgument,
 }
 
 impl Rejection {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 10] = [
         Self::Token,
         Self::AlteredTable,
         Self::Skipped,
@@ -104,10 +119,12 @@ impl Rejection {
         Self::StoredKey,
         Self::Generated,
         Self::TooLong,
+        Self::Incomplete,
+        Self::FenceArgument,
     ];
 
     fn sqlstate(self) -> String {
-        format!("ZR00{}", self as u8 + 1)
+        format!("ZR{:03}", self as u8 + 1)
     }
 
     /// Returns a condition that is true if this one is, and otherwise rejects the request. `subject` is a

@@ -3,29 +3,36 @@
 //! The idempotency key comes first, then the records, then the rows in the order of their operations. The
 //! first statement that writes also enters the fences.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use async_trait::async_trait;
 use sqlx::Row;
 
 use super::{
     idempotency, records,
-    rows::{self, Definitions, RowWriter, Served},
+    rows::{self, Definitions, RowWriter},
     runner::Request,
     session::RequestSession,
-    statement::literal,
 };
 use crate::{
-    database::DatabaseError,
+    database::{
+        DatabaseError,
+        postgres::{self as database, PrimaryPool},
+    },
+    error::{Error, RefusalReason},
     fence::postgres::{refusal, refusal_query},
     name::FenceName,
     store::{
-        IdempotencyKey, Operation, RowError, StoreError, Transaction, TransactionOutcome, Version,
+        IdempotencyKey, Operation, RowError, Served, StoreError, Transaction, TransactionOutcome, Version,
         WriteResult,
     },
 };
 
 pub(super) struct TransactionRequest<'a> {
-    pub(super) transaction: &'a Transaction,
-    pub(super) key: Option<&'a IdempotencyKey>,
+    transaction: &'a Transaction,
+    key: Option<&'a IdempotencyKey>,
+    /// Whether the last attempt has found that no earlier request has used the key.
+    has_inserted_key: AtomicBool,
 }
 
 #[async_trait]
@@ -69,7 +76,7 @@ impl Request for TransactionRequest<'_> {
                 StoreError::Row(_) | StoreError::Database(DatabaseError::Conflict(_))
             ),
         };
-        if may_be_stale && session.restart().await {
+        if may_be_stale && self.is_first_request() && session.restart().await {
             for (fence, token) in &self.transaction.tokens {
                 for row in session.fetch(refusal_query(fence, token)).await? {
                     refusal(fence, token, &row)?.map_or(Ok(()), Err)?;
@@ -78,9 +85,44 @@ impl Request for TransactionRequest<'_> {
         }
         Err(error)
     }
+
+    async fn refusal_after_takeover(&self, pool: &PrimaryPool) -> Option<StoreError> {
+        if !self.is_first_request() {
+            return None;
+        }
+        for (fence, token) in &self.transaction.tokens {
+            // The new holder terminates the writers first, and keeps this lock until it has committed.
+            let takeover = || {
+                sqlx::query("select from pg_advisory_xact_lock(fencegate.takeover_lock($1))")
+                    .bind(&token.hash[..])
+            };
+            database::rows(pool, takeover).await.ok()?;
+            let row = database::one(pool, || refusal_query(fence, token)).await.ok()?;
+            if let Ok(Some(Error::Refused(refusal))) = refusal(fence, token, &row)
+                && refusal.reason == RefusalReason::Stale
+            {
+                return Some(StoreError::Refused(refusal));
+            }
+        }
+        None
+    }
 }
 
-impl TransactionRequest<'_> {
+impl<'a> TransactionRequest<'a> {
+    pub(super) fn new(transaction: &'a Transaction, key: Option<&'a IdempotencyKey>) -> Self {
+        Self {
+            transaction,
+            key,
+            has_inserted_key: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns whether a stale token proves that the request has not been committed. An earlier request with the
+    /// same key may have been.
+    fn is_first_request(&self) -> bool {
+        self.key.is_none() || self.has_inserted_key.load(Ordering::Relaxed)
+    }
+
     async fn execute(
         &self,
         session: &mut RequestSession,
@@ -88,13 +130,21 @@ impl TransactionRequest<'_> {
     ) -> Result<TransactionOutcome, StoreError> {
         let transaction = self.transaction;
         let has_records = transaction.record_operations().next().is_some();
-        match self.is_single_statement(definitions) {
-            true => session.begin_if_pooled().await?,
-            false => {
-                session
-                    .begin(if has_records { records::SETTINGS } else { "" })
-                    .await?
-            }
+        transaction.require_result_memory()?;
+        self.has_inserted_key.store(false, Ordering::Relaxed);
+        if self.is_single_statement(definitions) {
+            session.begin_if_pooled().await?;
+        } else {
+            // The role's isolation level is for the user's SQL. Records are locked, and need none.
+            let begin = if transaction.has_rows() {
+                "begin"
+            } else {
+                "begin isolation level read committed"
+            };
+            let for_key = self.key.map(|_| idempotency::SETTINGS);
+            let for_records = has_records.then_some(records::SETTINGS);
+            let settings: Vec<_> = for_key.into_iter().chain(for_records).collect();
+            session.begin(begin, &settings).await?;
         }
         // Before the tokens are checked: a request that was committed gets its answer, even if its token is
         // stale by now.
@@ -104,6 +154,7 @@ impl TransactionRequest<'_> {
             session.commit(&[]).await?;
             return Ok(outcome);
         }
+        self.has_inserted_key.store(true, Ordering::Relaxed);
         let mut written = Vec::new();
         if has_records {
             written = Box::pin(records::write(session, transaction)).await?;
@@ -153,19 +204,23 @@ impl TransactionRequest<'_> {
                 .map_or("null".into(), |version| version.to_string())
         };
         let mut versions: Vec<String> = written.iter().map(version).collect();
-        let mut body = literal(written.first().and_then(|result| result.body.as_deref()));
+        let mut body = "null::text";
         // If a trigger has deleted the row, the result stays as it was written.
         for reread in rereads {
             versions[reread.index] = format!("coalesce({}, {})", reread.version, versions[reread.index]);
             if let Some(json) = &reread.json {
-                body = format!("coalesce({json}, {body})");
+                body = json;
             }
         }
         let versions = format!("array[{}]::bigint[]", versions.join(", "));
-        let last = match self.key {
-            Some(key) => idempotency::store_answer(key, written, &versions, &body),
-            None => format!("select {versions} as versions, {body} as body"),
-        };
+        let mut last = format!("select {versions} as versions, {body} as body");
+        if let Some(key) = self.key {
+            if let Some(body) = written.first().and_then(|result| result.body.as_deref()) {
+                Box::pin(idempotency::store_body(session, key, body)).await?;
+            }
+            let store = idempotency::store_answer(key, written);
+            last = format!("with answer as ({last}), stored as ({store}) table answer");
+        }
         let rows = session
             .commit(&[rows::FIRE_DEFERRED_TRIGGERS, &last])
             .await
@@ -177,7 +232,8 @@ impl TransactionRequest<'_> {
         let (versions, mut body): (Vec<Option<i64>>, Option<String>) =
             answer.ok_or_else(|| StoreError::Unconfirmed("its result is malformed".into()))?;
         for (result, version) in written.iter_mut().zip(versions) {
-            (result.version, result.body) = (version.map(Version), body.take());
+            result.version = version.map(Version);
+            result.body = body.take().or(result.body.take());
         }
         Ok(())
     }

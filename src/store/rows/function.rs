@@ -1,8 +1,8 @@
-//! Functions that the operator has named: `pay_invoice:fence=billing`.
+//! Functions that the operator has named: `pay_invoice:fence=billing`, `claim:fence-argument=tenant`.
 
 use std::{str::FromStr, sync::Arc};
 
-use super::{Columns, RowError, Table, TableFence};
+use super::{Columns, RowError, table::split_name};
 use crate::name::FenceName;
 
 /// A function of the user's that the gateway calls.
@@ -13,12 +13,23 @@ pub struct Function {
     /// Its name as the operator wrote it.
     pub sql_name: String,
     /// The fence whose holder may call it.
-    pub fence: FenceName,
+    pub fence: FunctionFence,
+}
+
+/// The fence that guards the calls of a function.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FunctionFence {
+    /// One fence guards all calls.
+    Fixed(FenceName),
+    /// The holder of any fence may call it, and this argument gets the name of that fence.
+    Argument(String),
 }
 
 /// One call of a function.
 #[derive(Debug, Clone)]
 pub struct FunctionCall {
+    /// The fence of the request.
+    pub fence: FenceName,
     /// The function.
     pub function: Arc<Function>,
     /// Its arguments by name.
@@ -39,18 +50,25 @@ impl FromStr for Function {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.parse() {
-            Ok(Table {
-                name,
-                sql_name,
-                key: None,
-                fence: Some(TableFence::Fixed(fence)),
-            }) => Ok(Self {
-                name,
-                sql_name,
-                fence,
-            }),
-            _ => Err("write FUNCTION:fence=FENCE".into()),
+        const SYNTAX: &str = "write FUNCTION:fence=FENCE or FUNCTION:fence-argument=ARGUMENT";
+        let (sql_name, option) = split_name(text);
+        let fence = match option.split_once('=') {
+            Some((":fence", fence)) => {
+                FunctionFence::Fixed(fence.parse::<FenceName>().map_err(|error| error.to_string())?)
+            }
+            Some((":fence-argument" | ":fence_argument", argument)) if !argument.is_empty() => {
+                FunctionFence::Argument(argument.trim_matches('"').to_owned())
+            }
+            _ => return Err(SYNTAX.into()),
+        };
+        let name = sql_name.replace('"', "");
+        if name.is_empty() {
+            return Err(SYNTAX.into());
         }
+        Ok(Self {
+            name,
+            sql_name: sql_name.to_owned(),
+            fence,
+        })
     }
 }

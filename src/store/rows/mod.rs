@@ -1,40 +1,45 @@
 //! Rows of the user's own tables, and calls of the user's functions.
 
+mod columns;
 mod error;
 mod function;
 mod key;
 mod query;
+mod result_memory;
 mod table;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use serde_json::value::RawValue;
 
 pub use self::{
+    columns::{Columns, Members, RowBatch},
     error::{RowError, Violation},
-    function::{Function, FunctionCall},
+    function::{Function, FunctionCall, FunctionFence},
     key::RowKey,
-    query::{Filter, Predicate, RowPage, RowQuery},
+    query::{Filter, Predicate, RowPage, RowQuery, SortColumn},
+    result_memory::ResultMemory,
     table::{Table, TableFence},
 };
 use super::{Condition, Version, WriteResult};
 use crate::name::FenceName;
 
-/// Values by the name of their column. They keep their JSON text, so that no number is rounded.
-#[derive(Clone, Default)]
-pub struct Columns(pub BTreeMap<String, Box<RawValue>>);
-
-impl Columns {
-    /// The names and values, in the order of the names.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &RawValue)> {
-        self.0.iter().map(|(name, value)| (name.as_str(), &**value))
-    }
+/// A table or a function that a request uses.
+#[derive(Debug, Clone, Copy)]
+pub enum Served<'a> {
+    /// A table or a view.
+    Table(&'a Table),
+    /// A function.
+    Function(&'a Function),
 }
 
-/// Values may be secret.
-impl fmt::Debug for Columns {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.0.keys()).finish()
+impl Served<'_> {
+    /// Returns its name in requests.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Table(table) => &table.name,
+            Self::Function(function) => &function.name,
+        }
     }
 }
 
@@ -61,12 +66,11 @@ impl RowChange {
     }
 
     /// The columns that are written.
-    pub fn columns(&self) -> impl Iterator<Item = (&str, &RawValue)> {
-        let columns = match self {
-            Self::Insert(columns) | Self::Put(_, columns) | Self::Patch(_, columns) => Some(columns),
-            Self::Delete(_) => None,
-        };
-        columns.into_iter().flat_map(Columns::iter)
+    pub fn members(&self) -> Members<'_> {
+        match self {
+            Self::Insert(columns) | Self::Put(_, columns) | Self::Patch(_, columns) => columns.members(),
+            Self::Delete(_) => Members::default(),
+        }
     }
 }
 
@@ -86,7 +90,7 @@ pub struct RowOperation {
 impl RowOperation {
     /// Returns the key of the written row, as in a path.
     pub fn written_key(&self, written: &WriteResult) -> String {
-        let key = self.change.key().or(written.inserted_key.as_ref());
+        let key = written.inserted_key.as_ref().or(self.change.key());
         key.map(RowKey::to_string).unwrap_or_default()
     }
 }
@@ -99,9 +103,20 @@ pub struct BulkOperation {
     /// Their table.
     pub table: Arc<Table>,
     /// The rows, in the order in which they are written.
-    pub rows: Vec<Columns>,
-    /// Whether a row whose key exists updates these columns of that row. If not, it is an error.
-    pub is_upsert: bool,
+    pub rows: RowBatch,
+    /// What happens to a row that exists. Without a resolution it is an error.
+    pub resolution: Option<Resolution>,
+    /// The unique columns by which existing rows are found; `None` for the primary key.
+    pub on_conflict: Option<Vec<String>>,
+}
+
+/// What a bulk write does to a row that exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resolution {
+    /// Updates the columns that the body has.
+    Merge,
+    /// Leaves the row as it is.
+    Ignore,
 }
 
 /// What a bulk write did. Its JSON is the [`WriteResult::body`], unless the rows are returned.
@@ -111,7 +126,7 @@ pub struct BulkOperation {
 pub struct WrittenRows {
     /// The number of new rows.
     pub inserted: usize,
-    /// The number of rows that existed.
+    /// The number of rows that existed, and were updated.
     pub updated: usize,
 }
 

@@ -2,17 +2,30 @@
 
 use super::RowKey;
 
-/// A request for one page of a fence's rows, in the order of their key.
+/// A request for one page of a fence's rows.
 #[derive(Debug, Clone)]
 pub struct RowQuery {
     /// All of them have to hold.
     pub filters: Vec<Filter>,
     /// The columns to return; `None` for all.
     pub columns: Option<Vec<String>>,
-    /// The page begins after the row with this key.
+    /// The columns that sort the rows. The key sorts those that are equal in all of them.
+    pub order: Vec<SortColumn>,
+    /// The [`RowPage::next`] of the previous page.
     pub after: Option<RowKey>,
     /// The most rows of the page.
     pub limit: u32,
+}
+
+/// A column by which a list is sorted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SortColumn {
+    /// Its name.
+    pub name: String,
+    /// Whether the highest value comes first.
+    pub is_descending: bool,
+    /// Whether nulls come before the other values.
+    pub has_nulls_first: bool,
 }
 
 /// A condition on one column.
@@ -35,10 +48,21 @@ pub enum Predicate {
     Is(&'static str),
 }
 
+impl Predicate {
+    /// Returns the values with which the column is compared.
+    pub fn values(&self) -> &[String] {
+        match self {
+            Self::Compare(_, value) => std::slice::from_ref(value),
+            Self::In(values) => values,
+            Self::Is(_) => &[],
+        }
+    }
+}
+
 /// One page of a list.
 pub struct RowPage {
     /// A JSON array of objects.
     pub json: String,
-    /// The key of the last row, if more rows follow.
+    /// The position of the last row, if more rows follow. In a list without an order, that is its key.
     pub next: Option<RowKey>,
 }

@@ -49,13 +49,7 @@ impl FromStr for Table {
     fn from_str(text: &str) -> Result<Self, String> {
         const SYNTAX: &str =
             "write TABLE, TABLE:fence=FENCE, TABLE:fence-column=COLUMN or VIEW:key=COLUMN:fence=FENCE";
-        let text = text::trim(text);
-        let mut is_quoted = false;
-        let option = text.match_indices(['"', ':', '=']).find(|(_, found)| {
-            is_quoted ^= *found == "\"";
-            !is_quoted && *found != "\""
-        });
-        let (sql_name, option) = text.split_at(option.map_or(text.len(), |(start, _)| start));
+        let (sql_name, option) = split_name(text);
         // The key comes first, because the name of a fence may contain colons.
         let (key, option) = match option.strip_prefix(":key=") {
             Some(rest) => {
@@ -86,6 +80,17 @@ impl FromStr for Table {
             fence,
         })
     }
+}
+
+/// Splits the value of a flag into a name, which may be quoted, and the options that follow it.
+pub(super) fn split_name(text: &str) -> (&str, &str) {
+    let text = text::trim(text);
+    let mut is_quoted = false;
+    let option = text.match_indices(['"', ':', '=']).find(|(_, found)| {
+        is_quoted ^= *found == "\"";
+        !is_quoted && *found != "\""
+    });
+    text.split_at(option.map_or(text.len(), |(start, _)| start))
 }
 
 #[cfg(test)]

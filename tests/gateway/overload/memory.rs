@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
-use crate::support::{Postgres, gateway::lease};
+use crate::support::{Postgres, Session, gateway::lease};
 
 /// The limit in `deploy/kubernetes` and `deploy/systemd`.
 const CONTAINER_MIB: usize = 256;
@@ -64,7 +64,12 @@ impl LoadedGateway {
         let mut responses = Vec::new();
         for _ in 0..100 {
             requests = requests.ready().await.unwrap();
-            let request = Request::builder().method(method).uri(&url).body(()).unwrap();
+            let request = Request::builder()
+                .method(method)
+                .uri(&url)
+                .header("fencing-token", &self.token)
+                .body(())
+                .unwrap();
             let (response, mut stream) = requests.send_request(request, false).unwrap();
             stream.send_data(body.into(), true).unwrap();
             responses.push(response);
@@ -130,4 +135,111 @@ async fn default_limits_fit_into_the_container() {
     );
     assert!(statuses.contains(&201));
     gateway.assert_fits_into_container("the same, and 240 writes of 1 MiB at once");
+}
+
+/// Starts a gateway that serves a table, and a function whose result has nearly 4 MiB.
+async fn gateway_with_rows(postgres: &Postgres) -> LoadedGateway {
+    let create = "create table reading (id serial primary key, a int, b int, c int, d int, e int, f int);
+                  create function long() returns text return repeat('x', 4000000)";
+    Session::open(&postgres.url()).await.must(create).await;
+    LoadedGateway::new(&[
+        ("FENCEGATE_STORE", &postgres.url()),
+        ("FENCEGATE_MIGRATE", "true"),
+        ("FENCEGATE_TABLE", "reading:fence=a"),
+        ("FENCEGATE_FUNCTION", "long:fence=a"),
+        ("FENCEGATE_WRITE_TIMEOUT", "2m"),
+    ])
+    .await
+}
+
+impl LoadedGateway {
+    /// Checks the sum that docs/gateway.md gives for the process and the bodies.
+    fn assert_bodies_fit(&self, clients: &str) {
+        let peak = (self.memory("VmHWM") - self.memory("RssFile")) / BYTES_PER_MIB;
+        println!("| {clients} | {peak} MiB |");
+        assert!(
+            peak < 20 + 5 * Config::default().max_bodies / BYTES_PER_MIB,
+            "{clients}: {peak} MiB"
+        );
+    }
+}
+
+#[tokio::test]
+async fn bodies_of_many_small_values_stay_within_the_budget() {
+    let postgres = Postgres::start().await;
+    let gateway = gateway_with_rows(&postgres).await;
+    let rows = r#"{"a":1,"b":2,"c":3,"d":4,"e":5,"f":6}"#.repeat(99_000);
+    let operations = format!(r#"{{"tokens":{{}},"operations":[{}1]}}"#, "1,".repeat(1_800_000));
+    for (path, body, count, status, clients) in [
+        (
+            "/v1/fences/a/tables/reading",
+            rows,
+            60,
+            201,
+            "60 writes of 99,000 rows at once, 3.5 MiB each",
+        ),
+        (
+            "/v1/transactions",
+            operations,
+            6,
+            400,
+            "then 6 transactions with 1,800,000 operations each",
+        ),
+    ] {
+        let request = format!(
+            "POST {path} HTTP/1.1\r\nHost: localhost\r\nFencing-Token: {}\r\nContent-Length: {}\r\n\r\n{body}",
+            gateway.token,
+            body.len()
+        );
+        // The gateway closes the connection of a rejected upload that goes on for seconds.
+        let post = async |_| {
+            let mut start = [0; "HTTP/1.1 200".len()];
+            gateway
+                .send(request.as_bytes())
+                .await
+                .read_exact(&mut start)
+                .await
+                .ok()?;
+            String::from_utf8_lossy(&start[9..]).parse::<u16>().ok()
+        };
+        let statuses: Vec<_> = join_all((0..count).map(post))
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
+        assert!(statuses.contains(&status), "{statuses:?}");
+        assert!(
+            statuses.iter().all(|each| [status, 503].contains(each)),
+            "{statuses:?}"
+        );
+        gateway.assert_bodies_fit(clients);
+    }
+}
+
+#[tokio::test]
+async fn results_that_no_client_reads_stay_within_the_budget() {
+    let postgres = Postgres::start().await;
+    let gateway = gateway_with_rows(&postgres).await;
+    let path = "/v1/fences/a/functions/long";
+    let (responses, connection) = gateway.send_http2("POST", path, "{}").await;
+    let responses: Vec<_> = join_all(responses)
+        .await
+        .into_iter()
+        .map(Result::unwrap)
+        .collect();
+    let statuses: std::collections::BTreeSet<_> =
+        responses.iter().map(|each| each.status().as_u16()).collect();
+    assert_eq!(statuses, [200, 503].into());
+    gateway.assert_bodies_fit("100 calls of a function, whose results of 4 MB are not read");
+    drop((responses, connection));
+    let succeeds = async || {
+        gateway
+            .client
+            .request("POST", path)
+            .token(&gateway.token)
+            .await
+            .status
+            == 200
+    };
+    eventually(CONDITION_TIMEOUT, succeeds).await;
 }

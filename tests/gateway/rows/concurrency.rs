@@ -12,6 +12,7 @@ on_both_paths! {
     no_increment_is_lost_with_if_match
     write_succeeds_after_a_restart_of_postgres
     rows_are_served_behind_a_pooler
+    upserts_of_the_same_new_rows_insert_each_once
 }
 
 const INVOICE: &str = "/v1/fences/billing/tables/invoice/7";
@@ -37,9 +38,7 @@ async fn write_that_waits_for_a_row_is_refused_after_a_takeover(triggers: &str) 
     served.sql.must("select fencegate.force_release('billing')").await;
     served.client.acquire("billing").await;
     blocker.must("commit").await;
-    // On a slow machine the takeover disconnects the writer before its wait for the row ends.
-    let late = late.await.unwrap();
-    assert!([412, 503].contains(&late.status), "{late:?}");
+    late.await.unwrap().problem(412, "token-stale");
     assert_eq!(served.rows("invoice").await, "(7,f,first)");
 }
 
@@ -145,4 +144,26 @@ async fn rows_are_served_behind_a_pooler(triggers: &str) {
     "#;
     served.as_holder(requests).await;
     assert_eq!(served.rows("invoice").await, "(100,f,) (7,t,)");
+}
+
+async fn upserts_of_the_same_new_rows_insert_each_once(triggers: &str) {
+    let served = ServedTables::invoices(triggers).await;
+    let token = served.client.acquire("billing").await;
+    let body: String = (10..210)
+        .map(|id| format!(r#"{{"id": {id}, "note": "n"}}"#))
+        .collect();
+    let upserts = (0..6).map(async |_| {
+        let post = served
+            .client
+            .request("POST", "/v1/fences/billing/tables/invoice")
+            .token(&token);
+        post.header("prefer", "resolution=merge-duplicates")
+            .body(body.clone())
+            .await
+            .text()
+    });
+    let mut counts = join_all(upserts).await;
+    counts.sort();
+    assert_eq!(counts[..5], [r#"{"inserted":0,"updated":200}"#; 5]);
+    assert_eq!(counts[5], r#"{"inserted":200,"updated":0}"#);
 }

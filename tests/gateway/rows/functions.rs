@@ -65,6 +65,7 @@ async fn function_is_called_under_the_fence_with_named_arguments() {
 async fn function_that_cannot_be_called_stops_the_start() {
     let backend = Backend::postgres().await;
     let create = "create function twice(n int) returns int return n; create function twice(n text) returns text return n;
+                  create function once(n numeric) returns numeric return n;
                   create function unnamed(int) returns int return $1; create procedure steps() language sql as ''";
     backend.session().await.must(create).await;
     let program = Program::new();
@@ -77,6 +78,8 @@ async fn function_that_cannot_be_called_stops_the_start() {
         ("unnamed:fence=a", "an argument without a name"),
         ("steps:fence=a", "it is a procedure"),
         ("fencegate.force_release:fence=a", "it belongs to fencegate"),
+        ("once:fence-argument=n", "it has no argument \"n\" of type"),
+        ("now:fence=a", "or to Postgres"),
         ("twice", "FUNCTION:fence=FENCE"),
     ] {
         let run = program.run_line(&format!(
@@ -89,4 +92,40 @@ async fn function_that_cannot_be_called_stops_the_start() {
             run.err
         );
     }
+}
+
+#[tokio::test]
+async fn fence_of_the_path_becomes_an_argument() {
+    // pg_catalog has a function of this name, too.
+    let create = "create table fee (tenant int, cents int);
+                  create function charge(tenant int, cents int) returns table (total int) language sql
+                      as 'insert into fee values (tenant, cents) returning cents'";
+    let mut served = ServedTables::with_functions(&[create], &[], &["charge:fence-argument=tenant"]).await;
+    let requests = r#"
+        POST 7/lease | {"ttl": "5m"} -> 201 | {"token": "<seven>"}
+        POST 07/lease | {"ttl": "5m"} -> 201 | {"token": "<alias>"}
+        POST 7/functions/charge | token: $seven | ({"cents": 1}|{"tenant": 7, "cents": 1}) -> 200 | = [1]
+        POST 7/functions/charge | token: $seven | {"tenant": (8|null), "cents": 2}
+        POST 07/functions/charge | token: $alias | {"cents": 2} -> 403 fence-mismatch | {"column": "tenant"}
+        POST 8/functions/charge | token: $seven | {"cents": 2} -> 412 token-stale
+        POST billing/functions/charge | token: $t | {"cents": 2} -> 422 row-invalid | {"column": "tenant"}
+        GET /v1/served -> 200 | {"functions": [{"name": "charge", "fence_argument": "tenant"}]}
+    "#;
+    served.as_holder(requests).await;
+    assert_eq!(served.rows("fee").await, "(7,1) (7,1)");
+}
+
+#[tokio::test]
+async fn function_has_the_settings_of_the_database() {
+    let create = "
+        alter database postgres set default_transaction_isolation = serializable;
+        alter database postgres set lock_timeout = '1min';
+        create function settings() returns text[]
+            return array[current_setting('transaction_isolation'), current_setting('lock_timeout')]";
+    let served = ServedTables::with_functions(&[create], &[], &["settings:fence=billing"]).await;
+    let requests = r#"
+        POST billing/functions/settings | token: $t | (accept: */*|idempotency-key: k|idempotency-key: k)
+        -> 200 | = ["serializable", "1min"]
+    "#;
+    served.as_holder(requests).await;
 }

@@ -30,7 +30,7 @@ async fn filters_have_the_spelling_of_postgrest() {
         GET billing/tables/invoice?(payed=eq.true|select=id,payed) -> 422 row-invalid | {"column": "payed"}
         GET billing/tables/invoice?due=(eq.soon|gt.1798320101) -> 422 row-invalid | {"column": "due"}
         GET billing/tables/invoice?(data=eq.1|id=is.true) -> 422 row-invalid | {"detail": "a filter does not fit*"}
-        GET billing/tables/invoice?(id=1|id=like.1|order=id.desc|offset=5|id=is.nil|id=in.1|id|limit=0|limit=1001)
+        GET billing/tables/invoice?(id=1|id=like.1|order=id.down|order=|order=id,|offset=5|id=is.nil|id=in.1|id|limit=0|limit=1001)
         GET billing/tables/invoice?(select=|select=id,id|limit=1&limit=2|note=eq.%FF) -> 400 query-malformed
     "#;
     served.client.exchange([], requests).await;
@@ -107,4 +107,72 @@ async fn view_is_served_for_reading_by_the_key_that_the_operator_names() {
             {"name": "by_ledger"}, {"name": "invoice", "fence": "billing", "read_only": false}], "functions": []}
     "#;
     served.as_holder(requests).await;
+}
+
+#[tokio::test]
+async fn pages_in_any_order_have_the_rows_of_order_by() {
+    let create = r#"
+        alter database postgres set timezone = 'Asia/Tokyo';
+        create table task (id int primary key, due timestamptz, "a.b" text, rank real not null, "order" int);
+        insert into task select n, timestamptz '2026-12-27Z' + nullif(n % 4, 0) * interval '1.000001 s',
+                                (array['', null, ':', 'x/y%'])[n % 5], n % 3 / 10.0, n
+                           from generate_series(1, 20) n"#;
+    let mut served = ServedTables::start(&[create], &["task:fence=billing"]).await;
+    for (order, clause) in [
+        ("id.desc", "id desc"),
+        ("rank", "rank"),
+        ("rank.desc,id.desc", "rank desc, id desc"),
+        ("due,rank.desc", "due, rank desc"),
+        ("due.desc,%22a.b%22.nullsfirst", r#"due desc, "a.b" nulls first"#),
+        (
+            "%22a.b%22.desc.nullslast,due.asc",
+            r#""a.b" desc nulls last, due"#,
+        ),
+        ("gt.0", "id"),
+    ] {
+        let mut next = Some(format!(
+            "/v1/fences/billing/tables/task?order={order}&select=id&limit=3"
+        ));
+        let mut seen = Vec::new();
+        while let Some(path) = next {
+            let page = served.client.get(&path).await.expect(200);
+            seen.extend(
+                page.json()
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|row| row["id"].to_string()),
+            );
+            assert!(seen.len() <= 20, "{order}: {seen:?}");
+            next = page
+                .header("link")
+                .map(|link| link[1..link.find('>').unwrap()].to_owned());
+        }
+        let all = format!("select string_agg(id::text, ' ' order by {clause}, id) from task");
+        assert_eq!(seen.join(" "), served.sql.text(&all).await, "{order}");
+    }
+    let requests = "GET billing/tables/task?order=(colour|due&after=1|due&after=x/1) -> 422 row-invalid";
+    served.client.exchange([], requests).await;
+}
+
+#[tokio::test]
+async fn filter_uses_the_partial_index_of_its_literal() {
+    let create = "
+        alter database postgres set timezone = 'Asia/Tokyo';
+        create type state as enum ('open', 'done');
+        create table task (id int primary key, state state, due timestamptz);
+        insert into task select n, 'done', '2020-01-01Z' from generate_series(1, 5000) n;
+        insert into task values (0, 'open', '2026-12-27Z');
+        create index open_tasks on task (id) where state = 'open';
+        create index new_tasks on task (id) where due >= '2026-12-27Z';
+        analyze task;
+        create view scanned as select *, pg_stat_get_xact_numscans('open_tasks'::regclass) > 0 as by_state,
+                                         pg_stat_get_xact_numscans('new_tasks'::regclass) > 0 as by_due from task";
+    let served = ServedTables::start(&[create], &["scanned:key=id:fence=billing"]).await;
+    let requests = r#"
+        GET billing/tables/scanned?state=in.(open) -> 200 | [{"id": 0, "by_state": true, "by_due": false}]
+        GET billing/tables/scanned?due=gte.2026-12-27 -> 200 | [{"id": 0, "by_due": true}]
+        GET billing/tables/scanned?state=eq.%27%5C%00%C3%A4 -> 422 row-invalid | {"column": "state"}
+    "#;
+    served.client.exchange([], requests).await;
 }

@@ -13,6 +13,7 @@ on_both_paths! {
     slow_write_is_cancelled_at_the_write_timeout
     write_whose_connection_breaks_is_over_before_its_answer
     serialization_failure_is_retried_a_few_times
+    fatal_error_of_a_pooler_hides_no_commit
     success_that_changes_nothing_waits_for_the_standby
 }
 
@@ -88,10 +89,13 @@ async fn slow_write_is_not_blamed_on_a_lock_that_it_waited_for_briefly() {
     let mut served = ServedTables::start_with(&[INVOICES, SLOW_TRIGGER, locked_once], TABLES, config).await;
     let token = served.client.acquire("billing").await;
     served.sql.must("select pg_advisory_lock(1)").await;
-    set_note(&served, &token, "600")
-        .await
-        .problem(503, "statement-cancelled");
-    assert_eq!(served.sql.text("select last_value from attempts").await, "2");
+    let write = tokio::spawn(set_note(&served, &token, "600").into_future());
+    served
+        .sql
+        .until("select pg_advisory_unlock(1) from pg_locks where not granted")
+        .await;
+    write.await.unwrap().problem(503, "statement-cancelled");
+    assert_eq!(served.sql.text("select last_value from attempts").await, "1");
     assert_eq!(served.rows("invoice").await, "(7,f,first)");
 }
 
@@ -129,13 +133,7 @@ async fn trigger_that_swallows_the_cancel_is_terminated() {
     let problem = set_note(&served, &token, "late")
         .await
         .problem(503, "outcome-unknown");
-    assert!(
-        problem["detail"]
-            .as_str()
-            .unwrap()
-            .contains("a read shows the result"),
-        "{problem}"
-    );
+    assert_eq!(problem["may_still_commit"], false);
     assert_eq!(served.sql.text(ACTIVE_WRITES).await, "0");
 }
 
@@ -159,18 +157,43 @@ async fn write_whose_connection_breaks_is_over_before_its_answer(triggers: &str)
     let response = write.await.unwrap();
     if triggers.is_empty() {
         let problem = response.problem(503, "outcome-unknown");
-        assert!(
-            problem["detail"]
-                .as_str()
-                .unwrap()
-                .contains("a read shows the result"),
-            "{problem}"
-        );
+        assert_eq!(problem["may_still_commit"], false);
     } else {
         response.problem(503, "store-unavailable");
     }
     assert_eq!(served.sql.text(ACTIVE_WRITES).await, "0");
     assert_eq!(served.rows("invoice").await, "(7,f,first)");
+}
+
+async fn fatal_error_of_a_pooler_hides_no_commit(triggers: &str) {
+    let mut served = ServedTables::invoices(triggers).await;
+    let port = served.backend.postgres.as_ref().unwrap().port();
+    let proxy = Proxy::start(format!("127.0.0.1:{port}")).await;
+    let url = served
+        .backend
+        .url
+        .replace(&port.to_string(), &proxy.addr().port().to_string());
+    served.client = serve(&url, TABLES, Config::default()).await;
+    let token = served.client.acquire("billing").await;
+    let commit = if triggers.is_empty() {
+        "note-"
+    } else {
+        "as body; commit"
+    };
+    for code in ["58000", "XX000", "57P01", "08P01"] {
+        let fields = format!("SFATAL\0VFATAL\0C{code}\0Mthe server is gone\0\0");
+        let error = [
+            b"E",
+            &(fields.len() as u32 + 4).to_be_bytes()[..],
+            fields.as_bytes(),
+        ]
+        .concat();
+        let _replaced =
+            proxy.replace_reply(move |sent| String::from_utf8_lossy(sent).contains(commit), error);
+        let response = set_note(&served, &token, &format!("note-{code}")).await;
+        assert_eq!(served.rows("invoice").await, format!("(7,f,note-{code})"));
+        response.problem(503, "outcome-unknown");
+    }
 }
 
 async fn serialization_failure_is_retried_a_few_times(triggers: &str) {
@@ -204,7 +227,8 @@ async fn success_that_changes_nothing_waits_for_the_standby(triggers: &str) {
             .request(method, &format!("/v1/fences/billing/{path}"));
         let response = tokio::spawn(request.token(&token).body(body).into_future());
         served.sql.until(CANCEL_WAITING_COMMIT).await;
-        response.await.unwrap().problem(503, "outcome-unknown");
+        let problem = response.await.unwrap().problem(503, "outcome-unknown");
+        assert_eq!(problem["may_still_commit"], path.starts_with("records"));
     }
 }
 

@@ -232,3 +232,19 @@ async fn rows_have_the_limit_of_values() {
     "#;
     served.as_holder(requests).await;
 }
+
+#[tokio::test]
+async fn header_that_changes_the_meaning_is_obeyed_or_refused() {
+    let statements = [super::INVOICES, "create function one() returns int return 1"];
+    let mut served =
+        ServedTables::with_functions(&statements, &["invoice:fence=billing"], &["one:fence=billing"]).await;
+    let requests = r#"
+        POST billing/(tables/invoice|functions/one) | token: $t
+            | (content-profile: staging|accept: text/csv|accept: application/vnd.pgrst.object+json) | {}
+        GET billing/tables/invoice(|/7) | (accept-profile: staging|accept: TEXT/CSV) -> 400 header-malformed
+        GET billing/tables/invoice | (accept-profile: public|accept: text/csv, */*;q=0.1|accept: text/html) -> 200
+        PATCH billing/tables/invoice/7 | token: $t | content-profile: public | {"paid": true} -> 200
+    "#;
+    served.as_holder(requests).await;
+    assert_eq!(served.rows("invoice").await, "(7,t,first)");
+}

@@ -63,7 +63,7 @@ async fn pass(
             let mut trap = reply_cut.lock().unwrap();
             if trap.as_mut().is_some_and(|trap| (trap.matches)(chunk)) {
                 // Known before the request goes out, so that no reply can be faster.
-                *triggered.lock().unwrap() = trap.take().map(|trap| trap.triggered);
+                *triggered.lock().unwrap() = trap.take();
             }
             Ok(())
         },
@@ -86,10 +86,13 @@ async fn pass(
     let Some(caught) = caught else {
         return passed.map(|_| ());
     };
-    to_client.set_zero_linger()?;
+    if caught.substitute.is_empty() {
+        to_client.set_zero_linger()?;
+    }
+    to_client.write_all(&caught.substitute).await?;
     *client = None;
     // The receiver may have been dropped.
-    let _ = caught.send(());
+    let _ = caught.triggered.send(());
     // The server finishes its work, and its answer is dropped.
     tokio::io::copy(to_server, &mut tokio::io::sink()).await?;
     Ok(())

@@ -1,6 +1,6 @@
 //! The parts of all statements on a user's table, in which `t` is a row.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use serde_json::value::RawValue;
 
@@ -12,15 +12,36 @@ use crate::{
     name::FenceName,
     store::{
         RowError, RowKey, TableFence, Violation,
-        postgres::statement::{Parameters, Rejection, Statement, all_of, literal},
+        postgres::statement::{Parameters, Rejection, Statement, all_of, constant, literal},
     },
 };
 
+macro_rules! has_json_settings {
+    () => {
+        "current_setting('timezone') = 'UTC' and current_setting('datestyle') ^@ 'ISO'
+         and current_setting('extra_float_digits')::int > 0"
+    };
+}
+
+macro_rules! row_json {
+    () => {
+        concat!(
+            "case when ",
+            has_json_settings!(),
+            " then pg_catalog.to_json(t.*)::text else fencegate.row_json(t.*) end"
+        )
+    };
+}
+
+/// The condition that the session has the settings to which the functions in `sql/rows` switch. That switch costs
+/// more than their work. The statement has to ask, because the user's SQL can change the settings.
+pub(super) const HAS_JSON_SETTINGS: &str = has_json_settings!();
+
 /// The JSON of the row `t`.
-pub(super) const ROW_JSON: &str = "fencegate.row_json(t.*)";
+pub(super) const ROW_JSON: &str = row_json!();
 
 /// The version of the row `t`.
-pub(super) const ROW_VERSION: &str = "fencegate.row_version(fencegate.row_json(t.*))";
+pub(super) const ROW_VERSION: &str = concat!("fencegate.row_version(", row_json!(), ")");
 
 /// The rows of one table under one fence.
 #[derive(Clone, Copy)]
@@ -33,7 +54,7 @@ pub(super) struct Scope<'a> {
 #[derive(Clone)]
 pub(super) struct ColumnValue<'a> {
     pub(super) name: &'a str,
-    pub(super) text: Option<String>,
+    pub(super) text: Option<Cow<'a, str>>,
     /// Whether other values of the column have the same JSON: JSON's null in `jsonb`, or an array that does
     /// not begin at 1.
     pub(super) is_ambiguous: bool,
@@ -55,18 +76,22 @@ impl<'a> Scope<'a> {
 
     /// Returns a column that the caller has named.
     pub(super) fn column(self, name: &str) -> Result<&'a Column, RowError> {
-        let missing = || RowError::Invalid(Violation::of_column(name, "does not exist in the table"));
-        self.table.columns.get(name).ok_or_else(missing)
+        self.table.columns.get(name).ok_or_else(|| unknown_column(name))
     }
 
     /// Checks a value of a body.
-    pub(super) fn value(self, name: &'a str, json: &RawValue) -> Result<ColumnValue<'a>, RowError> {
-        let (types, oid) = (&self.table.types, self.column(name)?.type_oid);
+    pub(super) fn value(self, name: &str, json: &'a RawValue) -> Result<ColumnValue<'a>, RowError> {
+        let column = self.table.columns.get_key_value(name);
+        let (name, column) = column.ok_or_else(|| unknown_column(name))?;
+        let (types, oid) = (&self.table.types, column.type_oid);
         let text = types.text(oid, json);
         let text = text.map_err(|reason| RowError::Invalid(Violation::of_column(name, &reason)))?;
         let is_ambiguous = match types.base(oid).shape {
             Shape::Json => text.is_none(),
-            Shape::Array(..) | Shape::Composite(_) => json.get().starts_with(['[', '{']),
+            // Citus cannot evaluate the comparison that an ambiguous value of these types needs.
+            Shape::Array(..) | Shape::Composite(_) if !self.table.has_citus => {
+                json.get().starts_with(['[', '{'])
+            }
             _ => false,
         };
         Ok(ColumnValue {
@@ -82,13 +107,24 @@ impl<'a> Scope<'a> {
         checked.map_err(|reason| RowError::Invalid(Violation::of_column(name, &reason)))?;
         Ok(ColumnValue {
             name,
-            text: Some(text.to_owned()),
+            text: Some(text.to_owned().into()),
             is_ambiguous: false,
         })
     }
 
+    /// Returns the composite key that a single value spells. A client that is generated from the OpenAPI
+    /// description percent-encodes the whole key, including its slashes.
+    pub(super) fn split_key(self, key: &RowKey) -> Option<RowKey> {
+        match key.values() {
+            [whole] if self.table.key.len() > 1 => whole.parse().ok(),
+            _ => None,
+        }
+    }
+
     /// Checks a key, and returns the value of each of its columns.
     pub(super) fn key(self, key: &RowKey) -> Result<Vec<ColumnValue<'a>>, RowError> {
+        let split = self.split_key(key);
+        let key = split.as_ref().unwrap_or(key);
         if key.values().len() != self.table.key.len() {
             return Err(RowError::Invalid(Violation::new(format!(
                 "the table's key is {}: give one value for each column, and write a slash in a path's value \
@@ -108,6 +144,10 @@ impl<'a> Scope<'a> {
             .filter(|name| !self.table.columns[*name].is_generated)?;
         self.text(name, self.fence.as_str()).ok()
     }
+}
+
+fn unknown_column(name: &str) -> RowError {
+    RowError::Invalid(Violation::of_column(name, "does not exist in the table"))
 }
 
 /// Makes the parts of one statement, and collects their parameters.
@@ -155,7 +195,7 @@ impl<'a> StatementBuilder<'a> {
         &self.scope.table.columns[name].identifier
     }
 
-    fn base_type(&self, name: &str) -> &'a Type {
+    pub(super) fn base_type(&self, name: &str) -> &'a Type {
         self.scope
             .table
             .types
@@ -179,6 +219,13 @@ impl<'a> StatementBuilder<'a> {
             .table
             .types
             .cast(column.type_oid, column.modifier, text)
+    }
+
+    /// Returns a value as a constant of the column's type. Unlike a cast of a parameter, it can match a partial
+    /// index. The text must mean the same in any time zone.
+    pub(super) fn constant(&mut self, name: &'a str, text: &str) -> String {
+        self.cast_columns.insert(name);
+        format!("{}::{}", constant(text), self.base_type(name).name)
     }
 
     /// Returns the expression of a value.
@@ -249,19 +296,19 @@ impl<'a> StatementBuilder<'a> {
         texts.collect::<Vec<_>>().join(", ")
     }
 
-    /// Returns an item of a `set` list. If the value is ambiguous and the column reads the same, the column
+    /// Returns the expression that an update assigns. If the value is ambiguous and the column reads the same, the column
     /// keeps its value. So a row that is written back as it was read stays as it is.
-    pub(super) fn assignment(&self, name: &str, value: &str, is_ambiguous: bool) -> String {
+    pub(super) fn new_value(&self, name: &str, value: &str, is_ambiguous: bool) -> String {
         let (column, base) = (self.identifier(name), self.base_type(name));
         let reads_the_same = match base.shape {
-            _ if !is_ambiguous => return format!("{column} = {value}"),
+            _ if !is_ambiguous => return value.to_owned(),
             Shape::Json => format!(
                 "{value} is null and pg_catalog.{}_typeof(t.{column}) = 'null'",
                 base.name
             ),
             _ => format!("pg_catalog.to_jsonb(t.{column})::text = pg_catalog.to_jsonb({value})::text"),
         };
-        format!("{column} = case when {reads_the_same} then t.{column} else {value} end")
+        format!("case when {reads_the_same} then t.{column} else {value} end")
     }
 }
 

@@ -4,7 +4,8 @@ use sqlx::Row;
 
 use super::{RowWriter, builder::at_most, catalog::Returns, failure};
 use crate::store::{
-    FunctionCall, RowError, StoreError, Violation, WriteResult, postgres::statement::Parameters,
+    FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult,
+    postgres::statement::{Parameters, Rejection},
 };
 
 impl RowWriter<'_> {
@@ -16,23 +17,34 @@ impl RowWriter<'_> {
         let function = self.definitions.function(&call.function);
         let invalid =
             |name: &str, reason: &str| RowError::Invalid(Violation::of_named("argument", name, reason));
+        let members = call.arguments.members();
         let is_known = |name: &str| function.arguments.iter().any(|argument| argument.name == name);
-        if let Some((name, _)) = call.arguments.iter().find(|(name, _)| !is_known(name)) {
+        if let Some((name, _)) = members.iter().find(|(name, _)| !is_known(name)) {
             return Err(invalid(name, "does not exist in the function").into());
         }
         let (mut parameters, mut arguments, mut conversions) =
             (Parameters::default(), Vec::new(), Vec::new());
+        let mut is_allowed = String::from("true");
         for argument in &function.arguments {
             let (name, oid) = (argument.name.as_str(), argument.type_oid);
-            let text = match call.arguments.0.get(name) {
+            let is_fence = matches!(&call.function.fence, FunctionFence::Argument(fence) if fence == name);
+            let text = match members.get(name) {
                 Some(json) => function
                     .types
                     .text(oid, json)
-                    .map_err(|reason| invalid(name, &reason))?,
+                    .map_err(|reason| invalid(name, &reason))?
+                    .map(String::from),
+                None if is_fence => Some(call.fence.to_string()),
                 None if argument.has_default => continue,
                 None => return Err(invalid(name, "is missing, and has no default").into()),
             };
             let value = function.types.cast(oid, -1, &parameters.text(text.clone()));
+            if is_fence {
+                // Otherwise the holders of `7` and of `07` would both work for tenant 7.
+                let fence = parameters.text(call.fence.to_string());
+                let subject = parameters.text(name.to_owned());
+                is_allowed = Rejection::FenceArgument.unless(&format!("{value}::text = {fence}"), &subject);
+            }
             let variadic = if argument.is_variadic { "variadic " } else { "" };
             arguments.push(format!("{variadic}{} => {value}", argument.identifier));
             let mut conversion = Parameters::default();
@@ -62,10 +74,10 @@ impl RowWriter<'_> {
         let json = at_most(self.transaction.limits.max_length, &json);
         // A function that finds nothing to do may rely on a commit that no standby has yet.
         let statement = parameters.finish(format!(
-            "select {json} as json, fencegate.require_durable_commit()"
+            "select {json} as json, fencegate.require_durable_commit() where {is_allowed}"
         ));
         self.enter().await?;
-        let rows = match self.session.fetch(statement.query()).await {
+        let rows = match self.session.fetch(statement.into_query()).await {
             Ok(rows) => rows,
             Err(error) => return Err(failure::explain_by(self.session, "argument", conversions, error).await),
         };

@@ -18,11 +18,14 @@ use crate::{
 };
 
 const NOT_NULL_VIOLATION: &str = "23502";
+pub(super) const FOREIGN_KEY_VIOLATION: &str = "23503";
 pub(super) const UNIQUE_VIOLATION: &str = "23505";
 const CHECK_VIOLATION: &str = "23514";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 /// A value for a generated column.
 const GENERATED_ALWAYS: &str = "428C9";
+/// No unique index has the columns of `on conflict`.
+const INVALID_CONFLICT_TARGET: &str = "42P10";
 /// The class of missing objects and syntax errors. Some types also report malformed values with it.
 const SYNTAX_OR_ACCESS: &str = "42";
 
@@ -58,6 +61,24 @@ pub(super) fn is_about_values(error: &sqlx::Error) -> bool {
     sqlstate(error).is_some_and(|code| !is_transient(code))
 }
 
+/// Returns whether two statements have failed for the same reason.
+pub(super) fn is_same(one: &sqlx::Error, other: &sqlx::Error) -> bool {
+    let (Some(one), Some(other)) = (of_postgres(one), of_postgres(other)) else {
+        return false;
+    };
+    // For these, the detail is the whole row, whose defaults may differ each time.
+    let shows_row = [NOT_NULL_VIOLATION, CHECK_VIOLATION].contains(&one.code());
+    one.code() == other.code()
+        && one.message() == other.message()
+        && (shows_row || one.detail() == other.detail())
+}
+
+/// Returns whether a trigger or a function of the user's has raised the error.
+pub(super) fn is_raised(error: &sqlx::Error) -> bool {
+    Rejection::of(error).is_none()
+        && of_postgres(error).is_some_and(|error| error.routine() == Some(RAISE_ROUTINE))
+}
+
 /// Returns the error for the caller.
 pub(in crate::store::postgres) fn classify(error: sqlx::Error) -> StoreError {
     if let Some((rejection, subject)) = Rejection::of(&error) {
@@ -66,17 +87,17 @@ pub(in crate::store::postgres) fn classify(error: sqlx::Error) -> StoreError {
     let (Some(cause), Some(violation)) = (of_postgres(&error), violation(&error)) else {
         return error.into();
     };
-    let is_raised = cause.routine() == Some(RAISE_ROUTINE);
     let row_error = match (cause.code().get(..2).unwrap_or_default(), cause.code()) {
         // Data exceptions, and limits such as the length of an index entry.
-        ("22" | "54", _) | (_, NOT_NULL_VIOLATION | CHECK_VIOLATION | GENERATED_ALWAYS) => {
+        ("22" | "54", _)
+        | (_, NOT_NULL_VIOLATION | CHECK_VIOLATION | GENERATED_ALWAYS | INVALID_CONFLICT_TARGET) => {
             RowError::Invalid(violation)
         }
         (_, INSUFFICIENT_PRIVILEGE) => RowError::Forbidden(violation),
         // The request's own tokens were admitted. So a cascade or a trigger wrote to another protected table.
         ("ZF", _) => RowError::OtherFence(violation),
         // Whatever a trigger or a function raises is meant for the caller, unless it asks for a retry.
-        (class, _) if is_raised && class != "40" => RowError::Constraint(violation),
+        (class, _) if is_raised(&error) && class != "40" => RowError::Constraint(violation),
         // A missing table, column or function is not one of fencegate's.
         ("3F" | SYNTAX_OR_ACCESS | "XX", _) => return DatabaseError::Refused(violation.message).into(),
         _ => match StoreError::from(error) {
@@ -100,6 +121,15 @@ fn of_rejection(rejection: Rejection, subject: Vec<String>) -> Option<RowError> 
         Rejection::OtherFence => RowError::OtherFence(Violation::new(
             "the row would leave its fence: its fence column has to have the name of the request's fence, \
              also after the table's triggers",
+        )),
+        Rejection::Incomplete => RowError::Constraint(Violation::new(
+            "a row was skipped: a trigger or a policy has left it out or changed its key, or its key is in use \
+             under a different fence",
+        )),
+        Rejection::FenceArgument => RowError::OtherFence(Violation::of_named(
+            "argument",
+            first,
+            "must be the fence of the path, in the spelling of its type: leave it out, and check the fence's name",
         )),
         Rejection::KeyInBody => of_column("differs from the row's key, which cannot change: leave it out"),
         Rejection::Generated => of_column("is generated, and has another value in the row: leave it out"),
@@ -164,7 +194,7 @@ fn conversion<'a>(scope: Scope<'a>, value: &ColumnValue<'a>) -> Statement {
     let mut sql = StatementBuilder::new(scope);
     let (table, column) = (&scope.table.identifier, &scope.table.columns[value.name]);
     let json = match (&value.text, &scope.table.types.base(column.type_oid).shape) {
-        (Some(json), Shape::Json) => json.clone(),
+        (Some(json), Shape::Json) => json.to_string(),
         (text, _) => serde_json::json!(text).to_string(),
     };
     let object = sql

@@ -9,16 +9,19 @@ mod call;
 mod catalog;
 mod completion;
 mod failure;
+mod list;
 mod read;
 mod single;
+mod sort_order;
 mod types;
 
 use std::collections::BTreeMap;
 
 pub(super) use self::{
-    catalog::{Catalog, Definitions, Served},
+    catalog::{Catalog, Definitions},
     failure::classify,
-    read::{ListRequest, ReadRequest},
+    list::ListRequest,
+    read::ReadRequest,
 };
 use super::{
     session::RequestSession,

@@ -66,9 +66,7 @@ impl<'a> RowWriter<'a> {
         }
         let mut outcome = Outcome::Unwritten(None);
         if change.key().is_some() {
-            let mut sql = StatementBuilder::new(scope);
-            let write = request.change(&mut sql, change, *condition);
-            outcome = self.execute(&request, sql, write).await?;
+            outcome = self.change(&request, change, *condition).await?;
         }
         let existed = matches!(outcome, Outcome::Written { .. });
         if let Outcome::Unwritten(current) = outcome {
@@ -95,9 +93,44 @@ impl<'a> RowWriter<'a> {
         Ok(WriteResult {
             version: (!is_deleted).then_some(version),
             existed,
-            inserted_key: key.filter(|_| change.key().is_none()),
+            inserted_key: change.key().map_or(key, |key| scope.split_key(key)),
             body: json,
         })
+    }
+
+    async fn change(
+        &mut self,
+        request: &RowRequest<'a>,
+        change: &RowChange,
+        condition: Condition,
+    ) -> Result<Outcome, StoreError> {
+        let mut sql = StatementBuilder::new(request.scope);
+        if !request.scope.table.has_citus {
+            let write = request.change(&mut sql, change, condition);
+            return self.execute(request, sql, write).await;
+        }
+        // Citus allows no version in the `where` of a write, and runs a subquery even if its result is not
+        // needed. So the row is locked and checked first.
+        let lock = request.lock(&mut sql);
+        let current = match Box::pin(self.execute(request, sql, lock)).await? {
+            Outcome::Written { version, .. } => Some(version),
+            Outcome::Unwritten(_) => None,
+        };
+        if !condition.holds(current) {
+            return Ok(Outcome::Unwritten(current));
+        }
+        if current.is_none() {
+            self.session
+                .control("select fencegate.require_durable_commit()")
+                .await?;
+            return Ok(Outcome::Unwritten(None));
+        }
+        let mut sql = StatementBuilder::new(request.scope);
+        let write = Write {
+            otherwise: reject_as_skipped(),
+            ..request.change(&mut sql, change, Condition::Always)
+        };
+        Box::pin(self.execute(request, sql, write)).await
     }
 
     async fn insert(&mut self, request: &RowRequest<'a>) -> Result<Outcome, StoreError> {
@@ -123,7 +156,7 @@ impl<'a> RowWriter<'a> {
         write: Write,
     ) -> Result<Outcome, StoreError> {
         let statement = self.statement(request, sql, write);
-        let rows = match self.session.write(statement.query()).await {
+        let rows = match self.session.write(statement.into_query()).await {
             Ok(rows) => rows,
             Err(error) => {
                 let values = request
@@ -220,7 +253,7 @@ impl<'a> RowRequest<'a> {
             respelled: Vec::new(),
             values: Vec::new(),
         };
-        for (name, json) in change.columns() {
+        for (name, json) in change.members().iter() {
             let value = scope.value(name, json)?;
             match request.text_in_path(name) {
                 Some(text) if value.text.as_deref() == Some(text) => {}
@@ -249,6 +282,18 @@ impl<'a> RowRequest<'a> {
         let (null, equals, in_path) = (sql.null_of(name), sql.operator(name, "="), sql.cast(name, &text));
         let is_same = format!("coalesce({null}, {given}) {equals} {in_path}");
         Rejection::KeyInBody.unless(&is_same, &sql.text(Some(name)))
+    }
+
+    /// Locks the row, and changes nothing.
+    fn lock(&self, sql: &mut StatementBuilder<'a>) -> Write {
+        let table = &self.scope.table.identifier;
+        let is_row = format!("{} and {}", sql.is_own(), sql.has_key(&self.key));
+        Write {
+            statement: format!("select t.* from {table} t where {is_row} for no key update"),
+            checks: Vec::new(),
+            otherwise: "null::bigint".into(),
+            returns_key: false,
+        }
     }
 
     /// Updates or deletes the row, if it exists and meets the condition.
@@ -320,7 +365,8 @@ impl<'a> RowRequest<'a> {
         let mut assignments = Vec::new();
         for value in values {
             let cast = sql.value(value);
-            assignments.push(sql.assignment(value.name, &cast, value.is_ambiguous));
+            let new_value = sql.new_value(value.name, &cast, value.is_ambiguous);
+            assignments.push(format!("{} = {new_value}", sql.identifier(value.name)));
         }
         for (name, column) in table.columns.iter().filter(|_| resets) {
             let is_fixed = column.is_generated || column.is_identity || self.text_in_path(name).is_some();
@@ -383,11 +429,16 @@ impl<'a> RowRequest<'a> {
         Write {
             statement: format!("insert into {} as t {source} returning t.*", table.identifier),
             checks,
-            otherwise: format!(
-                "case when {} then 0::bigint end",
-                Rejection::Skipped.unless("false", "")
-            ),
+            otherwise: reject_as_skipped(),
             returns_key: true,
         }
     }
+}
+
+/// Returns the [`Write::otherwise`] of a statement that has to write its row.
+fn reject_as_skipped() -> String {
+    format!(
+        "case when {} then 0::bigint end",
+        Rejection::Skipped.unless("false", "")
+    )
 }

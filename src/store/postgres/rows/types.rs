@@ -4,7 +4,7 @@
 //! Postgres rejects most wrong values itself. This module rejects those that Postgres would store as
 //! something else than the caller meant.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -99,11 +99,16 @@ impl Types {
             Shape::Domain(base, modifier) => self.cast(*base, *modifier, text),
             // In an `interval day`, the text 5 means days.
             Shape::Interval => format!("pg_catalog.interval_in({text}::cstring, 0, {modifier})"),
-            _ if self.contains(oid, &[Shape::TimestampTz, Shape::TimeTz]) => {
+            _ if self.has_time_zone(oid) => {
                 format!("fencegate.value_in_utc({text}, null::{name})")
             }
             _ => format!("{text}::{name}"),
         }
+    }
+
+    /// Returns whether the session's time zone matters for reading a value of this type.
+    pub(super) fn has_time_zone(&self, oid: TypeOid) -> bool {
+        self.contains(oid, &[Shape::TimestampTz, Shape::TimeTz])
     }
 
     /// Returns whether a type, or a type that it is made of, has one of these shapes.
@@ -119,11 +124,11 @@ impl Types {
 
     /// Returns the text of a value in Postgres, or `None` for null. The error is a sentence without its
     /// subject.
-    pub(super) fn text(&self, oid: TypeOid, value: &RawValue) -> Result<Option<String>, String> {
+    pub(super) fn text<'a>(&self, oid: TypeOid, value: &'a RawValue) -> Result<Option<Cow<'a, str>>, String> {
         let json = value.get();
-        let text = match (&self.base(oid).shape, json.bytes().next()) {
+        let text: Cow<'a, str> = match (&self.base(oid).shape, json.bytes().next()) {
             (_, Some(b'n')) => return Ok(None),
-            (Shape::Json, _) => json.to_owned(),
+            (Shape::Json, _) => json.into(),
             // The texts of the parts are not checked, because only Postgres takes this text apart.
             (Shape::Array(..) | Shape::Composite(_), Some(b'"'))
                 if self.locale.point_groups_money
@@ -134,17 +139,18 @@ impl Types {
                     "has money in it, and a point may be misread: send a JSON array or object".into(),
                 );
             }
-            (_, Some(b'"')) => parse(value)?,
+            (_, Some(b'"')) if !json.contains('\\') => json[1..json.len() - 1].into(),
+            (_, Some(b'"')) => parse::<String>(value)?.into(),
             (Shape::Text, _) => return Err("has text: send a JSON string".into()),
-            (Shape::Array(element, delimiter), Some(b'[')) => {
-                self.array_text(*element, *delimiter, value, self.dimensions(*element, json))?
-            }
+            (Shape::Array(element, delimiter), Some(b'[')) => self
+                .array_text(*element, *delimiter, value, self.dimensions(*element, json))?
+                .into(),
             (Shape::Array(..), _) => return Err("has an array: send a JSON array".into()),
-            (Shape::Vector, Some(b'[')) => json.replace(['[', ']', ',', '"'], " "),
-            (Shape::Composite(fields), Some(b'{')) => self.composite_text(fields, value)?,
+            (Shape::Vector, Some(b'[')) => json.replace(['[', ']', ',', '"'], " ").into(),
+            (Shape::Composite(fields), Some(b'{')) => self.composite_text(fields, value)?.into(),
             (Shape::Composite(_), _) => return Err("has fields: send a JSON object".into()),
-            (Shape::Hstore, Some(b'{')) => hstore_text(value)?,
-            _ => json.to_owned(),
+            (Shape::Hstore, Some(b'{')) => hstore_text(value)?.into(),
+            _ => json.into(),
         };
         self.check(oid, &text)?;
         Ok(Some(text))
@@ -205,8 +211,14 @@ impl Types {
             },
             _ => self.array_text(element, delimiter, item, dimensions - 1),
         });
-        let texts = texts.collect::<Result<Vec<_>, _>>()?;
-        Ok(format!("{{{}}}", texts.join(&delimiter.to_string())))
+        let mut list = String::from("{");
+        for (index, text) in texts.enumerate() {
+            if index > 0 {
+                list.push(delimiter);
+            }
+            list += &text?;
+        }
+        Ok(list + "}")
     }
 
     fn composite_text(&self, fields: &[(String, TypeOid)], object: &RawValue) -> Result<String, String> {

@@ -48,7 +48,8 @@ pub struct ServeCommand {
     /// served for reading, and needs its key: unpaid:key=id:fence=billing.
     #[arg(long, value_name = "TABLE,...", env, value_delimiter = ',')]
     table: Vec<Table>,
-    /// Let the holder of a fence call this function in Postgres: pay_invoice:fence=billing
+    /// Let the holder of a fence call this function in Postgres: pay_invoice:fence=billing, or with a fence for
+    /// each tenant, claim:fence-argument=tenant
     #[arg(long, value_name = "FUNCTION,...", env, value_delimiter = ',')]
     function: Vec<Function>,
     /// Time zone of defaults, triggers and functions, such as Europe/Berlin

@@ -2,15 +2,27 @@
 
 use serde::Deserialize;
 
+use super::internal_object;
 use crate::store::{
-    Function, RowError,
+    Function, FunctionFence, RowError,
     postgres::rows::types::{TypeOid, Types},
 };
+
+/// The types in which each value has one text, so that no two fences mean the same value.
+const FENCE_TYPES: [&str; 6] = [
+    "text",
+    "character varying",
+    "uuid",
+    "smallint",
+    "integer",
+    "bigint",
+];
 
 /// A function as `function.sql` describes it.
 #[derive(Deserialize)]
 pub(super) struct FunctionDescription {
     identifier: String,
+    schema: String,
     signature: String,
     is_internal: bool,
     is_callable: bool,
@@ -22,6 +34,7 @@ pub(super) struct FunctionDescription {
 pub(in crate::store::postgres::rows) struct FunctionDefinition {
     /// With its schema, and quoted for SQL.
     pub identifier: String,
+    pub schema: String,
     pub returns: Returns,
     pub arguments: Vec<Argument>,
     pub types: Types,
@@ -69,7 +82,7 @@ impl FunctionDefinition {
             }
         };
         if found.is_internal {
-            return unusable("it belongs to fencegate or to Postgres. Name your own functions");
+            return unusable(&internal_object(&format!("function {}", found.signature)));
         }
         if !found.is_callable {
             return unusable(
@@ -81,8 +94,17 @@ impl FunctionDefinition {
                 "it has an argument without a name. Name all arguments, because a request passes them by name",
             );
         }
+        if let FunctionFence::Argument(name) = &function.fence {
+            let argument = found.arguments.iter().find(|argument| argument.name == *name);
+            if !argument.is_some_and(|argument| FENCE_TYPES.contains(&types.name(argument.type_oid))) {
+                return unusable(&format!(
+                    "it has no argument {name:?} of type text, varchar, uuid or integer"
+                ));
+            }
+        }
         Ok(Self {
             identifier: found.identifier,
+            schema: found.schema,
             returns: found.returns,
             arguments: found.arguments,
             types,

@@ -8,8 +8,11 @@ with recursive spelling (parts, place) as (
       from spelling s
       join pg_proc p on p.proname = s.parts[cardinality(s.parts)]::name
       join pg_namespace n on n.oid = p.pronamespace
-     where case cardinality(s.parts) when 1 then pg_function_is_visible(p.oid) when 2 then n.nspname = s.parts[1] end
-     order by s.place fetch first row with ties
+     where case cardinality(s.parts) when 1 then n.nspname = any (current_schemas(true))
+                                     when 2 then n.nspname = s.parts[1] end
+     -- Built-in functions are never served, so they hide no function of the user's.
+     order by n.nspname = 'pg_catalog', s.place, array_position(current_schemas(true), n.nspname)
+     fetch first row with ties
 ), argument as (
     select p.oid as function, a.*, row_number() over (partition by p.oid order by a.place) as number
       from candidate p,
@@ -21,6 +24,7 @@ with recursive spelling (parts, place) as (
 ), description as (
     select json_build_object(
         'identifier', format('%I.%I', p.nspname, p.proname),
+        'schema', p.nspname,
         'signature', p.oid::regprocedure::text,
         'is_internal', p.nspname in ('fencegate', 'pg_catalog'),
         'is_callable', p.prokind = 'f' and p.prorettype not in ('trigger'::regtype, 'event_trigger'::regtype)

@@ -21,7 +21,7 @@ pub(super) use self::{
 use super::types::Types;
 use crate::{
     database::{DatabaseError, postgres as database},
-    store::{Function, SessionSettings, StoreError, Table, postgres::session::TimeSettings},
+    store::{Function, Served, SessionSettings, StoreError, Table, postgres::session::TimeSettings},
 };
 
 /// How long a definition is used before it is read again.
@@ -29,22 +29,6 @@ const DEFINITION_TTL: Duration = Duration::from_secs(1);
 
 const TABLE_QUERY: &str = concat!(include_str!("table.sql"), include_str!("context.sql"));
 const FUNCTION_QUERY: &str = concat!(include_str!("function.sql"), include_str!("context.sql"));
-
-/// A table or a function that a request uses.
-#[derive(Clone, Copy)]
-pub(in crate::store::postgres) enum Served<'a> {
-    Table(&'a Table),
-    Function(&'a Function),
-}
-
-impl Served<'_> {
-    pub(in crate::store::postgres) fn name(&self) -> &str {
-        match self {
-            Self::Table(table) => &table.name,
-            Self::Function(function) => &function.name,
-        }
-    }
-}
 
 /// The definitions of one request, by the names that requests use.
 #[derive(Default, PartialEq)]
@@ -114,6 +98,14 @@ impl Catalog {
         served: &[Served<'_>],
     ) -> Result<Definitions, StoreError> {
         self.definitions(served, Duration::ZERO).await
+    }
+
+    /// Returns the name of the schema that has this table or function.
+    pub(in crate::store::postgres) async fn schema(&self, served: Served<'_>) -> Result<String, StoreError> {
+        Ok(match served {
+            Served::Table(table) => self.table(table, DEFINITION_TTL).await?.schema.clone(),
+            Served::Function(function) => self.function(function, DEFINITION_TTL).await?.schema.clone(),
+        })
     }
 
     async fn definitions(&self, served: &[Served<'_>], max_age: Duration) -> Result<Definitions, StoreError> {
@@ -226,6 +218,15 @@ impl Catalog {
             Ok(Some(_)) | Err(DatabaseError::Unavailable(_))
         )
     }
+}
+
+/// Returns why an object in the schema of fencegate or of Postgres cannot be served. `object` is as in `alter table invoice`.
+fn internal_object(object: &str) -> String {
+    format!(
+        "it belongs to fencegate or to Postgres, or is in their schema. If it is yours, move it with `alter {object} \
+         set schema public`. A role named fencegate creates everything in fencegate's schema, until you run \
+         `alter role fencegate set search_path = public`"
+    )
 }
 
 /// Definitions by name, each with the time when it was last read.

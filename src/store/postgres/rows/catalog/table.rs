@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
+use super::internal_object;
 use crate::store::{
     RowError, Table, TableFence,
     postgres::rows::types::{TypeOid, Types},
@@ -13,6 +14,7 @@ use crate::store::{
 #[derive(Deserialize)]
 pub(super) struct RelationDescription {
     identifier: String,
+    schema: String,
     /// `relkind` of `pg_class`.
     kind: char,
     is_internal: bool,
@@ -22,6 +24,8 @@ pub(super) struct RelationDescription {
     has_row_security: bool,
     has_citus: bool,
     has_late_effects: bool,
+    has_children: bool,
+    has_deferrable_key: bool,
     key: Vec<String>,
     columns: BTreeMap<String, Column>,
 }
@@ -30,6 +34,7 @@ pub(super) struct RelationDescription {
 pub(in crate::store::postgres::rows) struct TableDefinition {
     /// With its schema, and quoted for SQL.
     pub identifier: String,
+    pub schema: String,
     pub columns: BTreeMap<String, Column>,
     pub types: Types,
     /// Names of the columns of the key, in its order.
@@ -39,6 +44,9 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     pub is_writable: bool,
     /// Whether a statement can do more than its `returning` shows, as with a trigger after the row.
     pub has_late_effects: bool,
+    /// Whether other tables inherit from it. Its unique indexes do not cover their rows.
+    pub has_children: bool,
+    pub has_deferrable_key: bool,
     pub has_citus: bool,
     pub has_row_security: bool,
     /// The oids of the table, its partitions and its children.
@@ -55,6 +63,11 @@ pub(in crate::store::postgres::rows) struct Column {
     pub is_generated: bool,
     pub is_identity: bool,
     pub is_always_identity: bool,
+    /// Whether it is an identity column whose `nextval` the role may not call.
+    pub has_private_sequence: bool,
+    pub is_nullable: bool,
+    /// Whether an insert that omits it may fail. `on conflict` checks that even if the row exists.
+    pub is_needed: bool,
     can_name_fence: bool,
 }
 
@@ -72,7 +85,7 @@ impl TableDefinition {
             );
         };
         if relation.is_internal {
-            return unusable("it belongs to fencegate or to Postgres. Name your own tables");
+            return unusable(&internal_object(&format!("table {}", relation.identifier)));
         }
         let name = &table.sql_name;
         let read_only = format!("To serve it for reading, write --table {name}:key=COLUMN:fence=FENCE");
@@ -106,12 +119,15 @@ impl TableDefinition {
         }
         Ok(Self {
             identifier: relation.identifier,
+            schema: relation.schema,
             columns: relation.columns,
             types,
             key,
             fence,
             is_writable: table.key.is_none(),
             has_late_effects: relation.has_late_effects,
+            has_children: relation.has_children,
+            has_deferrable_key: relation.has_deferrable_key,
             has_citus: relation.has_citus,
             has_row_security: relation.has_row_security,
             family: relation.family,

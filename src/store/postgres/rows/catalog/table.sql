@@ -13,11 +13,22 @@ with recursive relation as (
 ), attribute as (
     select a.* from relation c join pg_attribute a on a.attrelid = c.oid
      where a.attnum > 0 and not a.attisdropped
+), needed (attnum) as (
+    -- Columns without which an insert may violate a rule that the existing row meets.
+    select a.attnum from attribute a join pg_type t on t.oid = a.atttypid
+     where a.attgenerated = '' and a.attidentity = ''
+       and (row_security_active(a.attrelid)
+            or exists (select from attribute g where g.attgenerated <> '')
+            or not a.atthasdef and t.typdefault is null and (a.attnotnull or t.typtype = 'd')
+            or exists (select from pg_constraint k
+                        where k.conrelid = a.attrelid and k.contype = 'c' and a.attnum = any (k.conkey)
+                          and (cardinality(k.conkey) > 1 or not a.atthasdef)))
 ), root_type (oid) as (
     select atttypid from attribute
 ), description as (
     select json_build_object(
         'identifier', format('%I.%I', c.nspname, c.relname),
+        'schema', c.nspname,
         'kind', c.relkind,
         'is_internal', c.nspname in ('fencegate', 'pg_catalog'),
         'family', array(select oid::int8 from family order by 1),
@@ -33,6 +44,9 @@ with recursive relation as (
                                    then t.tgfoid in ('"RI_FKey_cascade_upd"'::regproc, '"RI_FKey_setnull_upd"'::regproc,
                                                      '"RI_FKey_setdefault_upd"'::regproc)
                                    else not starts_with(t.tgname, 'fencegate_') end),
+        'has_children', c.relkind = 'r' and c.relhassubclass,
+        'has_deferrable_key', exists (select from pg_constraint k
+                                       where k.conrelid = c.oid and k.contype = 'p' and k.condeferrable),
         'key', array(select a.attname
                        from pg_constraint k, unnest(k.conkey) with ordinality as u (number, place), attribute a
                       where k.conrelid = c.oid and k.contype = 'p' and a.attnum = u.number
@@ -41,6 +55,10 @@ with recursive relation as (
                                'identifier', quote_ident(a.attname), 'type_oid', a.atttypid::int8,
                                'modifier', a.atttypmod, 'is_generated', a.attgenerated <> '',
                                'is_identity', a.attidentity <> '', 'is_always_identity', a.attidentity = 'a',
+                               'is_nullable', not a.attnotnull, 'is_needed', a.attnum in (table needed),
+                               'has_private_sequence', case when a.attidentity = 'd' then has_sequence_privilege(
+                                   pg_get_serial_sequence(c.oid::regclass::text, a.attname), 'usage, update')
+                                   is not true else false end,
                                'can_name_fence', fencegate.is_fence_column(c.oid, a.attname))), '{}')
                       from attribute a)) as json
       from relation c

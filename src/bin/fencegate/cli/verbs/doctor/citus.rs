@@ -1,6 +1,9 @@
 //! Checks of Citus. fencegate's tables stay on the coordinator, and the application's may be distributed.
 
-use fencegate::internal::database::postgres::{PrimaryPool, begin_to_read};
+use fencegate::internal::{
+    database::postgres::{PrimaryPool, begin_to_read},
+    store::postgres::citus::WORKERS_LACK_FUNCTIONS,
+};
 
 use super::report::{
     Report,
@@ -24,6 +27,15 @@ pub async fn check(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()
         return Ok(());
     };
     report.ok(format!("the coordinator of Citus {version}"));
+    if sqlx::query_scalar(WORKERS_LACK_FUNCTIONS)
+        .fetch_one(&mut *transaction)
+        .await?
+    {
+        report
+            .add(Down, "the workers of Citus lack fencegate's functions")
+            .why("Citus was added after fencegate, so the gateway cannot serve distributed tables")
+            .remedy("run `fencegate migrate` again");
+    }
     let tables: Vec<(String, bool)> = sqlx::query_as(TABLES_QUERY).fetch_all(&mut *transaction).await?;
     let (own, others): (Vec<_>, Vec<_>) = tables.into_iter().partition(|(_, is_own)| *is_own);
     for (table, _) in own {

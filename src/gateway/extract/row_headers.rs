@@ -1,0 +1,110 @@
+//! The headers with which PostgREST's clients change the meaning of a request. Each is obeyed or rejected.
+
+use axum::http::{HeaderMap, HeaderName, header};
+
+use crate::{
+    gateway::{
+        Gateway,
+        problem::{ApiError, types::*},
+    },
+    store::{Resolution, Served},
+};
+
+/// The starts of the media types of CSV, and of PostgREST's own formats, such as a single object instead of a list.
+const OTHER_FORMATS: [&str; 3] = [
+    "text/csv",
+    "application/vnd.pgrst.object",
+    "application/vnd.pgrst.plan",
+];
+const JSON_FORMATS: [&str; 3] = ["application/json", "application/*", "*/*"];
+
+pub const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
+
+/// The header `Prefer` (RFC 7240), as PostgREST reads it.
+#[derive(Default, Clone, Copy)]
+pub struct Preferences {
+    /// `return=representation`
+    pub returns_rows: bool,
+    /// `resolution=merge-duplicates` or `resolution=ignore-duplicates`
+    pub resolution: Option<Resolution>,
+}
+
+impl Preferences {
+    /// Ignores unknown preferences, as the RFC demands, except for those that would change what is written.
+    pub fn of(headers: &HeaderMap) -> Result<Self, ApiError> {
+        let mut preferences = Self::default();
+        for line in headers.get_all("prefer") {
+            let line = String::from_utf8_lossy(line.as_bytes())
+                .to_ascii_lowercase()
+                .replace([' ', '\t', '"'], "");
+            for preference in line.split([',', ';']) {
+                match preference.split_once('=') {
+                    Some(("return", "representation")) => preferences.returns_rows = true,
+                    Some(("resolution", "merge-duplicates")) => {
+                        preferences.resolution = Some(Resolution::Merge)
+                    }
+                    Some(("resolution", "ignore-duplicates")) => {
+                        preferences.resolution = Some(Resolution::Ignore)
+                    }
+                    Some(("resolution", _) | ("tx", "rollback")) => {
+                        let detail = format!(
+                            "Prefer: {preference:.50} is not supported. The gateway knows return=representation, \
+                             resolution=merge-duplicates and resolution=ignore-duplicates"
+                        );
+                        return Err(ApiError::new(HEADER_MALFORMED, detail));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(preferences)
+    }
+}
+
+/// Rejects an `Accept` that asks for one of PostgREST's other formats, unless it accepts plain JSON too.
+fn refuse_other_formats(headers: &HeaderMap) -> Result<(), ApiError> {
+    let accepts = |format: &&str| {
+        let lines = headers
+            .get_all(header::ACCEPT)
+            .iter()
+            .filter_map(|line| line.to_str().ok());
+        let mut starts = lines
+            .flat_map(|line| line.split(','))
+            .filter_map(|range| range.trim().get(..format.len()));
+        starts.any(|start| start.eq_ignore_ascii_case(format))
+    };
+    match OTHER_FORMATS.into_iter().find(accepts) {
+        Some(format) if !JSON_FORMATS.iter().any(accepts) => {
+            let detail = format!(
+                "Accept: {format} is not supported: accept application/json. To get a single object, read the row \
+                 by its key"
+            );
+            Err(ApiError::new(HEADER_MALFORMED, detail))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a request that means a table or a function of the same name in another schema, or that cannot use a
+/// response in JSON.
+pub async fn check_row_headers(
+    gateway: &Gateway,
+    headers: &HeaderMap,
+    served: Served<'_>,
+) -> Result<(), ApiError> {
+    refuse_other_formats(headers)?;
+    for name in ["content-profile", "accept-profile"] {
+        for profile in headers.get_all(name) {
+            let schema = gateway.read(gateway.store.schema(served)).await?;
+            if profile.as_bytes() != schema.as_bytes() {
+                let detail = format!(
+                    "the header {name} must name the schema of {}, which is {schema:?}. To use another schema, \
+                     serve its table or function, and name that in the path",
+                    served.name()
+                );
+                return Err(ApiError::new(HEADER_MALFORMED, detail));
+            }
+        }
+    }
+    Ok(())
+}

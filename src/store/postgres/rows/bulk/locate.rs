@@ -1,0 +1,96 @@
+//! Finds the row that has caused the error of a bulk write, which Postgres does not tell.
+//!
+//! It looks for the shortest start of the body that fails with the same error, by bisection. The caller always gets
+//! the error of the whole body, because a part can fail for other reasons, such as a reference to a later row.
+
+use super::{Bulk, BulkError, in_row};
+use crate::store::{
+    StoreError,
+    postgres::{
+        rows::{RowWriter, failure},
+        statement::Rejection,
+    },
+};
+
+/// What happened when some of the rows were written again.
+#[derive(PartialEq)]
+enum Trial {
+    Written,
+    SameError,
+    OtherError,
+}
+
+impl<'a> RowWriter<'a> {
+    /// Returns the error for the caller, with its row and column if they can be found.
+    pub(super) async fn explain(
+        &mut self,
+        bulk: &Bulk<'a>,
+        indexes: Vec<usize>,
+        error: sqlx::Error,
+    ) -> StoreError {
+        let Some(index) = self.locate(bulk, indexes, &error).await else {
+            return failure::classify(error);
+        };
+        let members = bulk.operation.rows.members(index);
+        let values: Vec<_> = members
+            .iter()
+            .filter_map(|(name, json)| bulk.scope.value(name, json).ok())
+            .collect();
+        in_row(
+            index,
+            failure::explain(self.session, bulk.scope, values.iter().collect(), error).await,
+        )
+    }
+
+    async fn locate(
+        &mut self,
+        bulk: &Bulk<'a>,
+        mut indexes: Vec<usize>,
+        error: &sqlx::Error,
+    ) -> Option<usize> {
+        let may_be_of_row = match Rejection::of(error) {
+            Some((rejection, _)) => !matches!(rejection, Rejection::AlteredTable | Rejection::TooLong),
+            None => failure::is_about_values(error),
+        };
+        // An error that needs no row, such as a missing privilege, is that of the statement.
+        if !may_be_of_row || indexes.is_empty() || self.try_rows(bulk, &[], error).await? == Trial::SameError
+        {
+            return None;
+        }
+        // The first `passing` rows do not have the error, and the first `failing` rows have it.
+        let mut passing = 0;
+        let mut failing = indexes.len();
+        let mut has_other_error = false;
+        while failing - passing > 1 {
+            let middle = usize::midpoint(passing, failing);
+            match self.try_rows(bulk, &indexes[..middle], error).await? {
+                Trial::SameError => failing = middle,
+                trial => {
+                    passing = middle;
+                    has_other_error = trial == Trial::OtherError;
+                }
+            }
+        }
+        // Foreign keys are checked after the last row, so the other error may have hidden this one.
+        if has_other_error && failure::sqlstate(error) == Some(failure::FOREIGN_KEY_VIOLATION) {
+            return None;
+        }
+        let index = indexes.remove(passing);
+        // A trigger that sees all rows, such as one that checks a sum, may reject any part of the body.
+        if failure::is_raised(error) && bulk.scope.table.has_late_effects {
+            return (self.try_rows(bulk, &indexes, error).await? == Trial::Written).then_some(index);
+        }
+        Some(index)
+    }
+
+    /// Rolls back, and writes these rows. Returns `None` if the search cannot go on, as after a cancel.
+    async fn try_rows(&mut self, bulk: &Bulk<'a>, indexes: &[usize], error: &sqlx::Error) -> Option<Trial> {
+        self.session.control("rollback to savepoint bulk").await.ok()?;
+        match self.write_rows(bulk, indexes).await {
+            Ok(_) => Some(Trial::Written),
+            Err(BulkError::Postgres(own)) if failure::is_same(&own, error) => Some(Trial::SameError),
+            Err(BulkError::Postgres(own)) if failure::is_about_values(&own) => Some(Trial::OtherError),
+            Err(_) => None,
+        }
+    }
+}

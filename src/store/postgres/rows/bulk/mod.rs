@@ -1,0 +1,202 @@
+//! The write of many rows.
+//!
+//! They are one statement, so they can refer to each other, and statement triggers run once. Only a body that SQL
+//! cannot express in one statement takes several: see [`Bulk::statement_length`].
+
+mod locate;
+mod source;
+mod statement;
+
+use std::{
+    collections::{HashMap, HashSet},
+    hash::{BuildHasher, RandomState},
+};
+
+use sqlx::Row;
+
+use self::{
+    source::RowSource,
+    statement::{BulkStatement, RESET_CONFLICTS},
+};
+use super::{
+    FIRE_DEFERRED_TRIGGERS, RowWriter,
+    builder::{ROW_JSON, Scope, StatementBuilder, at_most},
+};
+use crate::store::{
+    BulkOperation, Resolution, StoreError, WriteResult, WrittenRows, postgres::statement::all_of,
+};
+
+/// The rows of a request, and the definition of their table.
+struct Bulk<'a> {
+    scope: Scope<'a>,
+    operation: &'a BulkOperation,
+    /// The columns by which existing rows are found.
+    target: &'a [String],
+    /// Whether the statements return the keys of their rows, which are then read again.
+    needs_keys: bool,
+}
+
+/// Why rows were not written.
+enum BulkError {
+    /// The gateway has rejected a value, and knows its row.
+    Value(StoreError),
+    Postgres(sqlx::Error),
+}
+
+impl From<sqlx::Error> for BulkError {
+    fn from(error: sqlx::Error) -> Self {
+        Self::Postgres(error)
+    }
+}
+
+impl<'a> RowWriter<'a> {
+    /// Writes all rows.
+    pub(in crate::store::postgres) async fn write_bulk(
+        &mut self,
+        operation: &'a BulkOperation,
+    ) -> Result<WriteResult, StoreError> {
+        let scope = Scope::writable(self.definitions.table(&operation.table), &operation.fence)?;
+        let may_leave_fence = scope.table.has_late_effects && scope.table.fence_column().is_some();
+        let bulk = Bulk {
+            scope,
+            operation,
+            target: operation.on_conflict.as_ref().unwrap_or(&scope.table.key),
+            needs_keys: may_leave_fence || self.transaction.returns_rows,
+        };
+        for name in bulk.target {
+            scope.column(name)?;
+        }
+        self.enter().await?;
+        // An upsert that changes nothing may rely on a commit that no standby has yet.
+        let start = format!("select fencegate.require_durable_commit(); {RESET_CONFLICTS}; savepoint bulk");
+        self.session.control(&start).await?;
+        let indexes: Vec<_> = (0..operation.rows.count()).collect();
+        match self.write_rows(&bulk, &indexes).await {
+            Ok(result) => Ok(result),
+            Err(BulkError::Value(error)) => Err(error),
+            Err(BulkError::Postgres(error)) => Err(self.explain(&bulk, indexes, error).await),
+        }
+    }
+
+    /// Writes the rows with these indexes, and runs all their triggers.
+    async fn write_rows(&mut self, bulk: &Bulk<'a>, mut indexes: &[usize]) -> Result<WriteResult, BulkError> {
+        let mut counts = WrittenRows::default();
+        let mut keys = Vec::<String>::new();
+        loop {
+            let (part, rest) = indexes.split_at(bulk.statement_length(indexes));
+            let source = RowSource::new(bulk.scope, &bulk.operation.rows, part).map_err(BulkError::Value)?;
+            let defaults = if source.has_gaps() {
+                self.defaults(bulk.scope).await?
+            } else {
+                HashMap::new()
+            };
+            let query = BulkStatement::new(bulk, source).build(&defaults).into_query();
+            // An upsert is planned each time: a plan from the time when the table was small would read it all.
+            for row in self.session.fetch(query.persistent(!bulk.is_upsert())).await? {
+                let count = |name| row.try_get(name).map(|count: i64| count as usize);
+                counts.updated += count("updated")?;
+                counts.inserted += count("written")? - count("updated")?;
+                keys.extend(row.try_get::<Option<String>, _>("keys")?);
+            }
+            if rest.is_empty() {
+                break;
+            }
+            indexes = rest;
+            self.session.control(RESET_CONFLICTS).await?;
+        }
+        self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await?;
+        let rows = if bulk.needs_keys {
+            self.read_again(bulk.scope, keys).await?
+        } else {
+            None
+        };
+        Ok(WriteResult {
+            body: Some(rows.unwrap_or_else(|| serde_json::json!(counts).to_string())),
+            ..WriteResult::new(None, counts.inserted == 0)
+        })
+    }
+
+    /// Returns the expressions of the columns' defaults. They are not cached, so that no row gets an old one.
+    async fn defaults(&mut self, scope: Scope<'a>) -> Result<HashMap<String, String>, sqlx::Error> {
+        let query = sqlx::query(include_str!("defaults.sql")).bind(&scope.table.identifier);
+        let rows = self.session.fetch(query).await?;
+        rows.iter()
+            .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+            .collect()
+    }
+
+    /// Checks that no trigger has moved a row to another fence, and returns the rows if the caller wants them.
+    async fn read_again(
+        &mut self,
+        scope: Scope<'a>,
+        keys: Vec<String>,
+    ) -> Result<Option<String>, sqlx::Error> {
+        let mut sql = StatementBuilder::new(scope);
+        let keys = sql.parameters.text(format!("[{}]", keys.join(",")));
+        let has_key = all_of(scope.table.key.iter().enumerate().map(|(index, name)| {
+            let value = sql.cast(name, &format!("(w.key ->> {index})"));
+            sql.compare(name, "=", &value)
+        }));
+        let is_own = sql.require_own();
+        let returns_rows = self.transaction.returns_rows;
+        let json = if returns_rows { ROW_JSON } else { "null" };
+        let json = format!(
+            "(select '[' || coalesce(string_agg(case when {is_own} then {json} end, ',' order by w.n), '') || ']'
+                from pg_catalog.json_array_elements({keys}::json) with ordinality w (key, n)
+                join {} t on {has_key})",
+            scope.table.identifier
+        );
+        let json = at_most(self.transaction.limits.max_length, &json);
+        let query = sql.finish(format!("select {json}")).into_query();
+        let rows = self.session.fetch(query.persistent(false)).await?;
+        let json = rows.first().filter(|_| returns_rows).map(|row| row.try_get(0));
+        json.transpose()
+    }
+}
+
+impl Bulk<'_> {
+    fn is_upsert(&self) -> bool {
+        self.operation.resolution == Some(Resolution::Merge)
+    }
+
+    /// Returns how many of these rows the next statement takes. That is all of them, with three exceptions:
+    ///
+    /// - An upsert has a key twice, and a statement can change a row only once.
+    /// - Only some rows have an identity column, and the role may not call its `nextval` for the others.
+    /// - The rows of an upsert have different members, and Citus allows no subquery in `on conflict`.
+    fn statement_length(&self, indexes: &[usize]) -> usize {
+        let table = self.scope.table;
+        let needs_same_members = table.has_citus && self.is_upsert();
+        let uniform = table
+            .columns
+            .iter()
+            .filter(|(_, column)| needs_same_members || column.has_private_sequence);
+        let uniform: Vec<_> = uniform.map(|(name, _)| name).collect();
+        if indexes.is_empty() || uniform.is_empty() && !self.is_upsert() {
+            return indexes.len();
+        }
+        let first = self.operation.rows.members(indexes[0]);
+        let hasher = RandomState::new();
+        let mut keys = HashSet::new();
+        let rows = indexes.iter().map(|index| self.operation.rows.members(*index));
+        let fitting = rows.take_while(|row| {
+            let names = self
+                .target
+                .iter()
+                .filter(|name| table.fence_column() != Some(name));
+            let texts = names.map(|name| self.scope.value(name, row.get(name)?).ok()?.text);
+            let key: Option<Vec<_>> = texts.collect();
+            let is_repeated = self.is_upsert() && key.is_some_and(|key| !keys.insert(hasher.hash_one(key)));
+            !is_repeated
+                && uniform
+                    .iter()
+                    .all(|name| row.get(name).is_some() == first.get(name).is_some())
+        });
+        fitting.count()
+    }
+}
+
+fn in_row(index: usize, error: StoreError) -> StoreError {
+    let error = Box::new(error);
+    StoreError::BulkRow { index, error }
+}
