@@ -34,7 +34,9 @@ const FIRST: Baseline = Baseline("20261224");
 const SECOND: Baseline = Baseline("20261225");
 const THIRD: Baseline = Baseline("20261226");
 const FOURTH: Baseline = Baseline("20261227");
-const BASELINES: [Baseline; 4] = [FIRST, SECOND, THIRD, FOURTH];
+const FIFTH: Baseline = Baseline("20261227-2");
+/// The releases 0.1.0 to 0.1.4.
+const BASELINES: [Baseline; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
 
 impl Baseline {
     fn path(self, file: &str) -> PathBuf {

@@ -1,6 +1,6 @@
 //! Data that a release stored is opened, and its protections hold.
 
-use super::{BASELINES, Baseline, FIRST, FOURTH, SECOND, THIRD};
+use super::{BASELINES, Baseline, FIFTH, FIRST, FOURTH, SECOND, THIRD};
 use crate::{
     support::{Postgres, Session},
     terminal::{Terminal, json},
@@ -46,6 +46,7 @@ fn sqlite_file_is_opened() {
         (SECOND, [1798163671982439, 1798163671995523]),
         (THIRD, [1798262124255094, 1798262124303790]),
         (FOURTH, [1798327952117844, 1798327952136547]),
+        (FIFTH, [1798389187149582, 1798389187150926]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -81,6 +82,26 @@ async fn third_postgres_database_is_opened() {
 #[tokio::test]
 async fn fourth_postgres_database_is_opened() {
     check_database(FOURTH, "nightly", 1, [1798327948130160, 1798327948185880]).await;
+}
+
+#[tokio::test]
+async fn fifth_postgres_database_is_opened() {
+    check_database(FIFTH, "nightly", 1, [1798389186550156, 1798389186552646]).await;
+}
+
+#[tokio::test]
+async fn day_between_two_successes_stays_due() {
+    let (_server, _, mut terminal) = migrate(FIFTH).await;
+    std::fs::copy(FIFTH.path("sqlite.db"), terminal.file("jobs.db")).unwrap();
+    for _ in ["Postgres", "SQLite"] {
+        let backfill = |day| {
+            terminal.run(&format!(
+                "fencegate run gaps --once-for 2026-12-{day} --backfill -- echo ran"
+            ))
+        };
+        assert_eq!([24, 25, 26, 25].map(backfill), ["", "ran\n", "", ""]);
+        terminal.set("FENCEGATE_STORE", "sqlite:jobs.db");
+    }
 }
 
 #[tokio::test]
@@ -136,6 +157,7 @@ async fn protections_hold_after_the_upgrade() {
     check_protections(SECOND, "job:1").await;
     check_protections(THIRD, "job:1").await;
     check_protections(FOURTH, "job:1").await;
+    check_protections(FIFTH, "job:1").await;
 }
 
 async fn check_protections(baseline: Baseline, job_fence: &str) {
