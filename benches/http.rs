@@ -28,7 +28,8 @@ const RECORD_VALUE: &str = concat!(
     r#""currency":"EUR","state":"paid","by":"worker-7"}"#
 );
 
-/// Copies of the table that pgbench updates: one with the usual trigger, and a protected one.
+/// Copies of the table that pgbench updates: one with the usual trigger, and a protected one. Imports go
+/// to a third table.
 const CREATE_TABLES: &str = "
 create table touched_accounts (like pgbench_accounts including all, updated_at timestamptz) with (fillfactor = 90);
 create table served_accounts (like pgbench_accounts including all) with (fillfactor = 90);
@@ -36,16 +37,36 @@ insert into touched_accounts table pgbench_accounts;
 insert into served_accounts table pgbench_accounts;
 create function touch() returns trigger language plpgsql as 'begin new.updated_at := now(); return new; end';
 create trigger touch before update on touched_accounts for each row execute function touch();
+create table imported (id serial primary key, amount numeric, note text default 'none', updated_at timestamptz);
+create trigger touch before insert or update on imported for each row execute function touch();
 select fencegate.protect('served_accounts', fence => 'http-0')";
 
 /// The tables that the gateway serves, all under the first of the fences.
 pub const PLAIN_TABLE: &str = "pgbench_accounts";
 pub const TABLE_WITH_TRIGGER: &str = "touched_accounts";
 pub const PROTECTED_TABLE: &str = "served_accounts";
-const TABLES: [&str; 3] = [PLAIN_TABLE, TABLE_WITH_TRIGGER, PROTECTED_TABLE];
+const TABLES: [&str; 4] = [PLAIN_TABLE, TABLE_WITH_TRIGGER, PROTECTED_TABLE, "imported"];
 
-/// Connections that send bulk writes of rows. Each has rows of its own.
-const UPSERT_CONNECTIONS: usize = 4;
+/// Connections that import rows.
+const IMPORT_CONNECTIONS: usize = 4;
+
+/// 1,000 new rows in each request or statement.
+#[derive(Clone, Copy)]
+pub enum Import {
+    SameMembers,
+    /// Every other row omits a member.
+    WithGaps,
+}
+
+impl Import {
+    fn body(self) -> String {
+        let rows = (0..1000).map(|n| match self {
+            Self::WithGaps if n % 2 == 1 => serde_json::json!({"amount": n}),
+            _ => serde_json::json!({"amount": n, "note": "a short note"}),
+        });
+        serde_json::Value::from_iter(rows).to_string()
+    }
+}
 
 /// Lines of a bulk write.
 const BULK_LINES: usize = 10_000;
@@ -53,6 +74,7 @@ const BULK_LINES: usize = 10_000;
 /// A gateway with its log in a file, as in production.
 pub struct GatewayWrites {
     url: String,
+    store: String,
     /// A path and a token on each line.
     targets: PathBuf,
     /// The body of a bulk write to the fence `http-0`, and its token.
@@ -90,6 +112,12 @@ impl GatewayWrites {
             let lines: String = (1..=100_000).map(line).collect();
             std::fs::write(program.folder.path().join(table), lines).unwrap();
         }
+        let page = |id| format!("/v1/fences/http-0/tables/{TABLE_WITH_TRIGGER}?after={id} -\n");
+        std::fs::write(
+            program.folder.path().join("pages"),
+            (1..=99_000).map(page).collect::<String>(),
+        )
+        .unwrap();
         let bulk_body = program.folder.path().join("lines");
         let value = "x".repeat(100);
         let line = |n| format!("{{\"key\":\"{}\",\"value\":\"{value}\"}}\n", n % 1000 * 100);
@@ -107,6 +135,7 @@ impl GatewayWrites {
         let (process, url) = program.serve_at(command).await;
         Self {
             url,
+            store: store.to_owned(),
             targets,
             bulk_body,
             token: tokens[0].clone(),
@@ -143,33 +172,60 @@ impl GatewayWrites {
         self.wrk(&targets, ["PATCH", r#"{"abalance":17}"#], connections, seconds)
     }
 
-    /// Returns the rows a second that upserts of so many existing rows write.
-    pub async fn upsert_rate(&self, table: &str, rows: usize, seconds: u64) -> f64 {
+    /// Returns the lists of 100 rows a second.
+    pub fn list_rate(&self, connections: usize, seconds: u64) -> f64 {
+        self.wrk(
+            &self.program.folder.path().join("pages"),
+            ["GET", ""],
+            connections,
+            seconds,
+        )
+    }
+
+    /// Returns the imports a second through the gateway.
+    pub async fn import_rate(&self, import: Import, seconds: u64) -> f64 {
         let client = HttpClient::new(self.url.rsplit_once(':').unwrap().1.parse().unwrap());
-        let (path, started) = (format!("/v1/fences/http-0/tables/{table}"), Instant::now());
-        let send = async |connection: usize| {
-            // Spread over the table, as pgbench's rows are.
-            let step = 100_000 / rows;
-            let line = |n| format!("{{\"aid\":{},\"abalance\":17}}\n", n * step + connection + 1);
-            let (body, mut written) = ((0..rows).map(line).collect::<String>(), 0);
+        let body = import.body();
+        self.repeat_import(seconds, async |_| {
+            let request = client.request("POST", "/v1/fences/http-0/tables/imported");
+            request.token(&self.token).body(body.clone()).await.expect(201);
+        })
+        .await
+    }
+
+    /// Returns the imports a second in plain SQL.
+    pub async fn sql_import_rate(&self, import: Import, seconds: u64) -> f64 {
+        let insert = "insert into imported (amount, note)
+                      select amount, coalesce(note, 'none') from json_populate_recordset(null::imported, $1::json)";
+        let body = import.body();
+        self.repeat_import(seconds, async |connection| {
+            sqlx::query(insert).bind(&body).execute(connection).await.unwrap();
+        })
+        .await
+    }
+
+    async fn repeat_import(&self, seconds: u64, import: impl AsyncFn(&mut PgConnection)) -> f64 {
+        let connect = async |_| PgConnection::connect(&self.store).await.unwrap();
+        let mut connections = join_all((0..IMPORT_CONNECTIONS).map(connect)).await;
+        let started = Instant::now();
+        let repeat = async |connection: &mut PgConnection| {
+            let mut count = 0;
             while started.elapsed() < Duration::from_secs(seconds) {
-                let request = client
-                    .request("POST", &path)
-                    .token(&self.token)
-                    .body(body.clone());
-                request
-                    .header("prefer", "resolution=merge-duplicates")
-                    .await
-                    .expect(200);
-                written += rows;
+                import(connection).await;
+                count += 1;
             }
-            written
+            count
         };
-        let written: usize = join_all((0..UPSERT_CONNECTIONS).map(send))
+        let count: u32 = join_all(connections.iter_mut().map(repeat))
             .await
             .into_iter()
             .sum();
-        written as f64 / started.elapsed().as_secs_f64()
+        let rate = f64::from(count) / started.elapsed().as_secs_f64();
+        sqlx::raw_sql("truncate imported")
+            .execute(&mut connections[0])
+            .await
+            .unwrap();
+        rate
     }
 
     fn wrk(&self, targets: &Path, method_and_body: [&str; 2], connections: usize, seconds: u64) -> f64 {

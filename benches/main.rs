@@ -10,7 +10,7 @@ mod pgbench;
 mod support;
 
 use etcd::{EtcdLeases, GoMutexes};
-use http::{GatewayWrites, PLAIN_TABLE, PROTECTED_TABLE, TABLE_WITH_TRIGGER};
+use http::{GatewayWrites, Import, PLAIN_TABLE, PROTECTED_TABLE, TABLE_WITH_TRIGGER};
 use pgbench::Pgbench;
 use support::{Etcd, postgres};
 
@@ -29,8 +29,10 @@ enum Load {
     HttpWrites(usize),
     /// A table, and the number of connections.
     HttpRows(&'static str, usize),
-    /// A table, and the number of rows in each request.
-    Upserts(&'static str, usize),
+    /// Number of connections.
+    HttpLists(usize),
+    HttpImports(Import),
+    SqlImports(Import),
     /// Many records in each request, on one connection.
     BulkWrites,
 }
@@ -194,14 +196,17 @@ const COMPARISONS: &[Comparison] = &[
     row(
         "row over HTTP: `PATCH` of a table with a trigger, 1 connection",
         Load::HttpRows(TABLE_WITH_TRIGGER, 1),
-        "`update` in Postgres, 1 client",
-        &[Load::Sql(pgbench::UPDATE_SCRIPT, 1)],
+        "`update` of that table, 1 client",
+        &[Load::Sql(pgbench::TRIGGER_UPDATE_SCRIPT, 1)],
     ),
     row(
         "row over HTTP: `PATCH` of a table with a trigger, 64 connections",
         Load::HttpRows(TABLE_WITH_TRIGGER, 64),
-        "`update` in Postgres, the better of 16 and 64 clients",
-        BEST_UPDATES,
+        "`update` of that table, the better of 16 and 64 clients",
+        &[
+            Load::Sql(pgbench::TRIGGER_UPDATE_SCRIPT, 16),
+            Load::Sql(pgbench::TRIGGER_UPDATE_SCRIPT, 64),
+        ],
     ),
     row(
         "row over HTTP: `PATCH` of a protected table, 1 connection",
@@ -216,28 +221,22 @@ const COMPARISONS: &[Comparison] = &[
         BEST_UPDATES,
     ),
     row(
-        "rows over HTTP: upserts of 1,000 in a plain table",
-        Load::Upserts(PLAIN_TABLE, 1000),
-        "`update` in Postgres, 16 clients",
-        &[Load::Sql(pgbench::UPDATE_SCRIPT, 16)],
+        "rows over HTTP: list of 100, 16 connections",
+        Load::HttpLists(16),
+        "`json_agg`, 16 clients",
+        &[Load::Sql(pgbench::LIST_SCRIPT, 16)],
     ),
     row(
-        "rows over HTTP: upserts of 10,000 in a plain table",
-        Load::Upserts(PLAIN_TABLE, 10_000),
-        "`update` in Postgres, 16 clients",
-        &[Load::Sql(pgbench::UPDATE_SCRIPT, 16)],
+        "rows over HTTP: insert of 1,000",
+        Load::HttpImports(Import::SameMembers),
+        "one `insert` from `json_populate_recordset`",
+        &[Load::SqlImports(Import::SameMembers)],
     ),
     row(
-        "rows over HTTP: upserts of 1,000 in a table with a trigger",
-        Load::Upserts(TABLE_WITH_TRIGGER, 1000),
-        "`update` in Postgres, 16 clients",
-        &[Load::Sql(pgbench::UPDATE_SCRIPT, 16)],
-    ),
-    row(
-        "rows over HTTP: upserts of 1,000 in a protected table",
-        Load::Upserts(PROTECTED_TABLE, 1000),
-        "`update` in Postgres, 16 clients",
-        &[Load::Sql(pgbench::UPDATE_SCRIPT, 16)],
+        "rows over HTTP: the same, if every other row omits a member",
+        Load::HttpImports(Import::WithGaps),
+        "one `insert` from `json_populate_recordset`",
+        &[Load::SqlImports(Import::WithGaps)],
     ),
 ];
 
@@ -293,7 +292,9 @@ impl Bench {
             Load::GoMutexes(workers, locks) => self.go_mutexes.rate(workers, locks, seconds),
             Load::HttpWrites(connections) => self.gateway.rate(connections, seconds),
             Load::HttpRows(table, connections) => self.gateway.row_rate(table, connections, seconds),
-            Load::Upserts(table, rows) => self.gateway.upsert_rate(table, rows, seconds).await,
+            Load::HttpLists(connections) => self.gateway.list_rate(connections, seconds),
+            Load::HttpImports(import) => self.gateway.import_rate(import, seconds).await,
+            Load::SqlImports(import) => self.gateway.sql_import_rate(import, seconds).await,
             Load::BulkWrites => self.gateway.bulk_rate(seconds),
         }
     }

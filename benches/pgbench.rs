@@ -50,6 +50,16 @@ pub const UPDATE_SCRIPT: &str = r"
 update pgbench_accounts set abalance = abalance + 1 where aid = :id;
 ";
 
+pub const TRIGGER_UPDATE_SCRIPT: &str = r"
+\set id random(1, 100000)
+update touched_accounts set abalance = 17 where aid = :id;
+";
+
+pub const LIST_SCRIPT: &str = r"
+\set id random(1, 99000)
+select json_agg(t) from (select * from touched_accounts where aid > :id order by aid limit 100) t;
+";
+
 pub const FENCED_UPDATE_SCRIPT: &str = r"
 \set id random(1, 100000)
 \set number :client_id + 1

@@ -1,9 +1,9 @@
--- Fenced writes of records or rows, sent by wrk:
+-- Requests for records or rows, sent by wrk:
 --
 --   wrk --script write.lua URL -- TARGETS METHOD BODY
 --
--- TARGETS is a file with a path and a token on each line. Each of two threads writes to half of them,
--- in random order.
+-- TARGETS is a file with a path and a token on each line, or a dash for no token. Each of two threads
+-- requests half of them, in random order.
 
 local threads = 0
 local requests = {}
@@ -20,7 +20,7 @@ function init(args)
     number = number + 1
     if number % 2 == id then
       local path, token = line:match("^(%S+) (%S+)$")
-      local headers = { ["Fencing-Token"] = token, ["Content-Type"] = "application/json" }
+      local headers = { ["Fencing-Token"] = token ~= "-" and token or nil, ["Content-Type"] = "application/json" }
       requests[#requests + 1] = wrk.format(args[2], path, headers, args[3])
     end
   end
