@@ -141,6 +141,12 @@ test-api: ## Ask a running gateway what its OpenAPI description allows, and what
 	@$(BUILD)
 	@tools/test-api
 
+test-generated-client: program $(VENV)/.ready ## Use rows through a client that is generated from the OpenAPI description
+	@PYTHONPATH=clients clients/servers.py $(PYTHON) tools/test-generated-client
+
+test-twin-tables: program $(VENV)/.ready ## Compare generated requests for rows with the same writes in SQL (SEEDS=100)
+	@PYTHONPATH=clients clients/servers.py $(PYTHON) tests/twin_tables/compare.py
+
 test-deploy: ## Check the files for Kubernetes and systemd
 	@tools/install-dependencies deploy
 	@tools/test-deploy
@@ -199,7 +205,7 @@ deny: ## Check the crates for advisories, licenses and sources
 
 check: ## Run all tests and checks: those of continuous integration, then the long ones
 	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover \
-		.ci/run test-service-versions test-kubernetes test-failover
+		RELEASES="dc9d976 09ff421 c57dc79" .ci/run test-service-versions test-kubernetes test-failover
 
 program:
 	@tools/install-dependencies build

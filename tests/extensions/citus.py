@@ -29,7 +29,7 @@ from node import Connection, Node
 from process import Process
 from run import CLIENTS
 
-from servers import Servers, accepts_connections, fencegate
+from servers import ROOT, Servers, accepts_connections, fencegate
 
 TIMEOUT = 30
 # The test recovers commits itself.
@@ -315,6 +315,12 @@ def doctor_wants_fencegate_on_the_coordinator(cluster: Cluster) -> None:
     assert status == 0, printed
 
 
+def rows_are_written_as_by_plain_sql(cluster: Cluster) -> None:
+    command = [sys.executable, str(ROOT / "tests/twin_tables/compare.py")]
+    url = cluster.coordinator.url + "?sslmode=disable"
+    subprocess.run(command, env={"SEEDS": "6", **os.environ, "DATABASE_URL": url}, check=True)
+
+
 def main(clients: list[str]) -> int:
     if not set(clients) <= set(CLIENTS):
         sys.exit(__doc__)
@@ -326,6 +332,7 @@ def main(clients: list[str]) -> int:
         partial(next_holder_locks_rows_to_see_a_commit_that_a_killed_worker_has_missed),
         *(partial(guard_refuses_stale_writes, client=client) for client in clients),
         partial(gateway_writes_distributed_rows),
+        partial(rows_are_written_as_by_plain_sql),
         partial(gateway_names_the_remedy_for_distributed_records),
         partial(protect_says_what_citus_cannot_do),
         partial(doctor_wants_fencegate_on_the_coordinator),
