@@ -14,8 +14,8 @@ const CALLS: &str = "
                    from unnest(array[array_to_string(input.positional, ', '), array_to_string(input.named, ', '),
                                      array_to_string(input.positional[:p.pronargs - p.pronargdefaults], ', ')]) a) as calls
       from pg_proc p cross join lateral (
-          select array_agg('null::' || format_type(i.type, null) order by i.place) as positional,
-                 array_agg(format('%I => null::%s', i.name, format_type(i.type, null)) order by i.place) as named
+          select array_agg('null::' || replace(format_type(i.type, null), 'anyelement', 'text') order by i.place) as positional,
+                 array_agg(format('%I => null::%s', i.name, replace(format_type(i.type, null), 'anyelement', 'text')) order by i.place) as named
             from unnest(p.proargtypes::oid[],
                         array(select a.name from unnest(p.proargnames, p.proargmodes) with ordinality a (name, mode, place)
                                where coalesce(a.mode, 'i') in ('i', 'b') order by a.place)) with ordinality i (type, name, place)) input
