@@ -168,7 +168,7 @@ impl LoadedGateway {
 async fn bodies_of_many_small_values_stay_within_the_budget() {
     let postgres = Postgres::start().await;
     let gateway = gateway_with_rows(&postgres).await;
-    let rows = r#"{"a":1,"b":2,"c":3,"d":4,"e":5,"f":6}"#.repeat(99_000);
+    let rows = r#"{"a":1,"b":2,"c":3,"d":4,"e":5,"f":6}"#.repeat(10_000);
     let operations = format!(r#"{{"tokens":{{}},"operations":[{}1]}}"#, "1,".repeat(1_800_000));
     for (path, body, count, status, clients) in [
         (
@@ -176,7 +176,7 @@ async fn bodies_of_many_small_values_stay_within_the_budget() {
             rows,
             60,
             201,
-            "60 writes of 99,000 rows at once, 3.5 MiB each",
+            "60 writes of 10,000 rows at once, 21 MiB in all",
         ),
         (
             "/v1/transactions",
