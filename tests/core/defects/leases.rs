@@ -100,8 +100,8 @@ defects! {
         "left(token, 19) collate \"C\" <= '9223372036854775807'), false)" => "true), true)",
         "enter::malformed_arguments_are_refused" fails "enter('f', null) left: Err(\"ZF001\")";
     "every role may call every function" revoke:
-        "revoke execute on all routines in schema fencegate from public;"
-        => "grant execute on all routines in schema fencegate to public;",
+        "revoke execute on routine %s from public"
+        => "grant execute on routine %s to public",
         "roles::program_cannot_get_around_the_rule" fails "left: Ok(1) right: Err(\"42501\")";
     "record is written without the lock" write_record:
         "not pg_try_advisory_xact_lock_shared(fencegate.token_lock(token_holder))" => "false",
