@@ -30,6 +30,7 @@ SIGNALS = {
     "kill": signal.SIGKILL,
 }
 TURNS = 20
+SHORT_TTL_MS = 4000
 # The scheduled time of a job, unless its step names another.
 DAY = "2026-12-26"
 # A late answer comes when the client has reacted to its signal. Some clients wait for the answer first.
@@ -230,6 +231,8 @@ class Situation:
         options = dict(word.split("=") for word in words if "=" in word)
         ttl = options.pop("ttl", "60000")
         if what in ("lock", "take", "lead", "once", "once_for"):
+            if not process.fence and int(ttl) <= SHORT_TTL_MS:
+                self.warm_up(process)
             process.fence = rest[0]
         match what:
             case "lock" | "take" | "nest":
@@ -244,6 +247,11 @@ class Situation:
             case "once":
                 return f"once {options['period']} {self.prefix}{rest[0]} {rest[1]}"
         return " ".join(words)
+
+    def warm_up(self, process: Process) -> None:
+        """Loads the driver and connects. On a busy machine, that can take a JVM longer than a short TTL."""
+        for command in (f"lock 60000 30000 {self.prefix}warm-up", "write 0", "release"):
+            process.ask(command)
 
     def ask_with_fault(self, process: Process, words: list[str], fault: str) -> str:
         """The first answer after the database has done what the command asks for is lost, or late."""
