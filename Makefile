@@ -13,7 +13,7 @@ PYTHON := $(VENV)/bin/python
 .DEFAULT_GOAL := help
 .PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' Makefile)
 
-COMMON := demo test test-others test-python test-node test-java test-go fmt lint bench check help-all
+COMMON := demo quick test test-others test-python test-node test-java test-go fmt lint bench check help-all
 # Prints the targets with a comment whose names match the argument of the call.
 list = sed -n 's/^\([a-z-]*\):.*\#\# /\1 /p' $(MAKEFILE_LIST) | grep -E $(1) | \
 	while read -r target text; do printf '  make %-23s %s\n' "$$target" "$$text"; done
@@ -22,8 +22,8 @@ help:
 	@for name in $(COMMON); do $(call list,"^$$name "); done
 
 help-all: ## List all targets
-	@echo 'Tests:'; $(call list,'^(test|chaos|fuzz|model|check)')
-	@echo 'Others:'; $(call list,-v '^(test|chaos|fuzz|model|check)')
+	@echo 'Tests:'; $(call list,'^(quick|test|chaos|fuzz|model|check)')
+	@echo 'Others:'; $(call list,-v '^(quick|test|chaos|fuzz|model|check)')
 
 demo: ## Watch a paused lock holder wake up, write, and be refused (LOCKS=etcd or zookeeper)
 	@tools/install-dependencies build $(filter etcd zookeeper,$(LOCKS))
@@ -33,6 +33,14 @@ demo: ## Watch a paused lock holder wake up, write, and be refused (LOCKS=etcd o
 demo-picture: ## Draw the README's picture anew, from a run of the demo
 	@tools/install-dependencies build
 	cargo run --quiet -- demo | tools/draw-demo >docs/demo.svg
+
+ONLY ?= core handover:: enter:: protected_tables:: sql_leases:: records::
+quick: format-check ## Check a change in minutes: lints, unit tests, and the fencing rule (ONLY="gateway rows::")
+	@tools/install-dependencies core
+	@tools/generate-schema --check
+	cargo clippy --all-features -- -D warnings
+	cargo test --quiet --all-features --lib --bins
+	@TEST_FEATURES=--all-features tools/test only $(ONLY)
 
 test: ## Run the tests that need Rust and Postgres only, and list the others (installs Postgres if it is missing)
 	@tools/install-dependencies core
@@ -117,10 +125,13 @@ test-counter: program clients ## Let paused workers of all clients increment one
 	@tools/test-go build
 	@clients/servers.py $(PYTHON) clients/behaviour/counter.py
 
+# The clients have no code for a particular lock service, so one service for each client is enough.
+ETCD_CLIENTS ?= python
+ZOOKEEPER_CLIENTS ?= typescript
 test-gateway-clients: program clients ## Run that table through two gateways, on etcd and on ZooKeeper
 	@tools/install-dependencies gateways
-	clients/servers.py --locks etcd --secure $(PYTHON) clients/behaviour/run.py python typescript
-	clients/servers.py --locks zookeeper $(PYTHON) clients/behaviour/run.py python typescript
+	clients/servers.py --locks etcd --secure $(PYTHON) clients/behaviour/run.py $(ETCD_CLIENTS)
+	clients/servers.py --locks zookeeper --secure $(PYTHON) clients/behaviour/run.py $(ZOOKEEPER_CLIENTS)
 
 # The oldest supported version, and the newest LTS. `test-node` has compiled the tests, and run them with the
 # version that is installed.
@@ -203,17 +214,20 @@ lint: clients examples/two_services/node_modules/.ready ## Check the scripts in 
 deny: ## Check the crates for advisories, licenses and sources
 	tools/with-version cargo-deny cargo deny --all-features check --config .config/deny.toml
 
-check: ## Run all tests and checks: those of continuous integration, then the long ones
+check: ## Run continuous integration with all versions and combinations, then the long tests
 	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover \
-		RELEASES="dc9d976 09ff421 c57dc79" .ci/run test-service-versions test-kubernetes test-failover
+		RELEASES="dc9d976 09ff421 c57dc79" RELEASED_CLIENTS="python typescript java go" \
+		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
+		.ci/run each-feature test-rust-libraries test-service-versions test-kubernetes test-failover
 
 program:
 	@tools/install-dependencies build
 	@$(BUILD)
 
+# With a low priority, because tests with short leases run meanwhile.
 all-tests:
-	cargo test --all-features --no-run --lib --bins --test '*'
-	cargo build --all-features --example behaviour
+	nice cargo test --all-features --no-run --lib --bins --test '*'
+	nice cargo build --all-features --example behaviour
 
 clients: node-client $(VENV)/.ready
 
@@ -287,9 +301,14 @@ format-check:
 clippy:
 	cargo clippy --workspace --all-targets --test chaos --all-features -- -D warnings
 
+# The library with only Postgres, and the program without it.
+features:
+	cargo clippy --no-default-features --features postgres-base -- -D warnings
+	cargo clippy --no-default-features --features cli -- -D warnings
+
 # Each feature by itself, as somebody may take just that one, and none at all.
 FEATURES := etcd zookeeper zookeeper-tls redis postgres-base postgres sqlite-base sqlite axum gateway client-base client cli otel
-features:
+each-feature:
 	@set -e; for feature in "" $(FEATURES); do \
 		echo "cargo clippy --lib --bins --no-default-features --features '$$feature' -- -D warnings"; \
 		cargo clippy --quiet --lib --bins --no-default-features --features "$$feature" -- -D warnings; \

@@ -26,6 +26,22 @@ jobs:
           # The released clients come from the history.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
+      - uses: Swatinem/rust-cache@v2
+        with:
+          workspaces: |
+            . -> target
+            . -> target/background
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/fencegate
+            ~/.cache/go-build
+            ~/.cache/pip
+            ~/.m2/repository
+            ~/.npm
+            ~/go/pkg/mod
+          key: packages-${{ hashFiles('Makefile', 'clients/**/go.sum', 'clients/*/pom.xml', 'clients/*/pyproject.toml', 'clients/**/package-lock.json') }}
+          restore-keys: packages-
       - run: .ci/run
 
   # With plain `cargo test`, as on a machine without cargo-nextest.
