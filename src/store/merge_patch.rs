@@ -2,9 +2,9 @@
 //!
 //! Members that a patch does not name keep their stored text, so a number of thirty digits keeps all of them.
 
-use std::{collections::BTreeMap, fmt};
+use std::{borrow::Cow, collections::BTreeMap, fmt, io};
 
-use serde_json::{Value, value::RawValue};
+use serde_json::{Deserializer, Serializer, value::RawValue};
 
 /// A merge patch: JSON that is nested no deeper than `serde_json` reads values.
 #[derive(Clone)]
@@ -43,8 +43,12 @@ impl MergePatch {
     /// [`MergeError::Patch`] if the text is not JSON, or nested too deeply.
     pub fn new(text: &[u8], max_length: usize) -> Result<Self, MergeError> {
         let not_json = |error: serde_json::Error| MergeError::Patch(error.to_string());
-        // `RawValue` accepts any depth, `Value` does not.
-        serde_json::from_slice::<Value>(text).map_err(not_json)?;
+        // `RawValue` accepts any depth. This pass does not, and unlike a `Value` it keeps nothing in memory.
+        serde_transcode::transcode(
+            &mut Deserializer::from_slice(text),
+            &mut Serializer::new(io::sink()),
+        )
+        .map_err(not_json)?;
         Ok(Self {
             text: serde_json::from_slice(text).map_err(not_json)?,
             max_length,
@@ -70,7 +74,7 @@ impl MergePatch {
                 longest: self.max_length,
             });
         }
-        Ok(String::from(Box::<str>::from(merged)).into_bytes())
+        Ok(String::from(Box::<str>::from(merged.into_owned())).into_bytes())
     }
 }
 
@@ -92,27 +96,26 @@ impl Eq for MergePatch {}
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
 /// The algorithm of RFC 7396, section 2. It recurses as deep as the patch, not as the target.
-fn merge(target: Option<&RawValue>, patch: &RawValue) -> Result<Box<RawValue>, serde_json::Error> {
+fn merge<'a>(target: Option<&RawValue>, patch: &'a RawValue) -> Result<Cow<'a, RawValue>, serde_json::Error> {
     if !is_object(patch) {
-        return Ok(patch.to_owned());
+        return Ok(Cow::Borrowed(patch));
     }
-    let patch_members: Members = serde_json::from_str(patch.get())?;
-    let target_members: Members = match target.filter(|target| is_object(target)) {
-        Some(target) => serde_json::from_str(target.get())?,
-        None => Members::new(),
-    };
-    let mut merged: BTreeMap<String, Box<RawValue>> = BTreeMap::new();
-    for (name, patch) in &patch_members {
+    let mut merged = BTreeMap::new();
+    if let Some(target) = target.filter(|target| is_object(target)) {
+        let members: Members = serde_json::from_str(target.get())?;
+        merged.extend(
+            members
+                .into_iter()
+                .map(|(name, value)| (name, Cow::Borrowed(value))),
+        );
+    }
+    for (name, patch) in serde_json::from_str::<Members>(patch.get())? {
+        let stored = merged.remove(&name);
         if patch.get() != "null" {
-            merged.insert(name.clone(), merge(target_members.get(name).copied(), patch)?);
+            merged.insert(name, merge(stored.as_deref(), patch)?);
         }
     }
-    for (name, value) in target_members {
-        if !patch_members.contains_key(&name) {
-            merged.insert(name, value.to_owned());
-        }
-    }
-    serde_json::value::to_raw_value(&merged)
+    serde_json::value::to_raw_value(&merged).map(Cow::Owned)
 }
 
 /// A `RawValue` has no space before it.
