@@ -93,7 +93,7 @@ impl RowFilter {
     }
 }
 
-fn quoted_list(items: impl IntoIterator<Item = impl Display>) -> String {
+pub(super) fn quoted_list(items: impl IntoIterator<Item = impl Display>) -> String {
     let items = items.into_iter().map(|item| quote(&item.to_string()));
     items.collect::<Vec<_>>().join(",")
 }

@@ -1,11 +1,14 @@
 //! Rows of the tables that the gateway serves: reads and fenced writes.
 
+use std::fmt::Display;
+
 use reqwest::{Method, RequestBuilder};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Client, ClientError, RowFilter, RowList, WriteOptions, path,
     request::{Answer, with_token},
+    row_list::quoted_list,
 };
 use crate::{
     http_api::WrittenRow,
@@ -16,6 +19,7 @@ use crate::{
 
 const PREFER: &str = "Prefer";
 const UPSERT: &str = "resolution=merge-duplicates";
+const IGNORE_DUPLICATES: &str = "resolution=ignore-duplicates";
 
 /// The rows of one table under one fence.
 ///
@@ -42,6 +46,8 @@ const UPSERT: &str = "resolution=merge-duplicates";
 pub struct TableClient {
     client: Client,
     path: String,
+    on_conflict: Option<String>,
+    resolution: &'static str,
 }
 
 /// Writes that return the rows as they are stored. [`TableClient::returning`] makes it.
@@ -67,6 +73,8 @@ impl Client {
         TableClient {
             client: self.clone(),
             path: path::table(fence, table),
+            on_conflict: None,
+            resolution: UPSERT,
         }
     }
 }
@@ -114,6 +122,25 @@ impl TableClient {
         ReturningClient(self)
     }
 
+    /// Returns a client whose `upsert_many` finds existing rows by these columns, instead of the primary key.
+    /// They must have a unique index.
+    #[must_use]
+    pub fn on_conflict(&self, columns: impl IntoIterator<Item = impl Display>) -> Self {
+        Self {
+            on_conflict: Some(quoted_list(columns)),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a client whose `upsert_many` skips existing rows, instead of updating them.
+    #[must_use]
+    pub fn ignore_duplicates(&self) -> Self {
+        Self {
+            resolution: IGNORE_DUPLICATES,
+            ..self.clone()
+        }
+    }
+
     /// Inserts all rows, or none. `options` has no condition.
     ///
     /// # Errors
@@ -138,7 +165,7 @@ impl TableClient {
         rows: &[impl Serialize],
         options: &WriteOptions,
     ) -> Result<WrittenRows, ClientError> {
-        let request = self.post(&rows).header(PREFER, UPSERT);
+        let request = self.upsert(rows);
         self.client.write(request, token, options).await?.json()
     }
 
@@ -220,6 +247,14 @@ impl TableClient {
         self.client.request(Method::POST, &self.path).json(body)
     }
 
+    fn upsert(&self, rows: &[impl Serialize]) -> RequestBuilder {
+        let request = self.post(&rows).header(PREFER, self.resolution);
+        match &self.on_conflict {
+            Some(columns) => request.query(&[("on_conflict", columns)]),
+            None => request,
+        }
+    }
+
     fn request(&self, method: Method, key: &RowKey) -> Result<RequestBuilder, ClientError> {
         // URLs resolve these segments, and proxies merge slashes: the request would reach another path.
         if key
@@ -297,7 +332,7 @@ impl ReturningClient<'_> {
         rows: &[impl Serialize],
         options: &WriteOptions,
     ) -> Result<Vec<T>, ClientError> {
-        let request = self.0.post(&rows).header(PREFER, UPSERT);
+        let request = self.0.upsert(rows);
         self.write(request, token, options).await?.json()
     }
 

@@ -166,3 +166,38 @@ async fn worker_lists_writes_many_rows_and_calls_a_function() {
         .unwrap();
     assert_eq!(served.rows("line").await, "");
 }
+
+#[tokio::test]
+async fn upsert_finds_rows_by_other_columns_and_a_list_is_sorted() {
+    let create = r#"create table stock (id serial primary key, "sku, new" text unique, amount int)"#;
+    let served = ServedTables::with_functions(&[create], &["stock:fence=billing"], &[]).await;
+    let client = client(served.client.port());
+    let lease = client.acquire("billing", LONG_TTL).await.unwrap();
+    let always = &WriteOptions::default();
+    let stock = client.table(lease.fence(), "stock").on_conflict(["sku, new"]);
+    let item = |sku, amount| json!({"sku, new": sku, "amount": amount});
+
+    for rows in [[item("a", 1), item("b", 2)], [item("b", 9), item("c", 3)]] {
+        stock.upsert_many(lease.token(), &rows, always).await.unwrap();
+    }
+    let rows = [item("a", 7), item("d", 3)];
+    let written = stock
+        .ignore_duplicates()
+        .upsert_many(lease.token(), &rows, always)
+        .await;
+    assert_eq!(written.unwrap().inserted, 1);
+
+    let filter = RowFilter::new()
+        .select(["sku, new", "amount"])
+        .order_by_descending("amount")
+        .order_by("sku, new");
+    let page = stock
+        .list(&filter)
+        .next_page::<serde_json::Value>()
+        .await
+        .unwrap();
+    assert_eq!(
+        page.unwrap(),
+        [item("b", 9), item("c", 3), item("d", 3), item("a", 1)]
+    );
+}
