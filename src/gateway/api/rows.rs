@@ -252,7 +252,7 @@ pub(super) async fn insert(write: RowWriteRequest, PlainBody(body): PlainBody) -
     let (bytes, permit) =
         read_body(&write.gateway, body, config.max_transaction.max(config.max_value)).await?;
     require_json(&bytes, &write.media_type)?;
-    let body = RowsBody::parse(&bytes, config.max_value)?;
+    let body = RowsBody::parse(&bytes, config.max_value).await?;
     drop(bytes);
     let Preferences {
         returns_rows,

@@ -2,6 +2,7 @@
 
 use axum::http::{HeaderMap, header};
 use serde_json::value::RawValue;
+use tokio::task::coop;
 
 use super::body::{BoundedList, malformed_body, without_surroundings};
 use crate::{
@@ -85,14 +86,14 @@ impl RowPlaces {
 
 impl RowsBody {
     /// `max_length` is the most bytes of one row.
-    pub fn parse(body: &[u8], max_length: usize) -> Result<Self, ApiError> {
+    pub async fn parse(body: &[u8], max_length: usize) -> Result<Self, ApiError> {
         let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
         let (objects, places) = if body.trim_ascii_start().starts_with(b"[") {
             let list: BoundedList<&RawValue, MAX_ROWS> =
                 serde_json::from_slice(body).map_err(malformed_json)?;
             (list.0, RowPlaces::Elements)
         } else {
-            split_lines(body)?
+            split_lines(body).await?
         };
         if objects.len() > MAX_ROWS {
             let detail =
@@ -101,7 +102,10 @@ impl RowsBody {
         }
         let is_lone = objects.len() == 1 && matches!(places, RowPlaces::Lines(_));
         let mut rows = RowBatch::with_capacity(body.len());
-        for (index, json) in objects.into_iter().map(RawValue::get).enumerate() {
+        for (index, object) in objects.into_iter().enumerate() {
+            // Lets this thread serve other requests in between, such as renewals.
+            coop::consume_budget().await;
+            let json = object.get();
             let added = if json.len() > max_length {
                 Err(ApiError::new(
                     BODY_TOO_LARGE,
@@ -123,13 +127,14 @@ impl RowsBody {
 }
 
 /// Splits JSON values that follow each other. One may span several lines, as `jq` prints them.
-fn split_lines(body: &[u8]) -> Result<(Vec<&RawValue>, RowPlaces), ApiError> {
+async fn split_lines(body: &[u8]) -> Result<(Vec<&RawValue>, RowPlaces), ApiError> {
     let mut values = serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>();
     let (mut objects, mut lines) = (Vec::new(), Vec::new());
     let (mut line, mut counted) = (1, 0);
     while let Some(value) = values.next()
         && objects.len() <= MAX_ROWS
     {
+        coop::consume_budget().await;
         // The error has the line and the column.
         let value = value.map_err(malformed_json)?;
         let start = values.byte_offset() - value.get().len();

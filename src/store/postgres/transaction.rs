@@ -10,7 +10,7 @@ use sqlx::Row;
 
 use super::{
     idempotency, records,
-    rows::{self, Definitions, RowWriter},
+    rows::{self, Definitions, PreparedBulk, RowWriter},
     runner::Request,
     session::RequestSession,
 };
@@ -132,6 +132,18 @@ impl<'a> TransactionRequest<'a> {
         let has_records = transaction.record_operations().next().is_some();
         transaction.require_result_memory()?;
         self.has_inserted_key.store(false, Ordering::Relaxed);
+        // Its error waits until the key is checked, because a request that was committed gets its answer.
+        let mut bulk = None;
+        if let [Operation::Bulk(operation)] = &transaction.operations[..] {
+            bulk = Some(
+                Box::pin(PreparedBulk::new(
+                    definitions,
+                    operation,
+                    transaction.returns_rows,
+                ))
+                .await,
+            );
+        }
         if self.is_single_statement(definitions) {
             session.begin_if_pooled().await?;
         } else {
@@ -167,7 +179,10 @@ impl<'a> TransactionRequest<'a> {
             let result = match operation {
                 Operation::Record(_) => continue,
                 Operation::Row(operation) => rows.write(index, operation).await,
-                Operation::Bulk(operation) => Box::pin(rows.write_bulk(operation)).await,
+                Operation::Bulk(_) => match bulk.take().expect("many rows are a request of their own") {
+                    Ok(bulk) => Box::pin(rows.write_bulk(bulk)).await,
+                    Err(error) => Err(error),
+                },
                 Operation::Call(call) => Box::pin(rows.call(call)).await,
                 Operation::Complete(fence) => Box::pin(rows.complete(fence)).await,
             };

@@ -168,7 +168,7 @@ impl LoadedGateway {
 async fn bodies_of_many_small_values_stay_within_the_budget() {
     let postgres = Postgres::start().await;
     let gateway = gateway_with_rows(&postgres).await;
-    let rows = r#"{"a":1,"b":2,"c":3,"d":4,"e":5,"f":6}"#.repeat(10_000);
+    let rows = r#"{"a":1,"b":2,"c":3,"d":4,"e":5,"f":6}"#.repeat(99_000);
     let operations = format!(r#"{{"tokens":{{}},"operations":[{}1]}}"#, "1,".repeat(1_800_000));
     for (path, body, count, status, clients) in [
         (
@@ -176,7 +176,7 @@ async fn bodies_of_many_small_values_stay_within_the_budget() {
             rows,
             60,
             201,
-            "60 writes of 10,000 rows at once, 21 MiB in all",
+            "60 writes of 99,000 rows at once, 3.5 MiB each",
         ),
         (
             "/v1/transactions",
@@ -214,6 +214,32 @@ async fn bodies_of_many_small_values_stay_within_the_budget() {
         );
         gateway.assert_bodies_fit(clients);
     }
+}
+
+#[tokio::test]
+async fn merge_patches_of_many_small_values_stay_within_the_budget() {
+    let postgres = Postgres::start().await;
+    let gateway = gateway_with_rows(&postgres).await;
+    let patch = format!(r#"{{"list":[{}1]}}"#, r#"{"":{"":1}},"#.repeat(85_000));
+    let write = async |number| {
+        let key = format!("patched-{number}");
+        gateway
+            .client
+            .put("a", &key, &gateway.token, "{}")
+            .await
+            .expect(201);
+        let request = gateway
+            .client
+            .request("PATCH", &record("a", &key))
+            .token(&gateway.token);
+        request
+            .header("content-type", "application/merge-patch+json")
+            .body(patch.clone())
+            .await
+            .expect(200);
+    };
+    join_all((0..4).map(write)).await;
+    gateway.assert_bodies_fit("4 merge patches with 170,000 objects each");
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ mod types;
 use std::collections::BTreeMap;
 
 pub(super) use self::{
+    bulk::PreparedBulk,
     catalog::{Catalog, Definitions},
     failure::classify,
     list::ListRequest,

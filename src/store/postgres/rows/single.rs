@@ -311,9 +311,13 @@ impl<'a> RowRequest<'a> {
         let filter = format!("where {is_row} and {holds}");
         // A row that meets the condition and was not written has been skipped.
         let is_unmet = Rejection::Skipped.unless(&format!("not ({holds})"), "");
-        let mut otherwise = format!(
-            "(select case when {is_unmet} then {ROW_VERSION} end from {table} t where {is_row} limit 1)"
-        );
+        // Postgres prepares an expression at each execution, even one that it cannot reach.
+        let current = match condition {
+            Condition::Always | Condition::Present => "0::bigint",
+            Condition::Absent | Condition::Version(_) => ROW_VERSION,
+        };
+        let mut otherwise =
+            format!("(select case when {is_unmet} then {current} end from {table} t where {is_row} limit 1)");
         // The success of a write that changes nothing may rest on a commit that no standby has yet.
         let durable = "fencegate.require_durable_commit() is not null";
         let mut checks = Vec::new();

@@ -86,7 +86,8 @@ impl<'a> RowWriter<'a> {
     /// Rolls back, and writes these rows. Returns `None` if the search cannot go on, as after a cancel.
     async fn try_rows(&mut self, bulk: &Bulk<'a>, indexes: &[usize], error: &sqlx::Error) -> Option<Trial> {
         self.session.control("rollback to savepoint bulk").await.ok()?;
-        match self.write_rows(bulk, indexes).await {
+        let first = bulk.next_source(indexes).await.ok()?;
+        match self.write_rows(bulk, indexes, first).await {
             Ok(_) => Some(Trial::Written),
             Err(BulkError::Postgres(own)) if failure::is_same(&own, error) => Some(Trial::SameError),
             Err(BulkError::Postgres(own)) if failure::is_about_values(&own) => Some(Trial::OtherError),

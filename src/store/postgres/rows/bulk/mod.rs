@@ -13,13 +13,14 @@ use std::{
 };
 
 use sqlx::Row;
+use tokio::task::coop;
 
 use self::{
     source::RowSource,
     statement::{BulkStatement, RESET_CONFLICTS},
 };
 use super::{
-    FIRE_DEFERRED_TRIGGERS, RowWriter,
+    Definitions, FIRE_DEFERRED_TRIGGERS, RowWriter,
     builder::{ROW_JSON, Scope, StatementBuilder, at_most},
 };
 use crate::store::{
@@ -49,42 +50,65 @@ impl From<sqlx::Error> for BulkError {
     }
 }
 
-impl<'a> RowWriter<'a> {
-    /// Writes all rows.
-    pub(in crate::store::postgres) async fn write_bulk(
-        &mut self,
+/// A request whose first statement has its rows encoded. That can take long, and a transaction may be idle only
+/// briefly, so it happens before `begin`.
+pub(in crate::store::postgres) struct PreparedBulk<'a> {
+    bulk: Bulk<'a>,
+    indexes: Vec<usize>,
+    first: RowSource<'a>,
+}
+
+impl<'a> PreparedBulk<'a> {
+    pub(in crate::store::postgres) async fn new(
+        definitions: &'a Definitions,
         operation: &'a BulkOperation,
-    ) -> Result<WriteResult, StoreError> {
-        let scope = Scope::writable(self.definitions.table(&operation.table), &operation.fence)?;
+        returns_rows: bool,
+    ) -> Result<Self, StoreError> {
+        let scope = Scope::writable(definitions.table(&operation.table), &operation.fence)?;
         let may_leave_fence = scope.table.has_late_effects && scope.table.fence_column().is_some();
         let bulk = Bulk {
             scope,
             operation,
             target: operation.on_conflict.as_ref().unwrap_or(&scope.table.key),
-            needs_keys: may_leave_fence || self.transaction.returns_rows,
+            needs_keys: may_leave_fence || returns_rows,
         };
         for name in bulk.target {
             scope.column(name)?;
         }
+        let indexes: Vec<_> = (0..operation.rows.count()).collect();
+        let first = bulk.next_source(&indexes).await?;
+        Ok(Self { bulk, indexes, first })
+    }
+}
+
+impl<'a> RowWriter<'a> {
+    /// Writes all rows.
+    pub(in crate::store::postgres) async fn write_bulk(
+        &mut self,
+        PreparedBulk { bulk, indexes, first }: PreparedBulk<'a>,
+    ) -> Result<WriteResult, StoreError> {
         self.enter().await?;
         // An upsert that changes nothing may rely on a commit that no standby has yet.
         let start = format!("select fencegate.require_durable_commit(); {RESET_CONFLICTS}; savepoint bulk");
         self.session.control(&start).await?;
-        let indexes: Vec<_> = (0..operation.rows.count()).collect();
-        match self.write_rows(&bulk, &indexes).await {
+        match self.write_rows(&bulk, &indexes, first).await {
             Ok(result) => Ok(result),
             Err(BulkError::Value(error)) => Err(error),
             Err(BulkError::Postgres(error)) => Err(self.explain(&bulk, indexes, error).await),
         }
     }
 
-    /// Writes the rows with these indexes, and runs all their triggers.
-    async fn write_rows(&mut self, bulk: &Bulk<'a>, mut indexes: &[usize]) -> Result<WriteResult, BulkError> {
+    /// Writes the rows with these indexes, and runs all their triggers. `source` has those of the first statement.
+    async fn write_rows(
+        &mut self,
+        bulk: &Bulk<'a>,
+        mut indexes: &[usize],
+        mut source: RowSource<'a>,
+    ) -> Result<WriteResult, BulkError> {
         let mut counts = WrittenRows::default();
         let mut keys = Vec::<String>::new();
         loop {
-            let (part, rest) = indexes.split_at(bulk.statement_length(indexes));
-            let source = RowSource::new(bulk.scope, &bulk.operation.rows, part).map_err(BulkError::Value)?;
+            indexes = &indexes[source.count..];
             let defaults = if source.has_gaps() {
                 self.defaults(bulk.scope).await?
             } else {
@@ -98,10 +122,10 @@ impl<'a> RowWriter<'a> {
                 counts.inserted += count("written")? - count("updated")?;
                 keys.extend(row.try_get::<Option<String>, _>("keys")?);
             }
-            if rest.is_empty() {
+            if indexes.is_empty() {
                 break;
             }
-            indexes = rest;
+            source = bulk.next_source(indexes).await.map_err(BulkError::Value)?;
             self.session.control(RESET_CONFLICTS).await?;
         }
         self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await?;
@@ -154,9 +178,15 @@ impl<'a> RowWriter<'a> {
     }
 }
 
-impl Bulk<'_> {
+impl<'a> Bulk<'a> {
     fn is_upsert(&self) -> bool {
         self.operation.resolution == Some(Resolution::Merge)
+    }
+
+    /// Encodes as many of these rows as the next statement takes.
+    async fn next_source(&self, indexes: &[usize]) -> Result<RowSource<'a>, StoreError> {
+        let length = self.statement_length(indexes).await;
+        RowSource::new(self.scope, &self.operation.rows, &indexes[..length]).await
     }
 
     /// Returns how many of these rows the next statement takes. That is all of them, with three exceptions:
@@ -164,7 +194,7 @@ impl Bulk<'_> {
     /// - An upsert has a key twice, and a statement can change a row only once.
     /// - Only some rows have an identity column, and the role may not call its `nextval` for the others.
     /// - The rows of an upsert have different members, and Citus allows no subquery in `on conflict`.
-    fn statement_length(&self, indexes: &[usize]) -> usize {
+    async fn statement_length(&self, indexes: &[usize]) -> usize {
         let table = self.scope.table;
         let needs_same_members = table.has_citus && self.is_upsert();
         let uniform = table
@@ -178,8 +208,9 @@ impl Bulk<'_> {
         let first = self.operation.rows.members(indexes[0]);
         let hasher = RandomState::new();
         let mut keys = HashSet::new();
-        let rows = indexes.iter().map(|index| self.operation.rows.members(*index));
-        let fitting = rows.take_while(|row| {
+        for (length, &index) in indexes.iter().enumerate() {
+            coop::consume_budget().await;
+            let row = self.operation.rows.members(index);
             let names = self
                 .target
                 .iter()
@@ -187,12 +218,14 @@ impl Bulk<'_> {
             let texts = names.map(|name| self.scope.value(name, row.get(name)?).ok()?.text);
             let key: Option<Vec<_>> = texts.collect();
             let is_repeated = self.is_upsert() && key.is_some_and(|key| !keys.insert(hasher.hash_one(key)));
-            !is_repeated
-                && uniform
-                    .iter()
-                    .all(|name| row.get(name).is_some() == first.get(name).is_some())
-        });
-        fitting.count()
+            let differs = uniform
+                .iter()
+                .any(|name| row.get(name).is_some() != first.get(name).is_some());
+            if is_repeated || differs {
+                return length;
+            }
+        }
+        indexes.len()
     }
 }
 

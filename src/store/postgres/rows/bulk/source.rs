@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use tokio::task::coop;
+
 use super::in_row;
 use crate::store::{
     RowBatch, StoreError,
@@ -30,7 +32,11 @@ pub(super) struct SourceColumn {
 
 impl<'a> RowSource<'a> {
     /// Checks the rows with these indexes. The table computes generated columns, so their values are left out.
-    pub(super) fn new(scope: Scope<'a>, rows: &'a RowBatch, indexes: &[usize]) -> Result<Self, StoreError> {
+    pub(super) async fn new(
+        scope: Scope<'a>,
+        rows: &'a RowBatch,
+        indexes: &[usize],
+    ) -> Result<Self, StoreError> {
         let mut source = Self {
             scope,
             columns: BTreeMap::new(),
@@ -38,6 +44,7 @@ impl<'a> RowSource<'a> {
             json: b"[".into(),
         };
         for &index in indexes {
+            coop::consume_budget().await;
             source.separate();
             source.json.push(b'{');
             for (name, json) in rows.members(index).iter() {
