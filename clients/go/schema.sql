@@ -7,14 +7,13 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 34;
+    revision constant int := 36;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
     messages text := pg_catalog.current_setting('client_min_messages');
-    propagation text := pg_catalog.current_setting('citus.enable_ddl_propagation', true);
     -- The newest migration that a dump without data has made.
     dumped bigint;
     step record;
@@ -936,7 +935,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 34$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 36$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1681,10 +1680,10 @@ $file$;
 -- sql/leases/writers.sql
 execute $file$
 -- The sessions that write under a token, given the key of its advisory lock. A registered session counts as one
--- long transaction.
+-- long transaction. The body is a string, because Citus rejects the dependencies of `begin atomic` as circular.
 create or replace function fencegate.writers(key bigint, out pid int, out transaction text) returns setof record
-    language sql volatile
-begin atomic
+    language sql volatile set search_path = pg_catalog, pg_temp
+as $$
     with registered as (select r.pid from fencegate.registered_sessions(key) r (pid))
     select r.pid, 'session ' || r.pid from registered r
     union all
@@ -1693,7 +1692,7 @@ begin atomic
        and l.pid is distinct from pg_backend_pid() and not exists (select from registered r where r.pid = l.pid)
        and (l.classid::bigint << 32 | l.objid::bigint) = key
        and l.database = (select d.oid from pg_database d where d.datname = current_database());
-end;
+$$;
 $file$;
 
 -- sql/tokens/token_lock.sql
@@ -4017,9 +4016,14 @@ execute $file$
 create or replace function fencegate.reject_request(code text, subject text[] default '{}') returns boolean
     language plpgsql volatile
 as $$
+declare
+    message constant text := 'fencegate: the gateway has rejected a request, and told its client why';
 begin
-    raise exception 'fencegate: the gateway has rejected a request, and told its client why'
-        using errcode = code, column = pg_catalog.to_json(subject);
+    -- The coordinator of Citus passes on the hint of a worker's error, but not its column.
+    if pg_catalog.current_setting('application_name') like 'citus_internal%' then
+        raise exception using message = message, errcode = code, hint = pg_catalog.to_json(subject);
+    end if;
+    raise exception using message = message, errcode = code, column = pg_catalog.to_json(subject);
 end;
 $$;
 $file$;
@@ -5860,8 +5864,6 @@ begin
 end;
 $$;
 $file$;
-    -- Citus would copy each function that these name to its workers, which fails for one that reads a view.
-    perform set_config('citus.enable_ddl_propagation', 'off', true) where propagation is not null;
 
 -- sql/install/revoke.sql
 execute $file$
@@ -6031,7 +6033,6 @@ grant execute on function
     fencegate.timeline()
 to public;
 $file$;
-    perform set_config('citus.enable_ddl_propagation', propagation, true) where propagation is not null;
 
 -- sql/install/advance_sequences.sql
 execute $file$

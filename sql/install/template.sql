@@ -14,7 +14,6 @@ declare
     owner regrole;
     path text := pg_catalog.current_setting('search_path');
     messages text := pg_catalog.current_setting('client_min_messages');
-    propagation text := pg_catalog.current_setting('citus.enable_ddl_propagation', true);
     -- The newest migration that a dump without data has made.
     dumped bigint;
     step record;
@@ -103,11 +102,8 @@ begin
 
     @functions
     @file install/uninstall.sql
-    -- Citus would copy each function that these name to its workers, which fails for one that reads a view.
-    perform set_config('citus.enable_ddl_propagation', 'off', true) where propagation is not null;
     @file install/revoke.sql
     @grants
-    perform set_config('citus.enable_ddl_propagation', propagation, true) where propagation is not null;
     @file install/advance_sequences.sql
     @file install/follow_tables.sql
     call fencegate.renew_protections(timeout => '0');

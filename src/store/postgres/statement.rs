@@ -142,7 +142,10 @@ impl Rejection {
         let rejection = Self::ALL
             .into_iter()
             .find(|rejection| rejection.sqlstate() == error.code())?;
-        Some((rejection, serde_json::from_str(error.column()?).ok()?))
+        Some((
+            rejection,
+            serde_json::from_str(error.column().or(error.hint())?).ok()?,
+        ))
     }
 }
 
