@@ -284,7 +284,8 @@ impl<'a> StatementBuilder<'a> {
     pub(super) fn require_cached_types(&self) -> String {
         let conditions = self.cast_columns.iter().map(|name| {
             let oid = self.scope.table.columns[*name].type_oid;
-            format!("pg_catalog.pg_typeof({})::oid = '{oid}'", self.null_of(name))
+            // Citus sends a `regtype` to its workers by name. Their OIDs for the user's types differ.
+            format!("pg_catalog.pg_typeof({}) = '{oid}'::regtype", self.null_of(name))
         });
         Rejection::AlteredTable.unless(&all_of(conditions), "")
     }
