@@ -35,7 +35,7 @@ pub enum Error {
         holder: Option<Box<LockHolder>>,
     },
     /// The caller waits for a fence inside the work that holds it, which would never end.
-    #[error("{0} is held by the work that asks for it again: pass its lease on, locks are not re-entrant")]
+    #[error("this task already holds {0}, and locks are not re-entrant: pass the existing lease on")]
     HeldByCaller(FenceName),
     /// The lease is over: it expired, was released, or another client holds the fence.
     #[error("the lease is over: acquire the fence again, which gives a new token")]
@@ -43,8 +43,9 @@ pub enum Error {
     /// A job is declared exactly once, or has called [`Lease::complete`](crate::Lease::complete), and the
     /// database does not have that commit. The run has failed, and its time is still due.
     #[error(
-        "job \"{0}\" has failed: it never reached complete, or it called complete, but that transaction did not \
-         commit, or a failover has lost it. Commit complete before the job ends, and run the job again"
+        "job \"{0}\" has failed: the database has no record of its completion. Either it never reached \
+         complete, or it called complete, but that transaction did not commit or was lost in a failover. Run \
+         the job again"
     )]
     NotCompleted(FenceName),
     /// An earlier transaction of this run has committed [`Lease::complete`](crate::Lease::complete). The run has
@@ -58,7 +59,8 @@ pub enum Error {
     TransactionLeftOpen(FenceName),
     /// The work of a job has ended, and the database could not be asked whether the run has succeeded.
     #[error(
-        "the outcome of job \"{fence}\" is unknown: {cause}. Run it again, which is skipped if its time is done"
+        "the outcome of job \"{fence}\" is unknown: {cause}. Run it again: it will be skipped if it has \
+         succeeded"
     )]
     VerdictUnknown {
         /// The job's fence.
@@ -130,7 +132,8 @@ pub enum Error {
     NotInTransaction,
     /// The connection is in a savepoint. Its rollback would leave the fence.
     #[error(
-        "a fence cannot be entered inside a savepoint, since a rollback to it would leave the fence: enter it before"
+        "a fence cannot be entered inside a savepoint, because a rollback to the savepoint would remove the \
+         guard: enter the fence first"
     )]
     InSavepoint,
 }

@@ -144,10 +144,10 @@ text!(RecordKey);
 #[non_exhaustive]
 pub enum NameError {
     /// The text is empty.
-    #[error("{0} has at least one byte")]
+    #[error("{0} must not be empty")]
     Empty(&'static str),
     /// The text is too long.
-    #[error("{what} has at most {longest} bytes of UTF-8, this one has {length}")]
+    #[error("{what} must have at most {longest} bytes of UTF-8, but this one has {length}")]
     TooLong {
         /// A fence name or a record key.
         what: &'static str,
@@ -157,14 +157,17 @@ pub enum NameError {
         length: usize,
     },
     /// The text has a control character, such as a line end or NUL.
-    #[error("{0} has no control characters, such as a line end or a NUL")]
+    #[error("{0} must not contain control characters, such as a line end or a NUL")]
     Control(&'static str),
     /// The name of a fence has a slash.
-    #[error("a fence name has no slash: write invoices:2026-11, and keep the slashes for record keys")]
+    #[error(
+        "a fence name must not contain a slash: write invoices:2026-11, and keep the slashes for record keys"
+    )]
     Slash,
     /// The text is `.` or `..`, or has such a segment.
     #[error(
-        "{0} is not \".\" or \"..\", and has no such segment: HTTP clients resolve them before they send"
+        "{0} must not be \".\" or \"..\", or have such a segment, because HTTP clients remove those from a \
+         path"
     )]
     Dots(&'static str),
 }

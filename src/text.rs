@@ -60,7 +60,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         ));
     }
     humantime::parse_duration(text)
-        .map_err(|error| format!("a duration looks like 10s, 500ms or \"1m 30s\": {error}"))
+        .map_err(|error| format!("expected a duration such as 10s, 500ms or \"1m 30s\": {error}"))
 }
 
 /// Decodes a text file. It is UTF-8, with or without a byte order mark, or the UTF-16 that PowerShell and Notepad write.

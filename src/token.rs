@@ -241,27 +241,33 @@ pub enum TokenError {
     #[error("the token is empty: send the one that came with the lease")]
     Empty,
     /// The text has a space, a line end or a quote, which often comes from copying it.
-    #[error("the token contains {0}: send only what looks like 1042-9f86d081884c7d659a2feaa0c55ad015")]
+    #[error(
+        "the token contains {0}: send only the token, which looks like 1042-9f86d081884c7d659a2feaa0c55ad015"
+    )]
     StrayCharacter(&'static str),
     /// The text is longer than any token.
     #[error(
-        "the token is longer than {MAX_TOKEN_LENGTH} bytes: it looks like 1042-9f86d081884c7d659a2feaa0c55ad015"
+        "the token is longer than {MAX_TOKEN_LENGTH} bytes: a valid token looks like \
+         1042-9f86d081884c7d659a2feaa0c55ad015"
     )]
     TooLong,
     /// The first part is not a plain positive number.
-    #[error("a token begins with a decimal number from 1, without sign, space or leading zero")]
+    #[error("the token must begin with a positive decimal number, without sign, space or leading zero")]
     Number,
     /// The number is above [`i64::MAX`].
-    #[error("the number of a token is at most 9223372036854775807")]
+    #[error("the number of a token must be at most 9223372036854775807")]
     TooLarge,
     /// The second part is not 32 lower-case hexadecimal digits.
-    #[error("a token ends with 32 lower-case hexadecimal digits, as 1042-9f86d081884c7d659a2feaa0c55ad015")]
+    #[error(
+        "the token must end with 32 lower-case hexadecimal digits, as in \
+         1042-9f86d081884c7d659a2feaa0c55ad015"
+    )]
     Secret,
     /// A number without a secret, as it identifies an external lock.
     #[error("{0} is the number of a token without its secret: send the whole token")]
     NumberOnly(i64),
     /// A nonce that is not 32 lower-case hexadecimal digits.
-    #[error("a nonce has 32 lower-case hexadecimal digits")]
+    #[error("the nonce must have 32 lower-case hexadecimal digits")]
     Nonce,
 }
 

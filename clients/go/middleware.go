@@ -26,7 +26,7 @@ var (
 	tokenMalformed = problem{http.StatusBadRequest, "token-malformed",
 		"The fencing token is malformed", "send one Fencing-Token, exactly as it was granted", false}
 	nameMalformed = problem{http.StatusBadRequest, "name-malformed",
-		"The name is malformed", "a name has 1 to 200 bytes without slashes and control characters", false}
+		"The name is malformed", "the name must have 1 to 200 bytes without slashes and control characters", false}
 )
 
 // RequireToken returns middleware that runs a handler under its caller's lease, from the header

@@ -58,7 +58,7 @@ func (c *Client) OnceFor(
 			s.ScheduledFor = &text
 			return nil
 		}
-		return fmt.Errorf("fencegate: a scheduled time is a time.Time, text or seconds, not %T", scheduled)
+		return fmt.Errorf("fencegate: the scheduled time must be a time.Time, text or seconds, not %T", scheduled)
 	})
 }
 
@@ -86,7 +86,7 @@ func (c *Client) runJob(
 	ctx context.Context, name string, work Work, options []Option, schedule Option,
 ) (Result, error) {
 	settings, err := newSettings([]string{name}, append([]Option{schedule}, options...))
-	if err := errors.Join(err, require(settings.Limit == 0, "a job takes no limit")); err != nil {
+	if err := errors.Join(err, require(settings.Limit == 0, "a job cannot have a limit")); err != nil {
 		return "", err
 	}
 	held, skip, err := c.service.AcquireJob(ctx, settings)

@@ -27,7 +27,7 @@ type settings = service.Request
 func TTL(ttl time.Duration) Option {
 	return func(s *settings) error {
 		s.TTL = ttl
-		return require(minTTL <= ttl && ttl <= maxTTL, "the TTL is from 100 ms to one day, not %v", ttl)
+		return require(minTTL <= ttl && ttl <= maxTTL, "the TTL must be from 100 ms to one day, not %v", ttl)
 	}
 }
 
@@ -45,7 +45,7 @@ func Wait(wait time.Duration) Option {
 func WaitForRun(wait time.Duration) Option {
 	return func(s *settings) error {
 		s.WaitForRun = max(wait, 0)
-		return require(s.ScheduledFor != nil, "WaitForRun is for OnceFor")
+		return require(s.ScheduledFor != nil, "WaitForRun can only be used with OnceFor")
 	}
 }
 
@@ -53,7 +53,7 @@ func WaitForRun(wait time.Duration) Option {
 func Backfill() Option {
 	return func(s *settings) error {
 		s.Backfill = true
-		return require(s.ScheduledFor != nil, "Backfill is for OnceFor")
+		return require(s.ScheduledFor != nil, "Backfill can only be used with OnceFor")
 	}
 }
 
@@ -61,7 +61,7 @@ func Backfill() Option {
 func ExactlyOnce() Option {
 	return func(s *settings) error {
 		s.ExactlyOnce = true
-		return require(s.ScheduledFor != nil, "ExactlyOnce is for OnceFor")
+		return require(s.ScheduledFor != nil, "ExactlyOnce can only be used with OnceFor")
 	}
 }
 
@@ -70,7 +70,7 @@ func Limit(holders int) Option {
 	return func(s *settings) error {
 		s.Limit = holders
 		isValid := 1 <= holders && holders <= maxLimit
-		return require(isValid, "the limit is from 1 to %d, not %d", maxLimit, holders)
+		return require(isValid, "the limit must be from 1 to %d, not %d", maxLimit, holders)
 	}
 }
 

@@ -98,7 +98,7 @@ begin
             exception when lock_not_available or deadlock_detected then
                 if clock_timestamp() > give_up then
                     raise exception 'a transaction has used % for half a minute', coalesce('the table ' || target, 'fencegate')
-                        using errcode = 'object_in_use', hint = 'Call it again after its end.';
+                        using errcode = 'object_in_use', hint = 'Retry when that transaction has ended.';
                 end if;
                 is_done := false;
             end;

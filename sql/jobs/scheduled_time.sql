@@ -15,13 +15,13 @@ declare
     cause text;
 begin
     if time_text ~ '^20[23][0-9]((0[1-9]|1[0-2])([0-3][0-9]([01][0-9]|2[0-3])?)?)?$' then
-        cause := 'it may be a date, or a number of seconds, which is clear with an @ before it';
+        cause := 'it may be a date or a number of seconds (for seconds, put an @ before it)';
     elsif length(seconds[1]) > 11 then
         cause := 'it is too large for seconds since 1970: it may be milliseconds, or a time without dashes';
     elsif seconds is not null then
         return to_timestamp(seconds[1]::bigint) + microseconds;
     elsif part[4] is not null and part[8] is null then
-        cause := 'it has no time zone: machines may differ in theirs, and one hour comes twice in autumn';
+        cause := 'it has no time zone, so machines could read it as different times';
     elsif part is not null then
         begin
             return timezone('UTC', make_date(part[1]::int, part[2]::int, coalesce(part[3], '1')::int)
@@ -33,13 +33,13 @@ begin
             cause := 'there is no such day';
         end;
     elsif time_text ~ '^[0-9]{1,2}[-/.][0-9]{1,2}[-/.][0-9]' then
-        cause := 'countries differ in the order of day and month';
+        cause := 'the order of day and month is ambiguous';
     elsif lower(time_text) in ('now', 'today', 'yesterday', 'tomorrow') then
-        cause := 'each machine would read its own clock, and a retry a later one';
+        cause := 'each machine and each retry would read its own clock, and could get a different time';
     elsif time_text = '' then
         cause := 'it is empty';
     else
-        cause := 'it has no known form';
+        cause := 'its format is not recognized';
     end if;
     raise exception '% is not a scheduled time: %', to_json(left(time_text, 60)), cause
         using errcode = 'invalid_datetime_format',

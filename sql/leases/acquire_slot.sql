@@ -17,7 +17,7 @@ declare
     slot int;
 begin
     if (slots between 1 and 1000) is not true then
-        raise exception 'slots is from 1 to 1000, not %', coalesce(slots::text, 'null')
+        raise exception 'slots must be from 1 to 1000, not %', coalesce(slots::text, 'null')
             using errcode = 'invalid_parameter_value';
     end if;
     perform fencegate.require_fence_name(name), fencegate.require_fence_name(prefix || slots),

@@ -26,7 +26,8 @@ declare
 begin
     if idle is null or idle < '0 s' then
         raise exception 'idle is %', coalesce(idle::text, 'null')
-            using errcode = 'invalid_parameter_value', hint = 'Pass how long a fence stays: ''30 days''.';
+            using errcode = 'invalid_parameter_value',
+                  hint = 'Pass how long to keep an idle fence, such as ''30 days''.';
     elsif not pg_try_advisory_xact_lock(hashtextextended('fencegate.delete_idle_fences', 7411)) then
         return 0;
     end if;

@@ -7,7 +7,7 @@ declare
     is_done boolean;
 begin
     if current_setting('transaction_isolation') not like 'read %' then
-        raise exception 'a fence is acquired and released at read committed only'
+        raise exception 'a fence may be acquired or released at read committed only'
             using errcode = 'invalid_transaction_state', detail = 'An older snapshot would hide what the last holder wrote.',
                   hint = 'Do it in a separate transaction, with begin isolation level read committed or set default_transaction_isolation';
     end if;

@@ -12,7 +12,7 @@ declare
     renewed int[];
 begin
     if (cardinality(fences) = cardinality(tokens) and cardinality(fences) <= 1000) is not true then
-        raise exception 'fences and tokens are two lists of the same length, at most 1000'
+        raise exception 'fences and tokens must be lists of the same length, at most 1000'
             using errcode = 'invalid_parameter_value';
     end if;
     -- A client that stalls before its commit would keep the rows locked.

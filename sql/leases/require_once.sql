@@ -4,7 +4,7 @@ create or replace function fencegate.require_once(once interval) returns void
 as $$
 begin
     if once not between '100 ms' and '1 year' then
-        raise exception 'once: a fence is reserved for 100 ms to 1 year, not %', once
+        raise exception 'once must be from 100 ms to 1 year, not %', once
             using errcode = 'invalid_parameter_value';
     end if;
 end;

@@ -4,7 +4,7 @@ create or replace function fencegate.require_ttl(ttl interval) returns void
 as $$
 begin
     if fencegate.is_ttl(ttl) is not true then
-        raise exception 'ttl: a lease lasts from 100 ms to 1 day, not %', coalesce(ttl::text, 'null')
+        raise exception 'ttl must be from 100 ms to 1 day, not %', coalesce(ttl::text, 'null')
             using errcode = 'invalid_parameter_value';
     end if;
 end;

@@ -49,7 +49,8 @@ begin
             raise exception '% is reserved until %', fence,
                 date_trunc('second', fencegate.reserved_until(seen))
                 using errcode = 'ZF007', detail = 'Its last holder acquired it with `once`.',
-                      hint = 'Give your lock back, and try again then. To end it: select fencegate.force_release(...)';
+                      hint = 'Release your lock, and retry after that time. To cancel the reservation: '
+                             'select fencegate.force_release(...)';
         end if;
         if number is null and over is null then
             next.number := seen.number + 1;

@@ -33,13 +33,13 @@ begin
         raise exception 'there is no mode "%"', mode
             using errcode = 'invalid_parameter_value', hint = 'The modes are enforce and report.';
     elsif guarded is null or not guarded <@ array['insert', 'update', 'delete'] then
-        raise exception 'operations => "%" names something else', operations
+        raise exception 'operations => "%" is not a list of operations', operations
             using errcode = 'invalid_parameter_value', hint = 'Name one or more of insert, update and delete: operations => ''update, delete''';
     elsif num_nulls(fence, fence_column) <> 1 then
-        raise exception 'a table is protected by one fence, or by one column'
+        raise exception 'a table must be protected by either one fence or one column'
             using errcode = 'invalid_parameter_value', hint = 'Give either fence => or fence_column =>.';
     elsif relation.relkind = 'p' and 'update' = any (guarded) and 'delete' <> all (guarded) then
-        raise exception '% is partitioned, so its updates are protected together with its deletes', target
+        raise exception '% is partitioned, so its updates must be protected together with its deletes', target
             using errcode = 'invalid_parameter_value',
                   hint = 'To Postgres, an update that moves a row to another partition is a delete. Pass operations => ''update, delete''';
     elsif fence_column is not null and not fencegate.is_fence_column(target, fence_column) then

@@ -40,7 +40,8 @@ begin
     when 'missing' then
         code := 'ZF003';
         cause := format('fence "%s": this transaction has no token', fence)
-            || case when current_setting('fencegate.token', true) <> '' then ', because its setting fencegate.token is not one' else '' end;
+            || case when current_setting('fencegate.token', true) <> ''
+                    then ', because its setting fencegate.token is not a valid token' else '' end;
         advice := format('Start the program with `fencegate run %s -- ...`. Poolers, and connection options of the program, may drop the token. '
                          'So do sudo, runuser -l and env -i: call `fencegate run` inside them. '
                          'Or call fencegate.enter(fence, token) in an earlier statement of the transaction, outside any savepoint.',

@@ -5,7 +5,9 @@ as $$
 begin
     if not fencegate.is_fence_name(name) then
         raise exception 'not the name of a fence: %', coalesce('"' || left(name, 200) || '"', 'null')
-            using errcode = 'ZF004', hint = 'A name has 1 to 200 bytes, no slash and no control character, and is not . or ..';
+            using errcode = 'ZF004',
+                  hint = 'A name must have 1 to 200 bytes, no slash and no control character, '
+                         'and must not be . or ..';
     end if;
 end;
 $$;

@@ -70,7 +70,9 @@ fn reread(path: &Path, last: &Mutex<Option<HeaderValue>>) -> Result<HeaderValue,
 
 fn to_header(token: &str) -> Result<HeaderValue, ClientError> {
     let mut header = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| {
-        ClientError::Credentials("the API key contains characters that no HTTP header can have".into())
+        ClientError::Credentials(
+            "the API key contains characters that are not allowed in an HTTP header".into(),
+        )
     })?;
     header.set_sensitive(true);
     Ok(header)

@@ -18,7 +18,7 @@ impl ProblemDetails {
 #[non_exhaustive]
 pub enum ClientError {
     /// The gateway's URL cannot be used.
-    #[error("the URL of the gateway cannot be used, it looks like http://127.0.0.1:7411: {0}")]
+    #[error("the URL of the gateway cannot be used: {0} (expected a URL such as http://127.0.0.1:7411)")]
     Url(String),
     /// An API key or a certificate cannot be used.
     #[error("the credentials for the gateway cannot be used: {0}")]

@@ -347,7 +347,9 @@ impl ReturningClient<'_> {
         match answer.headers.contains_key("preference-applied") {
             true => Ok(answer),
             false => Err(ClientError::Unexpected(
-                "the write succeeded, but returned no row: the client needs the right read, and the gateway version 0.1.4".into(),
+                "the write succeeded, but returned no row: the client needs the right read, and the gateway \
+                 must be 0.1.4 or newer"
+                    .into(),
             )),
         }
     }

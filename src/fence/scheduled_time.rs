@@ -164,7 +164,7 @@ fn read_seconds(text: &str) -> Reading {
     let fraction = rest.fraction(&["."])?;
     rest.end()?;
     Some(if is_date_without_dashes(text) {
-        Err("it may be a date, or a number of seconds, which is clear with an @ before it")
+        Err("it may be a date or a number of seconds (for seconds, put an @ before it)")
     } else if digits.len() > MAX_DIGITS_OF_SECONDS {
         Err("it is too large for seconds since 1970: it may be milliseconds, or a time without dashes")
     } else {
@@ -198,7 +198,7 @@ fn read_calendar_time(text: &str) -> Reading {
             since_midnight = rest.time_of_day()?;
             if rest.end().is_some() {
                 return Some(Err(
-                    "it has no time zone: machines may differ in theirs, and one hour comes twice in autumn",
+                    "it has no time zone, so machines could read it as different times",
                 ));
             }
             since_midnight -= rest.zone()?;
@@ -215,12 +215,12 @@ fn explain(text: &str) -> &'static str {
     let mut rest = Scanner(text);
     let mut day_or_month = || rest.digits(1..=2).is_some() && rest.skip(&["-", "/", "."]);
     match text.to_ascii_lowercase().as_str() {
-        _ if day_or_month() && day_or_month() => "countries differ in the order of day and month",
+        _ if day_or_month() && day_or_month() => "the order of day and month is ambiguous",
         "now" | "today" | "yesterday" | "tomorrow" => {
-            "each machine would read its own clock, and a retry a later one"
+            "each machine and each retry would read its own clock, and could get a different time"
         }
         "" => "it is empty",
-        _ => "it has no known form",
+        _ => "its format is not recognized",
     }
 }
 

@@ -106,12 +106,12 @@ impl AcquireOptions {
         if !TTL_RANGE.contains(&self.ttl) {
             let ttl = humantime::format_duration(self.ttl);
             return Err(Error::Option(format!(
-                "a lease lasts from 100ms to 24h, not {ttl}"
+                "the TTL must be from 100ms to 24h, not {ttl}"
             )));
         }
         if self.label.len() > MAX_LABEL_LENGTH || self.label.chars().any(char::is_control) {
             return Err(Error::Option(format!(
-                "a label has at most {MAX_LABEL_LENGTH} bytes and no control characters"
+                "the label must have at most {MAX_LABEL_LENGTH} bytes and no control characters"
             )));
         }
         Ok(())
@@ -131,7 +131,7 @@ impl Acquire {
         if let Some(once) = self.kind.reservation().filter(|once| !ONCE_RANGE.contains(once)) {
             let once = humantime::format_duration(once);
             return Err(Error::Option(format!(
-                "a fence is reserved for 100ms to 365days, not {once}: pass another period for once"
+                "the period of once must be from 100ms to 365days, not {once}"
             )));
         }
         Ok(())

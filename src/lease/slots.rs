@@ -23,11 +23,12 @@ impl FenceName {
     /// Returns the fences that [`Locks::acquire_slot`] chooses from: `export.slot-1` to `export.slot-N`.
     ///
     /// # Errors
-    /// [`Error::Option`] unless the limit is from 1 to 1,000; [`Error::Name`] if a slot's name is too long.
+    /// [`Error::Option`] unless the limit must be from 1 to 1,000; [`Error::Name`] if a slot's name is too
+    /// long.
     pub fn slots(&self, limit: u32) -> Result<Vec<Self>, Error> {
         if !(1..=MAX_SLOTS).contains(&limit) {
             return Err(Error::Option(format!(
-                "limit is from 1 to {MAX_SLOTS}, not {limit}"
+                "limit must be from 1 to {MAX_SLOTS}, not {limit}"
             )));
         }
         let slots = (1..=limit).map(|slot| Ok(format!("{}{slot}", self.slot_prefix()).parse()?));

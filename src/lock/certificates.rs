@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::{server_url::decode, text};
 
-const PARAMETER_RULE: &str = "its parameters are ca, cert and key, each with the name of a file";
+const PARAMETER_RULE: &str = "its only allowed parameters are ca, cert and key, each with the name of a file";
 
 /// The files of one URL.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl CertificateFiles {
         let identity = match (cert, key) {
             (Some(cert), Some(key)) => Some((cert, key)),
             (None, None) => None,
-            _ => return Err("cert and key belong together"),
+            _ => return Err("cert and key must be given together"),
         };
         Ok(Self { ca, identity })
     }

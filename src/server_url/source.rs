@@ -25,7 +25,9 @@ impl UrlSource {
         let content = text::read_file(path).map_err(|error| format!("{name} cannot be read: {error}"))?;
         match text::unquote(&content) {
             "" => Err(format!("{name} is empty")),
-            url if url.contains('\n') => Err(format!("{name} has several lines: leave one, the URL")),
+            url if url.contains('\n') => {
+                Err(format!("{name} has several lines: it must contain only the URL"))
+            }
             url => Ok(Self {
                 url: url.to_owned(),
                 file: path.is_file().then(|| path.to_owned()),

@@ -248,7 +248,9 @@ pub enum StoreError {
     #[error("the database did not confirm the commit, which may have happened: {0}")]
     Unconfirmed(String),
     /// The [`ResultMemory`] is full. Nothing was changed.
-    #[error("results that clients have not read yet use all memory for bodies")]
+    #[error(
+        "the gateway has reached its memory limit for bodies, because clients have not read their results yet"
+    )]
     TooManyResults,
     /// Citus manages this table of fencegate's. Nothing was changed.
     #[error(

@@ -70,5 +70,5 @@ pub async fn slots_admit_their_number_of_holders(f: &TwoClients) {
     assert_eq!((&repeated.fence, &repeated.token), (&third.fence, &third.token));
 
     let error = f.one.acquire_slot("export", 0, once()).await.unwrap_err();
-    assert_eq!(error.to_string(), "limit is from 1 to 1000, not 0");
+    assert_eq!(error.to_string(), "limit must be from 1 to 1000, not 0");
 }

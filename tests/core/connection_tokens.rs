@@ -77,8 +77,11 @@ async fn psql_writes_with_the_token_of_its_connection() {
         (format!("{stale} {g}"), "token 1 is stale"),
         (format!("{g} {stale}"), "token 1 is stale"),
         (String::new(), "this transaction has no token"),
-        ("1042".into(), "its setting fencegate.token is not one"),
-        (format!("{f}x"), "its setting fencegate.token is not one"),
+        ("1042".into(), "its setting fencegate.token is not a valid token"),
+        (
+            format!("{f}x"),
+            "its setting fencegate.token is not a valid token",
+        ),
         (
             format!("2-{}", "0".repeat(32)),
             "this is not the current token, although its number, 2,",

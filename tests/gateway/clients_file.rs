@@ -56,7 +56,7 @@ const INVALID_FILES: &str = r#"
     [clients.a]\nkeys = [] => missing field `rights`
     [client.a]\nrights = {} => unknown field `client`
     [clients.a]\nrights = { "x" = ["raed"] } => line 2: unknown variant `raed`, expected one of `lease`, `write`, `read`, `admin`
-    [clients.a]\nrights = { "x*y" = ["read"] } => the only star is at the end
+    [clients.a]\nrights = { "x*y" = ["read"] } => a star is only allowed at the end
     [clients.anonymous]\nrights = {} => client "anonymous": a client's name
     [clients.""]\nrights = {} => a client's name
     [clients.a]\nrights = {}\n[clients.a]\n => line 3

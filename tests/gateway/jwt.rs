@@ -236,7 +236,7 @@ async fn all_public_keys_of_a_file_verify_and_no_other_key_does() {
     let other_curve = KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384).unwrap();
     for (text, expected) in [
         (pairs[0].serialize_pem(), "private key"),
-        (other_curve.public_key_pem(), "another curve"),
+        (other_curve.public_key_pem(), "not a key for the curve"),
     ] {
         std::fs::write(&file, text).unwrap();
         let error = authentication(Jwt::new(JwtAlgorithm::Es256, vec![file.clone()])).unwrap_err();

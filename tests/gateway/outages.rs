@@ -53,7 +53,7 @@ async fn writes_go_on_without_the_lock_service() {
         .await
         .problem(503, "lock-service-unavailable");
     let detail = problem["detail"].as_str().unwrap();
-    assert!(detail.contains("the token writes nothing any more"), "{detail}");
+    assert!(detail.contains("the token can no longer write"), "{detail}");
     assert_stale(&client, "a", &token, Some(&token)).await;
 
     backend.etcd.as_mut().unwrap().restart().await;

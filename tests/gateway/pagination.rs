@@ -179,7 +179,7 @@ async fn malformed_queries_are_refused() {
     let table = r#"
         GET (/v1/fences|a/records)?limit=(|-1|+1|0|1001|99999999999|1&limit=2) -> 400 query-malformed
         GET (/v1/fences|a/records)?(prefix=%00|prefix=$x1025|after=%0a)        -> 400 query-malformed
-        GET (/v1/fences|a/records)?limit=abc                                   -> 400 query-malformed | {"detail": "limit is from 1 to 1000"}
+        GET (/v1/fences|a/records)?limit=abc                                   -> 400 query-malformed | {"detail": "limit must be from 1 to 1000"}
         GET (/v1/fences|a/records)?colour=red                                  -> 400 query-malformed | {"detail": "*`colour`*"} | ! deserialize
     "#;
     sqlite_client().await.exchange([], table).await;

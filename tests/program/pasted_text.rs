@@ -51,7 +51,7 @@ fn invalid_choice_in_a_variable_is_answered_with_the_choices() {
     terminal.set("FENCEGATE_OUTPUT", "xml");
     let error = terminal.fail(2, "fencegate status");
     assert!(
-        error.contains("FENCEGATE_OUTPUT is invalid: allowed is table or json"),
+        error.contains("FENCEGATE_OUTPUT is invalid: it must be table or json"),
         "{error}"
     );
 }
@@ -107,15 +107,15 @@ fn names_that_look_the_same_are_reported() {
     for (name, usual) in [("job ", "job"), ("cafe\u{301}", "caf\u{e9}")] {
         let errors = terminal.run(&format!("fencegate lease acquire '{name}' 2>&1 >/dev/null"));
         assert!(
-            errors.contains(&format!("another lock than \"{usual}\"")),
+            errors.contains(&format!("\"{usual}\" are different locks")),
             "{errors}"
         );
         let errors = terminal.run(&format!(
             "fencegate run --fence '{name}' --store sqlite:x.db -- true 2>&1"
         ));
-        assert!(errors.contains("another lock"), "{errors}");
+        assert!(errors.contains("different locks"), "{errors}");
         let errors = terminal.run(&format!("fencegate lease acquire '{usual}' 2>&1 >/dev/null"));
-        assert!(!errors.contains("another lock"), "{errors}");
+        assert!(!errors.contains("different locks"), "{errors}");
     }
 }
 

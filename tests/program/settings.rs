@@ -84,7 +84,7 @@ fn errors_in_the_file_name_the_key_and_never_the_value() {
         ("[limits]\nmax_value = 1", "there is no setting \"limits\""),
         (
             "max_value = \"hunter2\"",
-            "max_value is invalid: a number of bytes looks like",
+            "max_value is invalid: expected a number of bytes",
         ),
         ("max_value = -1", "max_value is invalid"),
         (
@@ -98,10 +98,10 @@ fn errors_in_the_file_name_the_key_and_never_the_value() {
         ("max_headers = 99999999999999999999999", "line 1"),
         (
             "body_timeout = 10",
-            "body_timeout is invalid: a duration looks like",
+            "body_timeout is invalid: expected a duration",
         ),
-        ("body_timeout = \"0s\"", "allowed is 1ms to 365days"),
-        ("max_headers = 0", "allowed is 10 to 10000"),
+        ("body_timeout = \"0s\"", "it must be from 1ms to 365days"),
+        ("max_headers = 0", "it must be from 10 to 10000"),
         ("listen = \"nowhere\"", "listen is invalid"),
         ("migrate = \"perhaps\"", "migrate is invalid"),
         (

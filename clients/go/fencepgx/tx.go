@@ -85,7 +85,7 @@ func (t *tx) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDe
 	// The guard will see only the name.
 	named, statement := guard.Classify(name), guard.Classify(sql)
 	if name != "" && named != statement && (named.IsControl() || statement.IsControl()) {
-		return nil, fmt.Errorf("%w: the name %q hides whether it controls the transaction",
+		return nil, fmt.Errorf("%w: cannot tell whether the prepared statement %q controls the transaction",
 			fencegate.ErrUnguardable, name)
 	}
 	return t.inner.Prepare(ctx, name, sql)

@@ -82,7 +82,7 @@ func TestContextEndsTheWaitForARunElsewhere(t *testing.T) {
 	f, wait := parallel(t), fencegate.WaitForRun(time.Hour)
 	must(admin.Exec("select fencegate.acquire($1, '1 hour')", f.name))
 	_, err := f.locks.OncePer(t.Context(), f.name, time.Hour, nothing, wait)
-	equal(t, strings.Contains(fmt.Sprint(err), "WaitForRun is for OnceFor"), true)
+	equal(t, strings.Contains(fmt.Sprint(err), "WaitForRun can only be used with OnceFor"), true)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	expect(t, only(f.locks.OnceFor(ctx, f.name, day, nothing, wait)), context.DeadlineExceeded)

@@ -149,10 +149,10 @@ def parse_arguments() -> argparse.Namespace:
     migrating.add_argument("url", nargs="?", help="the same as --database")
     showing = commands.add_parser("status", help="show the holders, and the last refused writes")
     showing.add_argument("fence", nargs="?")
-    showing.add_argument("--limit", type=count, default=1000, help="the most fences (1000)")
+    showing.add_argument("--limit", type=count, default=1000, help="maximum number of fences (1000)")
     listing = commands.add_parser("history", help="show who held a fence, and how that ended")
     listing.add_argument("fence")
-    listing.add_argument("--limit", type=count, default=20, help="the most holders (20)")
+    listing.add_argument("--limit", type=count, default=20, help="maximum number of holders (20)")
     listing.add_argument(
         "--expect", type=duration, metavar="TIME", help="fail unless a run succeeded within it"
     )

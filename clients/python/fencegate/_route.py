@@ -72,7 +72,7 @@ class Route:
         fence, tokens = self._name.format_map(arguments), {Token(value.strip()) for value in values}
         if not _NAME.fullmatch(fence) or len(fence.encode()) > MAX_NAME_BYTES:
             rule = f"1 to {MAX_NAME_BYTES} bytes without slashes and control characters"
-            raise Refusal("name-malformed", f"the name of a fence has {rule}")
+            raise Refusal("name-malformed", f"the name of a fence must have {rule}")
         if not tokens:
             raise Refusal(
                 "token-required", "send the token of the lease in the header Fencing-Token", fence=fence

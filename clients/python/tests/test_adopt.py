@@ -40,7 +40,7 @@ def test_adopt_neither_renews_nor_releases(fence: str, sql: Sql) -> None:
         pay(engine, 2)
     assert adopted.lost
     assert sql(PAID) == [1]
-    with pytest.raises(ValueError, match="this is no token") as caught:
+    with pytest.raises(ValueError, match="this is not a token") as caught:
         Client(engine).adopt(fence, lease.token + "0")
     assert lease.tokens[fence] not in str(caught.value)
 

@@ -157,7 +157,7 @@ def test_network_error_of_the_work_is_an_outage_if_the_client_is_cut_off_too(fen
     network = Network()
 
     def end_the_outage():
-        eventually(lambda: "standing again" in caplog.text)
+        eventually(lambda: "campaigning again" in caplog.text)
         network.is_down = False
 
     def fail(_):

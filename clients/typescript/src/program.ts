@@ -40,7 +40,7 @@ function parseCommand(): Command | 'help' | undefined {
   if (others.length > 0) return undefined
   const url = values.store ?? values.database ?? process.env['DATABASE_URL']
   const { limit, expect } = values
-  if (!/^[1-9]\d{0,8}$/.test(limit ?? '1')) throw new Error('--limit is a whole number above 0')
+  if (!/^[1-9]\d{0,8}$/.test(limit ?? '1')) throw new Error('--limit must be a whole number above 0')
   if (command === 'history' && first !== undefined) {
     const period = expect === undefined ? undefined : parseDuration(expect)
     return { url, run: (connection) => showHistory(connection, first, limit ?? '20', period) }
@@ -56,7 +56,7 @@ function parseCommand(): Command | 'help' | undefined {
 
 async function connectAndRun({ url = '', run }: Command): Promise<void> {
   if (!/^(postgres(ql)?:\/\/|\/)/.test(url)) {
-    throw new Error('this is no address of a Postgres database: write postgres://USER@HOST/DATABASE')
+    throw new Error('this is not the address of a Postgres database: write postgres://USER@HOST/DATABASE')
   }
   // The program's pg, not one beside this file: the package may be a link.
   const pg = createRequire(resolve('package.json'))('pg') as { Client: new (settings: object) => Connection }

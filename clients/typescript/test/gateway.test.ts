@@ -163,7 +163,7 @@ for (const service of ['etcd', 'zookeeper']) {
 
 test('a URL that is no gateway', async (t) => {
   for (const gateway of ['', [], 'localhost:7411', 'http://me:hunter2@localhost']) {
-    assert.throws(() => new Client(undefined, { gateway }), /^TypeError: gateway is a URL(?!.*hunter2)/)
+    assert.throws(() => new Client(undefined, { gateway }), /^TypeError: gateway must be a URL(?!.*hunter2)/)
   }
   const paths: unknown[] = []
   const server = createServer(({ url }, response) => {

@@ -162,7 +162,7 @@ test('a limit or a period that is not above zero is named', async () => {
       /^RangeError: period /,
     )
   }
-  await assert.rejects(locks.lock([fence(), fence()], { limit: 2 }), /limit takes one name/)
+  await assert.rejects(locks.lock([fence(), fence()], { limit: 2 }), /limit cannot be combined/)
   await assert.rejects(
     locks.lead('a/b', () => undefined),
     { code: 'ZF004' },

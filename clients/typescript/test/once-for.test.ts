@@ -151,7 +151,7 @@ test('a time that is ambiguous or none gets an error that says why', async () =>
   const errors: [unknown, RegExp][] = [
     ['2026-12-26 03:00', /^RangeError: .*no time zone.*Write 2026-12-26/],
     ['01/02/2026', /^RangeError: .*order of day and month/],
-    [20261226, /^RangeError: .*a date, or a number of seconds/],
+    [20261226, /^RangeError: .*a date or a number of seconds/],
     [NaN, /^RangeError: "NaN" is not a scheduled time/],
     [Infinity, /^RangeError: .*invalid date/],
     [new Date('never'), /^RangeError: .*invalid date/],

@@ -76,7 +76,7 @@ pub(super) async fn listen(
 ) -> Result<Response, ApiError> {
     let last_id = headers.get("last-event-id").map(|value| {
         let id = value.to_str().unwrap_or_default().parse();
-        let detail = "Last-Event-ID is the id of an event, as it was received";
+        let detail = "Last-Event-ID must be the id of an event, as it was received";
         id.map_err(|()| ApiError::new(HEADER_MALFORMED, detail))
     });
     let last_id: Option<EventId> = last_id.transpose()?;
@@ -86,8 +86,9 @@ pub(super) async fn listen(
     }
     let (events, max_listeners) = (&gateway.telemetry.events, gateway.config.max_listeners);
     if events.subscribers() >= max_listeners {
-        let detail =
-            format!("{max_listeners} clients already listen to events: try again later, or another gateway");
+        let detail = format!(
+            "{max_listeners} clients already listen to events: try again later, or use another gateway"
+        );
         return Err(ApiError::new(TOO_MANY_LISTENING, detail));
     }
     let now = events.last_id();
@@ -150,7 +151,7 @@ fn parse_kind(text: &str) -> Result<EventKind, ApiError> {
     let kind = EventKind::ALL.into_iter().find(|kind| kind.as_str() == text);
     kind.ok_or_else(|| {
         let all = EventKind::ALL.map(EventKind::as_str).join(",");
-        malformed_query(format!("kinds is a list of {all}, separated by commas"))
+        malformed_query(format!("kinds must be a list of {all}, separated by commas"))
     })
 }
 

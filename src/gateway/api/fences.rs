@@ -163,7 +163,7 @@ pub(super) async fn show(
         None if status.as_ref().is_some_and(|status| status.holder.is_none()) => {
             return Err(ApiError::new(
                 FENCE_NOT_FOUND,
-                "no client ever acquired this fence",
+                "no client has ever acquired this fence",
             ));
         }
         // An external lock may be held on a fence that was never acquired.

@@ -49,7 +49,7 @@ pub(super) async fn call(
         .iter()
         .find(|function| function.name == name);
     let function = function.cloned().ok_or_else(|| {
-        let detail = "the gateway serves only the functions that its --function names, and in that spelling";
+        let detail = "this function is not served: check its spelling against the gateway's --function";
         ApiError::new(FUNCTION_NOT_FOUND, detail)
     })?;
     if matches!(&function.fence, FunctionFence::Fixed(own) if *own != fence) {

@@ -130,8 +130,8 @@ pub(super) async fn live() -> Response {
 /// Check whether the gateway can serve requests
 #[utoipa::path(
     get, path = "/readyz", operation_id = "ready", tag = "monitoring",
-    responses((status = 200, description = "It can, perhaps not all of them: see `store` and `lock_service`", body = GatewayHealth),
-              (status = 503, description = "It cannot, or it is shutting down", body = GatewayHealth), responses::Ready),
+    responses((status = 200, description = "Ready, at least in part: see `store` and `lock_service`", body = GatewayHealth),
+              (status = 503, description = "Not ready, or shutting down", body = GatewayHealth), responses::Ready),
 )]
 pub(super) async fn ready(State(gateway): State<Arc<Gateway>>, client: Principal) -> Response {
     let report = gateway.check_health().await;

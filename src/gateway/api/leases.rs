@@ -155,7 +155,8 @@ fn scheduled_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<S
 
 /// Serde's own error would not name the field.
 fn limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
-    Option::deserialize(deserializer).map_err(|_| serde::de::Error::custom("limit is a whole number from 1"))
+    Option::deserialize(deserializer)
+        .map_err(|_| serde::de::Error::custom("limit must be a whole number from 1"))
 }
 
 /// Acquire a lease
@@ -196,7 +197,7 @@ pub(super) async fn acquire(
     };
     if options.wait > config.max_wait {
         let longest = humantime::format_duration(config.max_wait);
-        return Err(malformed_body(format!("wait is at most {longest}")));
+        return Err(malformed_body(format!("wait must be at most {longest}")));
     }
     let waiter = match options.wait {
         Duration::ZERO => None,
@@ -352,8 +353,8 @@ pub(super) async fn release(
             Ok((StatusCode::NO_CONTENT, headers).into_response())
         }
         Err(error @ Error::LockServiceUnavailable { .. }) => {
-            let detail = "the lock service is unavailable: the token writes nothing any more, but the lock may last until its TTL is \
-                          over. Release again, or wait";
+            let detail = "the lock service is unavailable: the token can no longer write, but the lock may \
+                stay held until its TTL expires. Release again, or wait";
             Err(ApiError::new(LOCK_SERVICE_UNAVAILABLE, detail).cause(error))
         }
         Err(error) => Err(ApiError::of_lease(error)),

@@ -92,7 +92,7 @@ pub(super) fn routes() -> Router<Arc<Gateway>> {
         .method_not_allowed_fallback(async || {
             ApiError::new(
                 METHOD_NOT_ALLOWED,
-                "this path allows other methods: `curl -i` shows them in the header Allow",
+                "this method is not allowed here: `curl -i` shows the allowed ones in the header Allow",
             )
         })
 }
@@ -101,7 +101,7 @@ pub(super) fn routes() -> Router<Arc<Gateway>> {
 pub(super) fn reserved_routes() -> Router<Arc<Gateway>> {
     let (routes, _) = probes().split_for_parts();
     routes.fallback(async || {
-        let detail = "the gateway has as many connections as it allows: try again later, or another gateway";
+        let detail = "the gateway has reached its connection limit: try again later, or use another gateway";
         ApiError::new(TOO_MANY_CONNECTIONS, detail)
     })
 }

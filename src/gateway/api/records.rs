@@ -170,7 +170,7 @@ pub(super) async fn patch(
     let content_type = content_type(&headers).unwrap_or_default();
     let media_type = content_type.split(';').next().unwrap_or_default().trim();
     if !media_type.eq_ignore_ascii_case(MERGE_PATCH) {
-        let detail = format!("a patch is a JSON merge patch: send it with Content-Type: {MERGE_PATCH}");
+        let detail = format!("the body must be a JSON merge patch: send it with Content-Type: {MERGE_PATCH}");
         return Err(ApiError::new(MEDIA_TYPE_UNSUPPORTED, detail).header(ACCEPT_PATCH, MERGE_PATCH));
     }
     let max_value = gateway.config.max_value;

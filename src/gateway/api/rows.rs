@@ -355,7 +355,7 @@ pub(super) fn parse_row_operation(
     client.require(&[Right::Write], &fence)?;
     let value = request.value.as_deref().map(|value| value.get().as_bytes());
     if value.is_some_and(|value| value.len() > config.max_value) {
-        let detail = format!("a value has at most {} bytes", config.max_value);
+        let detail = format!("the value must have at most {} bytes", config.max_value);
         return Err(ApiError::new(BODY_TOO_LARGE, detail));
     }
     let key = request.key.as_deref().map(parse_key).transpose()?;
@@ -381,9 +381,11 @@ fn row_change(
         (RowOperationKind::Put, Some(key), Some(columns)) => return Ok(RowChange::Put(key, columns)),
         (RowOperationKind::Patch, Some(key), Some(columns)) => return Ok(RowChange::Patch(key, columns)),
         (RowOperationKind::Delete, Some(key), None) => return Ok(RowChange::Delete(key)),
-        (RowOperationKind::Insert, ..) => "an insert has a value, and no key",
-        (RowOperationKind::Put | RowOperationKind::Patch, ..) => "a put or a patch has a key and a value",
-        (RowOperationKind::Delete, ..) => "a delete has a key, and no value",
+        (RowOperationKind::Insert, ..) => "an insert must have a value, and no key",
+        (RowOperationKind::Put | RowOperationKind::Patch, ..) => {
+            "a put or a patch must have a key and a value"
+        }
+        (RowOperationKind::Delete, ..) => "a delete must have a key, and no value",
     };
     Err(malformed_body(rule))
 }
@@ -391,7 +393,7 @@ fn row_change(
 pub(super) fn served_table(config: &Config, name: &str) -> Result<Arc<Table>, ApiError> {
     let table = config.tables.iter().find(|table| table.name == name);
     table.cloned().ok_or_else(|| {
-        let detail = "the gateway serves only the tables that its --table names, and in that spelling";
+        let detail = "this table is not served: check its spelling against the gateway's --table";
         ApiError::new(TABLE_NOT_FOUND, detail)
     })
 }
@@ -427,6 +429,7 @@ fn parse_key(key: &RawValue) -> Result<RowKey, ApiError> {
     let values = serde_json::from_str::<BoundedList<&RawValue, MAX_KEY_COLUMNS>>(key.get());
     let values = values.map_or_else(|_| vec![key], |list| list.0);
     let texts: Option<Vec<_>> = values.into_iter().map(scalar_text).collect();
-    let malformed = || malformed_body("key is a string or a number, or a list of them for a composite key");
+    let malformed =
+        || malformed_body("key must be a string or a number, or a list of them for a composite key");
     texts.map(RowKey).ok_or_else(malformed)
 }

@@ -50,7 +50,7 @@ struct ServedFunction {
 /// A client sees those of the fences that it may read. One without a fixed fence needs that right on all fences.
 #[utoipa::path(
     get, path = "/v1/served", operation_id = "listServed", tag = "rows",
-    responses((status = 200, description = "As the gateway's flags name them", body = ServedList), responses::Served),
+    responses((status = 200, description = "The tables and functions", body = ServedList), responses::Served),
 )]
 pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,

@@ -111,7 +111,7 @@ fn parse(
     if !(1..=MAX_OPERATIONS).contains(&request.operations.0.len()) || request.tokens.0.len() > MAX_OPERATIONS
     {
         return Err(malformed_body(format!(
-            "a transaction has 1 to {MAX_OPERATIONS} operations, and at most {MAX_OPERATIONS} tokens"
+            "a transaction must have 1 to {MAX_OPERATIONS} operations, and at most {MAX_OPERATIONS} tokens"
         )));
     }
     let mut tokens = BTreeMap::new();
@@ -172,7 +172,7 @@ pub(super) fn parse_operation(
             });
         }
         (OperationKind::Delete, ..) => {
-            return Err(malformed_body("a delete has no value and no content_type"));
+            return Err(malformed_body("a delete must not have a value or a content_type"));
         }
         (OperationKind::Put, Some(json), None) => (json.get().as_bytes().to_vec(), "application/json"),
         (OperationKind::Put, None, Some(text)) => {
@@ -184,14 +184,14 @@ pub(super) fn parse_operation(
             )
         }
         (OperationKind::Put, ..) => {
-            return Err(malformed_body("a put has either a value or a value_base64"));
+            return Err(malformed_body("a put must have either a value or a value_base64"));
         }
     };
     let content_type = request.content_type.unwrap_or_else(|| default_type.into());
     if bytes.len() > max_value {
         return Err(ApiError::new(
             BODY_TOO_LARGE,
-            format!("a value has at most {max_value} bytes"),
+            format!("the value must have at most {max_value} bytes"),
         ));
     }
     if !is_media_type(&content_type) {

@@ -94,7 +94,8 @@ impl FromStr for HashedKey {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
-        const INVALID_HASH_MESSAGE: &str = "keys has the output of `fencegate key new`: 16 hexadecimal digits, a colon, and 64 more; never the key itself";
+        const INVALID_HASH_MESSAGE: &str = "keys must contain the hash that `fencegate key new` prints (16 \
+            hexadecimal digits, a colon, and 64 more), never the key itself";
         let (id, hash) = text.split_once(':').ok_or(INVALID_HASH_MESSAGE)?;
         let mut key = Self {
             id: ApiKeyId([0; ID_LENGTH]),

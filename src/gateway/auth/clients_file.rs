@@ -40,7 +40,7 @@ fn hashed_keys<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<HashedK
     let texts = value
         .as_array()
         .and_then(|keys| keys.iter().map(toml::Value::as_str).collect::<Option<Vec<_>>>());
-    let texts = texts.ok_or_else(|| D::Error::custom("keys is a list of strings"))?;
+    let texts = texts.ok_or_else(|| D::Error::custom("keys must be a list of strings"))?;
     texts
         .into_iter()
         .map(|text| text.parse().map_err(D::Error::custom))

@@ -98,7 +98,7 @@ impl JwtAlgorithm {
         };
         match key {
             Ok(key) if is_other_curve(&key) => {
-                Err("is a key for another curve than P-256, which ES256 needs".into())
+                Err("is not a key for the curve P-256, which ES256 needs".into())
             }
             key => key.map_err(|_| format!("is not a public key for {} in PEM", self.as_str())),
         }

@@ -157,7 +157,7 @@ impl LoadedCredentials {
     fn authenticate_header(&self, value: &HeaderValue) -> Result<AuthenticatedClient, ApiError> {
         let Some(credential) = bearer_credential(value) else {
             return Err(invalid_credential(
-                "Authorization has the form: Bearer, a space, and an API key or a JWT",
+                "Authorization must be Bearer, followed by a space and an API key or a JWT",
             ));
         };
         if credential.starts_with(API_KEY_PREFIX) {
@@ -186,7 +186,7 @@ impl LoadedCredentials {
             let detail = match clients[..] {
                 [client] => return Ok((client.clone(), SystemTime::now() + CERTIFICATE_CACHE_TIME)),
                 [] => "no client has this certificate",
-                _ => "more than one client has a name of this certificate",
+                _ => "the names in this certificate match more than one client",
             };
             Err(invalid_credential(detail).cause(format!("the names of the certificate are {names:?}")))
         })

@@ -41,7 +41,8 @@ pub fn check_name(name: &str) -> Result<(), ClientNameError> {
 /// A client cannot have this name.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "a client's name has 1 to {MAX_CLIENT_NAME_LENGTH} bytes, no control characters, and is not {ANONYMOUS_NAME:?}"
+    "a client's name must have 1 to {MAX_CLIENT_NAME_LENGTH} bytes and no control characters, and must not \
+     be {ANONYMOUS_NAME:?}"
 )]
 pub struct ClientNameError;
 

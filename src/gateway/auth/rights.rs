@@ -49,13 +49,13 @@ impl FencePattern {
     /// Parses `invoices:2026-11`, `invoices:*` or `*`.
     fn parse(text: &str) -> Result<Self, String> {
         let invalid = |reason: &dyn std::fmt::Display| {
-            format!("{text:?} is no fence pattern, such as invoices:2026-11, invoices:* or *: {reason}")
+            format!("{text:?} is not a fence pattern, such as invoices:2026-11, invoices:* or *: {reason}")
         };
         let (name, is_prefix) = text
             .strip_suffix('*')
             .map_or((text, false), |prefix| (prefix, true));
         if name.contains('*') {
-            return Err(invalid(&"the only star is at the end"));
+            return Err(invalid(&"a star is only allowed at the end"));
         }
         if !is_prefix {
             return text.parse().map(Self::Name).map_err(|error| invalid(&error));
@@ -128,7 +128,7 @@ impl<'de> Deserialize<'de> for Rights {
         let entries = BTreeMap::<String, Vec<Right>>::deserialize(deserializer)?;
         if entries.len() > MAX_PATTERNS {
             return Err(D::Error::custom(format!(
-                "a client's rights have at most {MAX_PATTERNS} patterns"
+                "a client's rights may have at most {MAX_PATTERNS} patterns"
             )));
         }
         let entries = entries

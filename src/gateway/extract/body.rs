@@ -100,7 +100,8 @@ impl BodyMemory {
 }
 
 fn no_memory() -> ApiError {
-    let detail = "the requests in progress use all memory for bodies: try again later, or another gateway";
+    let detail =
+        "the gateway has reached its memory limit for bodies: try again later, or use another gateway";
     ApiError::new(TOO_MANY_BODIES, detail)
 }
 

@@ -49,7 +49,7 @@ pub fn of_operation(if_match: Option<&str>, if_none_match: Option<&str>) -> Resu
     let quoted = if_match.filter(is_bare).map(|version| format!("\"{version}\""));
     match parse(quoted.as_deref().or(if_match), if_none_match, BODY_MALFORMED)?[..] {
         [condition] => Ok(condition),
-        _ => Err(ApiError::new(BODY_MALFORMED, "if_match has one version")),
+        _ => Err(ApiError::new(BODY_MALFORMED, "if_match must be a single version")),
     }
 }
 
@@ -66,10 +66,10 @@ fn parse(
             Some(versions) if (1..=MAX_VERSIONS).contains(&versions.len()) => {
                 return Ok(versions.into_iter().map(Condition::Version).collect());
             }
-            _ => "If-Match is * or up to 16 entity tags in their quotes, as in the record's ETag",
+            _ => "If-Match must be * or up to 16 quoted entity tags, as in the record's ETag",
         },
-        (None, Some(_)) => "If-None-Match of a write is *",
-        (Some(_), Some(_)) => "a write has If-Match or If-None-Match, not both",
+        (None, Some(_)) => "If-None-Match must be * in a write",
+        (Some(_), Some(_)) => "a write may have If-Match or If-None-Match, but not both",
     };
     Err(ApiError::new(malformed, detail))
 }

@@ -13,12 +13,12 @@ const MAX_KEY_LENGTH: usize = 255;
 pub const DEFAULT_MEDIA_TYPE: &str = "application/octet-stream";
 const MAX_MEDIA_TYPE_LENGTH: usize = 255;
 pub const MEDIA_TYPE_RULE: &str =
-    "is one media type of at most 255 bytes, for example text/plain; charset=utf-8";
+    "must be one media type of at most 255 bytes, for example text/plain; charset=utf-8";
 
 /// Returns the idempotency key of a request, if it has one.
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     let is_key = |text: &str| (1..=MAX_KEY_LENGTH).contains(&text.len()) && is_printable(text);
-    let rule = format_args!("is a single key of 1 to {MAX_KEY_LENGTH} printable ASCII characters");
+    let rule = format_args!("must be a single key of 1 to {MAX_KEY_LENGTH} printable ASCII characters");
     single(headers, IDEMPOTENCY_KEY, is_key, rule)
 }
 

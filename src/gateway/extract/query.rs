@@ -78,7 +78,7 @@ pub fn check_names(prefix: &str, after: &str) -> Result<(), ApiError> {
     for name in [prefix, after] {
         if name.len() > RecordKey::MAX_LENGTH || name.chars().any(char::is_control) {
             return Err(malformed_query(
-                "prefix and after have at most 1024 bytes and no control characters",
+                "prefix and after must have at most 1024 bytes and no control characters",
             ));
         }
     }
@@ -95,7 +95,7 @@ pub fn page_limit(text: Option<&str>) -> Result<u32, ApiError> {
         .ok()
         .filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
     let limit = limit.filter(|limit| (1..=MAX_PAGE_LENGTH).contains(limit));
-    limit.ok_or_else(|| malformed_query(format!("limit is from 1 to {MAX_PAGE_LENGTH}")))
+    limit.ok_or_else(|| malformed_query(format!("limit must be from 1 to {MAX_PAGE_LENGTH}")))
 }
 
 /// Parses the `after` of a list that is ordered by a number.
@@ -103,7 +103,7 @@ pub fn page_number(text: Option<&str>) -> Result<Option<i64>, ApiError> {
     let parse = |text: &str| {
         let number = text.parse().ok();
         let number = number.filter(|number| *number > 0 && text.bytes().all(|byte| byte.is_ascii_digit()));
-        number.ok_or_else(|| malformed_query("after is the next of the previous page"))
+        number.ok_or_else(|| malformed_query("after must be the value of `next` from the previous page"))
     };
     text.map(parse).transpose()
 }

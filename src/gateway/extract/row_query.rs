@@ -50,7 +50,7 @@ pub fn parse(query: &str) -> Result<RowQuery, ApiError> {
             "after" => {
                 let key = value
                     .parse::<RowKey>()
-                    .map_err(|_| malformed_query("after is a key, as in a path"));
+                    .map_err(|_| malformed_query("after must be a key, encoded as in a path"));
                 after.replace(key?).is_some()
             }
             _ => {
@@ -64,7 +64,7 @@ pub fn parse(query: &str) -> Result<RowQuery, ApiError> {
     }
     if filters.len() > MAX_FILTERS {
         return Err(malformed_query(format!(
-            "a list has at most {MAX_FILTERS} filters"
+            "a request may have at most {MAX_FILTERS} filters"
         )));
     }
     Ok(RowQuery {
@@ -157,10 +157,9 @@ fn parse_filter(name: &str, text: &str) -> Result<Filter, ApiError> {
     };
     let (operator, value) = text.split_once('.').unwrap_or(("", text));
     let predicate = match operator {
-        "is" => Predicate::Is(
-            find(&IS_VALUES, value)
-                .ok_or_else(|| malformed("is. takes null, not_null, true, false or unknown"))?,
-        ),
+        "is" => Predicate::Is(find(&IS_VALUES, value).ok_or_else(|| {
+            malformed("the operator `is` must be followed by null, not_null, true, false or unknown")
+        })?),
         "in" => {
             let list = value.strip_prefix('(').and_then(|list| list.strip_suffix(')'));
             let values = list
@@ -174,8 +173,8 @@ fn parse_filter(name: &str, text: &str) -> Result<Filter, ApiError> {
             Predicate::In(values.ok_or_else(rule)?)
         }
         _ => {
-            let rule = "a filter is COLUMN=OPERATOR.VALUE, with one of eq, neq, lt, lte, gt, gte, in and is. The \
-                        other parameters are select, order, limit and after";
+            let rule = "a filter must be COLUMN=OPERATOR.VALUE, with one of eq, neq, lt, lte, gt, gte, in \
+                and is. The other parameters are select, order, limit and after";
             Predicate::Compare(
                 find(&COMPARISONS, operator).ok_or_else(|| malformed(rule))?,
                 value.to_owned(),

@@ -61,7 +61,7 @@ pub(in crate::gateway) fn read_text(headers: &HeaderMap) -> Result<Option<&str>,
     let text = text.map_err(|_| ApiError::new(TOKEN_MALFORMED, "the token is not ASCII text"))?;
     if ["", "null"].contains(&text) {
         let detail =
-            "the token is empty: the answer to the lease request had none, perhaps because the lock is held";
+            "the token is empty: the lease request may have failed, perhaps because the lock is held";
         return Err(ApiError::new(TOKEN_MALFORMED, detail));
     }
     Ok(Some(text))

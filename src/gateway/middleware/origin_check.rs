@@ -77,7 +77,7 @@ impl OwnOrigin {
         }
         Err(ApiError::new(
             ORIGIN_NOT_ALLOWED,
-            "a page of another web site sent this request, as its Origin shows, without an API key or a JWT. If a proxy gives the \
+            "this request has the Origin of another web site, and no API key or JWT. If a proxy gives the \
              gateway another name, set --advertise",
         ))
     }

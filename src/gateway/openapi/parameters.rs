@@ -36,7 +36,7 @@ parameters! {
     Function: [any_path("function", "Name of the function, as in the gateway's `--function`, without quotes.")];
     RowList: [
         query("select", Type::String, "The columns to return, separated by commas. Defaults to all."),
-        query("limit", Type::Integer, "The most rows of the page, from 1 to 1,000. Defaults to 100."),
+        query("limit", Type::Integer, "The maximum number of rows on a page, from 1 to 1,000. Defaults to 100."),
         query("after", Type::String, "The position after which the page begins, from the header `Link`. Without `order`, it is a key as in a path."),
         query("order", Type::String, "The columns that sort the rows, such as `due.desc.nullslast,amount`."),
         filters()
@@ -61,12 +61,12 @@ parameters! {
         header("If-None-Match", false, r"^\*$", "With `*`, write only if the record or row does not exist. Not together with `If-Match`.")
     ];
     ReadConditions: [
-        header("If-None-Match", false, READ_VERSION, "The version that the client has. The answer is 304 if it is still the present one."),
-        header("If-Match", false, READ_VERSION, "The version that the client wants. The answer is 412 if another one is the present one."),
-        header("If-Modified-Since", false, "^[A-Z][ -~]* GMT$", "The `Last-Modified` that the client has, if it has no version. It cannot tell two versions of one second apart."),
-        header("If-Unmodified-Since", false, "^[A-Z][ -~]* GMT$", "The `Last-Modified` that the client wants. The answer is 412 if the record was changed since.")
+        header("If-None-Match", false, READ_VERSION, "The version that the client has. The response is 304 if it is still current."),
+        header("If-Match", false, READ_VERSION, "The version that the client wants. The response is 412 if the current version differs."),
+        header("If-Modified-Since", false, "^[A-Z][ -~]* GMT$", "The `Last-Modified` that the client has, if it has no version. It misses a second change within the same second."),
+        header("If-Unmodified-Since", false, "^[A-Z][ -~]* GMT$", "The `Last-Modified` that the client wants. The response is 412 if the record has changed since.")
     ];
-    IdempotencyKey: [header("Idempotency-Key", false, "^[ -~]{1,255}$", "A request that is repeated with the same key is executed once, and gets the first answer for a day. A key belongs to one client, method and path.")];
+    IdempotencyKey: [header("Idempotency-Key", false, "^[ -~]{1,255}$", "A request is executed only once for each key. By default, retries get the first response for a day. A key belongs to one client, method and path.")];
     LastEventId: [header("Last-Event-ID", false, "^[0-9a-f]{8}-[0-9]{1,19}$", "The id of the last event that the client received. The stream resumes after it.")];
 }
 

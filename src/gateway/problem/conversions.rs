@@ -108,7 +108,8 @@ impl From<StoreError> for ApiError {
             StoreError::TimedOut => Self::timed_out("--write-timeout"),
             StoreError::Cancelled(_) => Self::new(
                 STATEMENT_CANCELLED,
-                "Postgres cancelled the statement, at its statement_timeout or for an administrator, and nothing was changed",
+                "the statement was cancelled by statement_timeout or by an administrator, and nothing was \
+                 changed",
             )
             .cause(detail),
             StoreError::Unconfirmed(_) => Self::new(
@@ -172,7 +173,7 @@ impl From<DatabaseError> for ApiError {
             ),
             DatabaseError::Conflict(_) => (
                 STORE_BUSY,
-                "another transaction was in the way, and nothing was changed: try again",
+                "the request conflicted with another transaction, and nothing was changed: try again",
             ),
             DatabaseError::LockedElsewhere(text) => return Self::new(LOCK_EXTERNAL, text),
             DatabaseError::Overloaded => (
@@ -207,8 +208,8 @@ impl ApiError {
         match error {
             // The lock service may have done its part.
             Error::Database(error @ (DatabaseError::OutcomeUnknown(_) | DatabaseError::Unavailable(_))) => {
-                let detail = "the database is unavailable, and the lease may have changed or not: repeat the request, which is safe, with the \
-                              same nonce if there was one";
+                let detail = "the database is unavailable, and the lease may have changed: you can safely \
+                    retry the request, with the same nonce if it had one";
                 Self::new(STORE_UNAVAILABLE, detail).cause(error)
             }
             error => error.into(),

@@ -40,14 +40,14 @@ problem_types! {
     LOCK_SERVICE_UNAVAILABLE, SERVICE_UNAVAILABLE, true, "lock-service-unavailable", "The lock service is unavailable";
     VERSION_MISMATCH, PRECONDITION_FAILED, false, "version-mismatch", "The record has another version";
     RECORD_NOT_JSON, CONFLICT, false, "record-not-json", "The record is not JSON";
-    ROW_INVALID, UNPROCESSABLE_ENTITY, false, "row-invalid", "A column is unknown, or its value does not fit";
+    ROW_INVALID, UNPROCESSABLE_ENTITY, false, "row-invalid", "Unknown column or invalid value";
     ROW_REFUSED, CONFLICT, false, "row-refused", "A constraint, a trigger or a function refused the write";
     ROW_FORBIDDEN, FORBIDDEN, false, "row-forbidden", "A grant or a policy of the table does not allow this";
     FENCE_MISMATCH, FORBIDDEN, false, "fence-mismatch", "The row belongs to another fence";
     ALREADY_COMPLETED, CONFLICT, false, "already-completed", "An earlier transaction has completed the job";
     KEY_REUSED, UNPROCESSABLE_ENTITY, false, "idempotency-key-reused", "The idempotency key belongs to another request";
     KEY_IN_FLIGHT, CONFLICT, true, "idempotency-key-in-flight", "A request with this idempotency key is running";
-    OUTCOME_UNKNOWN, SERVICE_UNAVAILABLE, false, "outcome-unknown", "The write may have happened or not";
+    OUTCOME_UNKNOWN, SERVICE_UNAVAILABLE, false, "outcome-unknown", "The outcome of the write is unknown";
     STORE_UNAVAILABLE, SERVICE_UNAVAILABLE, true, "store-unavailable", "The database is unavailable";
     STORE_BUSY, SERVICE_UNAVAILABLE, true, "store-busy", "The database is busy";
     STATEMENT_CANCELLED, SERVICE_UNAVAILABLE, false, "statement-cancelled", "The statement was cancelled";

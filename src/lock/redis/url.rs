@@ -136,7 +136,7 @@ fn parse(url: &ServerUrl) -> Result<RedisUrl, String> {
         }
     }
     if prefix.is_empty() || prefix.contains("//") || prefix.chars().any(char::is_control) {
-        return Err("the prefix has no control characters and no empty part".into());
+        return Err("the prefix must not have control characters or an empty part".into());
     }
     let names_file = |(name, _): &(&str, &str)| CertificateFiles::PARAMETERS.contains(name);
     let files = CertificateFiles::parse(url.parameters().filter(names_file))?;
@@ -153,7 +153,7 @@ fn parse(url: &ServerUrl) -> Result<RedisUrl, String> {
     let database = path.next().unwrap_or("0");
     if path.next().is_some() || !database.bytes().all(|b| b.is_ascii_digit()) {
         return Err(
-            "the path is the number of the database; write the prefix of the keys as ?prefix=...".into(),
+            "the path must be the number of the database; write the prefix of the keys as ?prefix=...".into(),
         );
     }
     let server = |login: &str, host: &str| server(is_tls, login, host, database);

@@ -61,7 +61,7 @@ impl ZookeeperUrl {
         // The client library would panic.
         if is_encrypted && !servers.iter().all(is_in_certificates) {
             return Err(url_error(
-                "a certificate cannot contain the name of one of its hosts",
+                "one of its hosts is not a valid name for a TLS certificate",
             ));
         }
         let prefix = match prefix.as_str() {

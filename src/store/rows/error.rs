@@ -46,7 +46,7 @@ pub enum RowError {
     #[error("a trigger, a rule or a policy of the table has skipped the write, so nothing was changed")]
     Skipped,
     /// A grant or a policy does not let the gateway's role do this.
-    #[error("{0}: the table's owner has to allow it to the gateway's database role")]
+    #[error("{0}: the table's owner must grant this access to the gateway's database role")]
     Forbidden(Box<Violation>),
     /// The relation has no primary key, and is served with a key that the operator has named.
     #[error("this view or table is served for reading only: write to a table with a primary key")]

@@ -13,7 +13,7 @@ pub struct RowQuery {
     pub order: Vec<SortColumn>,
     /// The [`RowPage::next`] of the previous page.
     pub after: Option<RowKey>,
-    /// The most rows of the page.
+    /// The maximum number of rows on a page.
     pub limit: u32,
 }
 

@@ -101,8 +101,8 @@ func (g *Guard) requireDirect(ctx context.Context) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%w: it does not run in one transaction, which needs the driver pgx and no pooler. "+
-		"To send it all the same, pass Unguarded(ctx)", lease.ErrUnguardable)
+	return fmt.Errorf("%w: it does not run in one transaction, so guarding it needs pgx and no pooler. "+
+		"To send it anyway, pass Unguarded(ctx)", lease.ErrUnguardable)
 }
 
 // forCleanup returns a context that ends some time after its parent.

@@ -20,7 +20,7 @@ var (
 	ErrOutcomeUnknown   = errors.New("fencegate: a commit got no answer, so its outcome is unknown")
 	ErrAlreadyCompleted = errors.New("fencegate: the run has succeeded")
 	ErrNoAnswer         = errors.New("fencegate: no answer from the database")
-	ErrMalformedToken   = errors.New("fencegate: this is no token: pass the result of Lease.Token as it is")
+	ErrMalformedToken   = errors.New("fencegate: this is not a token: pass the result of Lease.Token as it is")
 	ErrClosed           = errors.New("fencegate: the client is closed")
 )
 

@@ -51,7 +51,7 @@ func ParseToken(fence, text string) (Token, error) {
 func CheckName(name string) error {
 	if name == "" || name == "." || name == ".." || len(name) > maxNameBytes || !utf8.ValidString(name) ||
 		strings.Contains(name, "/") || strings.ContainsFunc(name, unicode.IsControl) {
-		return fmt.Errorf("fencegate: the name of a lock has 1 to %d bytes without slashes and control "+
+		return fmt.Errorf("fencegate: the name of a lock must have 1 to %d bytes without slashes and control "+
 			"characters, not %.200q", maxNameBytes, name)
 	}
 	return nil

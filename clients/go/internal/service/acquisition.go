@@ -73,7 +73,7 @@ func (s *Service) refuseSelfWait(ctx context.Context, request *Request) error {
 	if len(own) < max(request.Limit, 1) {
 		return nil
 	}
-	return fmt.Errorf("%w: this context has %q, and would wait for itself",
+	return fmt.Errorf("%w: this context already holds %q, and would wait for itself",
 		lease.ErrLockHeld, strings.Join(own, ", "))
 }
 

@@ -46,9 +46,9 @@ class Block:
     def __init__(self, service: LockService, names: Sequence[str]) -> None:
         for name in names:
             if not isinstance(name, str):
-                raise TypeError(f"the name of a lock is a string, not {name!r}")
+                raise TypeError(f"the name of a lock must be a string, not {name!r}")
             if "\0" in name:
-                raise ValueError(f"the name of a lock has no control characters: {name!r}")
+                raise ValueError(f"the name of a lock must not contain control characters: {name!r}")
         self.name = ", ".join(names)
         self._names = tuple(dict.fromkeys(names))
         self._service = service
@@ -220,7 +220,7 @@ class Lock(Block):
             argument = re.split(r"[.\[]", field or "")[0]
             if field is not None and argument not in signature.parameters:
                 raise TypeError(
-                    f"{title} has no argument {argument!r}, which the lock's name {self.name!r} has"
+                    f"{title} has no argument {argument!r}, which the lock's name {self.name!r} uses"
                 )
 
         def lock(arguments: Sequence[Any], options: Mapping[str, Any]) -> Lock:
@@ -294,11 +294,11 @@ class Adopted(Block):
     def __init__(self, service: Postgres, name: str, token: str) -> None:
         super().__init__(service, [name])
         if not isinstance(token, str):
-            raise TypeError(f"a token is a string, not {type(token).__name__}")
+            raise TypeError(f"the token must be a string, not {type(token).__name__}")
         self._token = Token(token.strip())
         if not is_token(self._token):
             raise ValueError(
-                "this is no token: pass `lease.token` as it is, a number, a hyphen and 32 hex digits"
+                "this is not a token: pass `lease.token` unchanged (a number, a hyphen and 32 hex digits)"
             )
 
     def __enter__(self) -> Lease:

@@ -117,7 +117,7 @@ class Client:
         """
         options = lock_options(ttl, wait, label, limit, once, max_hold)
         if limit is not None and (others or once is not None):
-            raise ValueError("limit works with one name, and without once")
+            raise ValueError("limit cannot be combined with several names or with once")
         return Lock(self._service, (name, *others), options)
 
     def take(self, name: str, *, renew: Callable[[], Any] | None = None, number: int | None = None) -> Taken:
@@ -129,10 +129,10 @@ class Client:
         """
         if renew is None and number is None:
             raise TypeError(
-                "take needs renew or number: without both, a late call would replace a newer holder"
+                "take needs renew or number: with neither, a late call would replace a newer holder"
             )
         if number is not None and (isinstance(number, bool) or not isinstance(number, int) or number < 1):
-            raise ValueError(f"number is a whole number above 0, not {number!r}")
+            raise ValueError(f"number must be a whole number above 0, not {number!r}")
         return Taken(self._require_database("take"), name, renew, number)
 
     def adopt(self, name: str, token: str) -> Adopted:
@@ -202,7 +202,7 @@ class Client:
         flags = {flag: options.pop(flag, False) for flag in ("exactly_once", "backfill")}
         for flag, value in flags.items():
             if not isinstance(value, bool):
-                raise TypeError(f"{flag} is True or False, not {value!r}")
+                raise TypeError(f"{flag} must be True or False, not {value!r}")
         lock = self.lock(name, **{"wait": 0, **options})
         lock = lock._with_options(may_skip=True, outage_timeout=OUTAGE_TIMEOUT, **flags)
         if work is not None:

@@ -77,7 +77,7 @@ def _require_unbroken(lease: Lease) -> None:
 def _campaigns_again(lock: Lock, elected: float | None, error: Exception) -> bool:
     """After a loss, and after an outage. Other errors are the application's."""
     if isinstance(error, LeaseLost) or _is_outage(lock._service, elected, error):
-        logger.warning("standing again for %r: %s", lock.name, message(error))
+        logger.warning("campaigning again for %r: %s", lock.name, message(error))
         return True
     return False
 

@@ -25,7 +25,7 @@ def lock_options(
 ) -> Options:
     if limit is not None:
         if isinstance(limit, bool) or not isinstance(limit, int) or not 1 <= limit <= MAX_LIMIT:
-            raise ValueError(f"limit is a whole number from 1 to {MAX_LIMIT}, not {limit!r}")
+            raise ValueError(f"limit must be a whole number from 1 to {MAX_LIMIT}, not {limit!r}")
     return Options(
         ttl=positive_seconds("ttl", ttl),
         wait=math.inf if wait is None else _seconds("wait", wait),
@@ -46,7 +46,7 @@ def scheduled_time_text(time: object) -> str:
     """Only writes the time down. The server reads it, and refuses one that is ambiguous."""
     if isinstance(time, str):
         if not time.strip().isprintable():
-            raise ValueError(f"a scheduled time has no control characters: {time!r}")
+            raise ValueError(f"a scheduled time must not contain control characters: {time!r}")
         return time
     if isinstance(time, datetime.date):
         return time.isoformat()
@@ -54,16 +54,20 @@ def scheduled_time_text(time: object) -> str:
         # Without the sign, some seconds of 2034 would look like a date and an hour.
         sign = "@" if float(time) >= 1e9 else ""
         return f"{sign}{float(time):f}".removesuffix(".000000")
-    raise TypeError(f"a scheduled time is a date, a datetime, a string, or seconds since 1970, not {time!r}")
+    raise TypeError(
+        f"the scheduled time must be a date, a datetime, a string, or seconds since 1970, not {time!r}"
+    )
 
 
 def _seconds(argument: str, duration: Seconds) -> float:
     try:
         seconds = duration.total_seconds() if isinstance(duration, datetime.timedelta) else float(duration)
     except (TypeError, ValueError) as error:
-        raise type(error)(f"{argument} is a number of seconds or a timedelta, not {duration!r}") from None
+        raise type(error)(
+            f"{argument} must be a number of seconds or a timedelta, not {duration!r}"
+        ) from None
     if math.isnan(seconds):
-        raise ValueError(f"{argument} is a number of seconds or a timedelta, not {duration!r}")
+        raise ValueError(f"{argument} must be a number of seconds or a timedelta, not {duration!r}")
     return seconds
 
 

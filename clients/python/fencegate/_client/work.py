@@ -14,7 +14,7 @@ Result = TypeVar("Result")
 def taking_lease(work: Callable[..., Result]) -> Callable[[Lease], Result]:
     """Work gets the lease if it has a parameter without a default."""
     if not callable(work):
-        raise TypeError(f"work is a function, not {type(work).__name__}")
+        raise TypeError(f"work must be a function, not {type(work).__name__}")
     try:
         parameters = inspect.signature(work).parameters.values()
     except ValueError:  # Some built-in functions have no signature.

@@ -347,7 +347,9 @@ def connect_to(url: str) -> Callable[[], Any]:
     """Returns a function that connects with psycopg 3, or else psycopg2."""
     if url and not re.match(r"postgres(ql)?(\+\w+)?://|[^:/]*=", url):
         # The driver's own message would have the password.
-        raise ValueError("this is no address of a Postgres database: write postgres://USER@HOST/DATABASE")
+        raise ValueError(
+            "this is not the address of a Postgres database: write postgres://USER@HOST/DATABASE"
+        )
     # SQLAlchemy's URLs name the driver.
     url = re.sub(r"^(postgres(?:ql)?)\+\w+:", r"\1:", url)
     try:

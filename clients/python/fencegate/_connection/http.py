@@ -43,7 +43,9 @@ def parse_address(url: str) -> Address:
             return Address(
                 is_https, parts.hostname, parts.port or (443 if is_https else 80), parts.path.rstrip("/")
             )
-    raise ValueError("this is no address of a gateway: write https://HOST:PORT, and pass a key as api_key")
+    raise ValueError(
+        "this is not the address of a gateway: write https://HOST:PORT, and pass a key as api_key"
+    )
 
 
 def tls_context(trusted: str | os.PathLike[str] | ssl.SSLContext | None) -> ssl.SSLContext:
@@ -52,7 +54,7 @@ def tls_context(trusted: str | os.PathLike[str] | ssl.SSLContext | None) -> ssl.
     try:
         return ssl.create_default_context(cafile=None if trusted is None else os.fspath(trusted))
     except (OSError, TypeError) as error:
-        raise ValueError(f"ssl is an SSLContext, or a file with certificates in PEM: {error}") from None
+        raise ValueError(f"ssl must be an SSLContext, or a file with certificates in PEM: {error}") from None
 
 
 @dataclass(repr=False)

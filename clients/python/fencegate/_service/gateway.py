@@ -49,7 +49,7 @@ class Gateway(LockService):
         super().__init__(database)
         addresses = [parse_address(url) for url in (urls.split(",") if isinstance(urls, str) else urls)]
         if not addresses:
-            raise ValueError("gateway is a URL, or a list of at least one")
+            raise ValueError("gateway must be a URL, or a non-empty list of URLs")
         needs_tls = trusted is not None or any(address.is_https for address in addresses)
         transport = functools.partial(
             Transport, addresses, credential, tls_context(trusted) if needs_tls else None

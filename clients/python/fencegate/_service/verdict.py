@@ -104,7 +104,7 @@ def _has_succeeded_on_old_server(grant: OwnGrant, report: RunReport) -> bool:
                 _complete_unless_over(grant.store, fence, token)
             return grant.store.has_succeeded(fence, token)
     elif report.called_complete:
-        raise OldSchema("the gateway is too old to tell it")
+        raise OldSchema("the gateway is too old to report it")
     return is_clean
 
 

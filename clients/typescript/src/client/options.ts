@@ -91,7 +91,7 @@ export function checkLockOptions(
   { ttl, wait, once, maxHold, limit }: LockOptions,
 ): void {
   if (names.length === 0 || names.some((name) => typeof name !== 'string')) {
-    throw new TypeError('the name of a lock is a string, or an array of at least one')
+    throw new TypeError('the name of a lock must be a string, or a non-empty array')
   }
   checkTime('ttl', ttl)
   checkTime('wait', wait)
@@ -99,9 +99,10 @@ export function checkLockOptions(
   checkPeriod('maxHold', maxHold)
   if (limit === undefined) return
   if (!Number.isInteger(limit) || limit < 1 || limit > MAX_SLOTS) {
-    throw new RangeError(`limit is a whole number from 1 to ${MAX_SLOTS}, not "${String(limit)}"`)
+    throw new RangeError(`limit must be a whole number from 1 to ${MAX_SLOTS}, not "${String(limit)}"`)
   }
-  if (names.length > 1 || once !== undefined) throw new TypeError('limit takes one name, and no `once`')
+  if (names.length > 1 || once !== undefined)
+    throw new TypeError('limit cannot be combined with several names or with `once`')
 }
 
 export function checkPeriod(name: string, time: number | undefined): void {
@@ -112,7 +113,7 @@ export function checkPeriod(name: string, time: number | undefined): void {
 
 function checkTime(name: string, time: number | undefined): void {
   if (time === undefined || (typeof time === 'number' && !Number.isNaN(time))) return
-  throw new TypeError(`${name} is a number of milliseconds, not "${String(time)}"`)
+  throw new TypeError(`${name} must be a number of milliseconds, not "${String(time)}"`)
 }
 
 /** Returns the time as text. The server parses it, so that all clients read it alike. */
@@ -124,7 +125,7 @@ export function scheduledTimeText(time: ScheduledTime): string {
     return time >= 1e9 ? `@${time}` : String(time)
   }
   if (typeof time?.toJSON !== 'function') {
-    throw new TypeError(`the scheduled time is a Date, a string or a number, not ${typeof time}`)
+    throw new TypeError(`the scheduled time must be a Date, a string or a number, not ${typeof time}`)
   }
   const text = time.toJSON()
   if (typeof text !== 'string') throw new RangeError('the scheduled time is an invalid date')
@@ -135,13 +136,13 @@ export function scheduledTimeText(time: ScheduledTime): string {
 /** Returns the digits of the option `number`. */
 export function lockNumber({ number, renew }: TakeOptions): string | undefined {
   if (number === undefined && typeof renew !== 'function') {
-    throw new TypeError('take needs renew or number: without both, a late call would replace a newer holder')
+    throw new TypeError('take needs renew or number: with neither, a late call would replace a newer holder')
   }
   if (number === undefined) return undefined
   const isExact = typeof number !== 'number' || Number.isSafeInteger(number)
   if (isExact && /^[1-9]\d*$/.test(String(number))) return String(number)
   throw new RangeError(
-    `number is a whole number above 0, and a bigint or a string beyond 2^53, not "${number}"`,
+    `number must be a whole number above 0, and a bigint or a string beyond 2^53, not "${number}"`,
   )
 }
 

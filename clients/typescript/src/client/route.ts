@@ -22,7 +22,7 @@ const NAME_MALFORMED: Problem = {
   name: 'name-malformed',
   status: 400,
   title: 'The name is malformed',
-  detail: 'the name of a fence has 1 to 200 bytes, without slashes and control characters',
+  detail: 'the name of a fence must have 1 to 200 bytes, without slashes and control characters',
 }
 
 /** Runs `handle` with the request's token. Answers by itself if the token is missing or was refused. */

@@ -188,7 +188,7 @@ export class Gateways {
     const problem = /^urn:fencegate:problem:(.+)/.exec(String(body?.['type']))?.[1]
     // Without a problem type, the answer is that of a proxy.
     const retryable = problem ? body?.['retryable'] === true : [502, 503, 504].includes(status)
-    const detail = problem ? String(body?.['detail']) : 'this is no answer of a gateway: check the URL'
+    const detail = problem ? String(body?.['detail']) : 'this response is not from a gateway: check the URL'
     const error = new GatewayError(`${url.origin} answered ${status}: ${detail}`, retryable, problem)
     error.retryAfter = 1000 * Math.min(Number(response.headers['retry-after']) || 0, 60)
     error.holder = (body?.['holder'] as { label?: unknown } | null | undefined)?.label
@@ -286,7 +286,7 @@ function parseUrl(text: string): URL {
   // Does not show the text, which may contain a password.
   if (!url || !['http:', 'https:'].includes(url.protocol) || url.username || url.password) {
     throw new TypeError(
-      'gateway is a URL such as http://127.0.0.1:7411, without a password: pass a key as apiKey',
+      'gateway must be a URL such as http://127.0.0.1:7411, without a password: pass a key as apiKey',
     )
   }
   return url

@@ -20,7 +20,7 @@ export async function enter(tx: Transaction, fences: readonly Fence[]): Promise<
   const status = (tx as { getTransactionStatus?(): string | null }).getTransactionStatus?.()
   const tokens = fences.map(({ token }) => token).join(' ')
   if (!(status ? status === 'T' : await hasRow(tx, IS_ENTERED, [tokens]))) {
-    throw new TypeError('this is no open transaction: begin one, and call this inside it')
+    throw new TypeError('there is no open transaction: begin one, and call this inside it')
   }
 }
 

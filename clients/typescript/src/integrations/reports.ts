@@ -68,5 +68,5 @@ export function parseDuration(text: string): number {
     return ''
   })
   if (rest.trim() === '' && seconds > 0) return seconds
-  throw new Error('--expect is a time above 0, such as 90s, 15m, 25h or 7d')
+  throw new Error('--expect must be a time above 0, such as 90s, 15m, 25h or 7d')
 }

@@ -33,7 +33,7 @@ export async function awaitVerdict(
       if (!mayPass || now() >= deadline) throw unknownOutcome(name, error)
     }
   }
-  throw unknownOutcome(name, 'the gateway is too old to tell it')
+  throw unknownOutcome(name, 'the gateway is too old to report it')
 }
 
 /**

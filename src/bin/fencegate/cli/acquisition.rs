@@ -200,8 +200,8 @@ impl Acquisition<'_> {
         let held = match self.outer.fences().as_str() {
             "" => String::new(),
             outer => format!(
-                ". Meanwhile it holds {outer}: if the other one waits for that, both wait without end. Let \
-                    all jobs acquire their fences in the same order"
+                ". Meanwhile it holds {outer}: if the other job waits for that, they deadlock. All jobs must \
+                 acquire their fences in the same order"
             ),
         };
         note(&format!("waiting for {}, {cause}{held}", self.fence));

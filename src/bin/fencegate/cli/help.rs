@@ -12,15 +12,16 @@ pub const FIRST_STEPS: &str = "  \
   fencegate protect invoice --fence billing    only the holder of `billing` writes to `invoice`
   fencegate run billing -- ./bill.sh           run a program as the holder of `billing`";
 
+const GATEWAY_STEPS: &str = "\
+First steps, with the Postgres in DATABASE_URL and locks in etcd:
+  fencegate serve --migrate --locks etcd://localhost:2379 --table invoice:fence=billing";
+
 const VERB_GROUPS: [(&str, &[&str]); 6] = [
+    ("Gateway", &["serve", "config", "key"]),
     ("Locks", &["run", "lease", "status", "history", "reopen"]),
     (
         "Tables in Postgres",
         &["migrate", "protect", "unprotect", "rejections", "uninstall"],
-    ),
-    (
-        "Gateway, for programs that cannot reach the database",
-        &["serve", "config", "key"],
     ),
     (
         "Records that are stored under a lock",
@@ -43,7 +44,8 @@ pub fn command() -> Command {
     with_examples(command, "")
         .help_template(template)
         .after_help(format!(
-            "First steps:\n{FIRST_STEPS}\n\nMore: fencegate help COMMAND, environment or exit-status"
+            "{GATEWAY_STEPS}\n\nOr, for a script that connects to Postgres:\n{FIRST_STEPS}\n\n\
+             More: fencegate help COMMAND, environment or exit-status"
         ))
 }
 
@@ -136,7 +138,7 @@ const OTHER_VARIABLES: [[&str; 2]; 4] = [
     ["FENCEGATE_API_KEY", "the API key or JWT for the gateway"],
     [
         "FENCEGATE_LOG",
-        "the log filter, such as info,sqlx=warn; else RUST_LOG counts",
+        "the log filter, such as info,sqlx=warn; the default is RUST_LOG",
     ],
     [
         "FENCING_TOKEN",

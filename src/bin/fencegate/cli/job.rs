@@ -312,7 +312,7 @@ fn start_error(program: &str, error: &std::io::Error) -> anyhow::Error {
     let is_missing = error.kind() == ErrorKind::NotFound && !(exists && program.contains('/'));
     let reason = match error.kind() {
         _ if is_missing && exists => {
-            format!("it is in this folder, where programs are not searched: write ./{program}")
+            format!("it is in the current folder, which is not in PATH: write ./{program}")
         }
         _ if is_missing && program.contains(|c: char| c.is_whitespace() || "|&;<>$".contains(c)) => {
             "there is no program of this name. If it is a command line, let a shell run it: -- sh -c '...'"

@@ -52,7 +52,7 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     format!("{}\nfeatures: {}", env!("CARGO_PKG_VERSION"), enabled.join(", "))
 });
 
-/// Locks whose stale holders cannot write to your database
+/// Makes Postgres refuse the writes of a process that has lost its lock
 #[derive(Parser)]
 #[command(version, long_version = LONG_VERSION.as_str(), max_term_width = 100)]
 struct Cli {
@@ -86,8 +86,8 @@ pub async fn run() -> ExitCode {
         [] => {
             let steps = help::FIRST_STEPS;
             eprintln!(
-                "See it in five seconds:\n  fencegate demo\n\nThen protect a table of yours:\n{steps}\n\nAll verbs: \
-                    fencegate --help"
+                "See it in five seconds:\n  fencegate demo\n\nThen protect a table of yours:\n{steps}\n\nAll \
+                 commands: fencegate --help"
             );
             return ExitCode::from(USAGE_STATUS);
         }
@@ -131,7 +131,8 @@ pub async fn run() -> ExitCode {
         && let Some(usual) = fence.usual_spelling()
     {
         output::note(&format!(
-            "{:?} is another lock than {usual:?}: they differ by a space around the name, or by its Unicode form",
+            "{:?} and {usual:?} are different locks: the names differ in surrounding spaces or in Unicode \
+             form",
             fence.as_str()
         ));
     }

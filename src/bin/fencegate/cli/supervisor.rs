@@ -177,8 +177,8 @@ impl Supervisor {
             None => {
                 // The command may end before it prints its error.
                 note(&format!(
-                    "the lease of {fence} is lost: ending the command. Another client may work already. \
-                        Refused writes are in {refusals}",
+                    "the lease of {fence} is lost: ending the command. Another client may already hold the \
+                     lock. Refused writes are in {refusals}",
                 ));
                 job.end(self.grace).await?;
             }
@@ -236,7 +236,7 @@ async fn report_verdict(
         Ok(verdict) if verdict.has_succeeded() => {
             if outcome != Outcome::Succeeded {
                 note(&format!(
-                    "the command has completed its run of {fence}, so this time is done all the same"
+                    "the command has completed its run of {fence}, so this time is done despite the failure"
                 ));
             }
             return Ok(JobEnd::Exited(status));

@@ -93,7 +93,7 @@ pub async fn play(
         false => screen.result(&format!("The list is {list}: both updates are there."), false)?,
         true => screen.result(&format!("The list is {list}: B's update is LOST."), true)?,
     }
-    ensure!(is_lost != is_fenced, "the demo did not show what it was to show");
+    ensure!(is_lost != is_fenced, "the demo had an unexpected result");
     // The fences stay in the database, as all fences do.
     let options = AcquireOptions {
         wait: STEP_TIMEOUT,
@@ -180,7 +180,7 @@ impl Writer {
 
     async fn next_step(&mut self) -> anyhow::Result<Option<String>> {
         let line = tokio::time::timeout(self.timeout, self.output.next_line()).await;
-        Ok(line.with_context(|| format!("writer {} does not go on", self.name))??)
+        Ok(line.with_context(|| format!("writer {} is not responding", self.name))??)
     }
 
     /// Stops the process, and returns when it is surely stopped.

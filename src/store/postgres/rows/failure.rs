@@ -119,8 +119,8 @@ fn of_rejection(rejection: Rejection, subject: Vec<String>) -> Option<RowError> 
         }
         Rejection::Skipped => RowError::Skipped,
         Rejection::OtherFence => RowError::OtherFence(Violation::new(
-            "the row would leave its fence: its fence column has to have the name of the request's fence, \
-             also after the table's triggers",
+            "the row would leave its fence: its fence column must still name the request's fence after the \
+             table's triggers have run",
         )),
         Rejection::Incomplete => RowError::Constraint(Violation::new(
             "a row was skipped: a trigger or a policy has left it out or changed its key, or its key is in use \

@@ -136,19 +136,21 @@ impl Types {
                     && self.contains(oid, &[Shape::Money]) =>
             {
                 return Err(
-                    "has money in it, and a point may be misread: send a JSON array or object".into(),
+                    "contains money, whose decimal point could be misread: send a JSON array or \
+                     object"
+                        .into(),
                 );
             }
             (_, Some(b'"')) if !json.contains('\\') => json[1..json.len() - 1].into(),
             (_, Some(b'"')) => parse::<String>(value)?.into(),
-            (Shape::Text, _) => return Err("has text: send a JSON string".into()),
+            (Shape::Text, _) => return Err("expects text: send a JSON string".into()),
             (Shape::Array(element, delimiter), Some(b'[')) => self
                 .array_text(*element, *delimiter, value, self.dimensions(*element, json))?
                 .into(),
-            (Shape::Array(..), _) => return Err("has an array: send a JSON array".into()),
+            (Shape::Array(..), _) => return Err("expects an array: send a JSON array".into()),
             (Shape::Vector, Some(b'[')) => json.replace(['[', ']', ',', '"'], " ").into(),
             (Shape::Composite(fields), Some(b'{')) => self.composite_text(fields, value)?.into(),
-            (Shape::Composite(_), _) => return Err("has fields: send a JSON object".into()),
+            (Shape::Composite(_), _) => return Err("expects a composite value: send a JSON object".into()),
             (Shape::Hstore, Some(b'{')) => hstore_text(value)?.into(),
             _ => json.into(),
         };
@@ -161,18 +163,19 @@ impl Types {
         let text = text.trim_ascii();
         let reason = match self.base(oid).shape {
             Shape::Date | Shape::TimestampTz if whole_digits(text) > Some(MAX_DATE_DIGITS) => {
-                "has a date, and no seconds since 1970: send ISO 8601, such as \"2026-12-27T09:30:00Z\""
+                "expects a date, not seconds since 1970: send ISO 8601, such as \"2026-12-27T09:30:00Z\""
             }
             Shape::Date | Shape::TimestampTz
                 if !self.locale.knows_date_order && begins_with_day_or_month(text) =>
             {
-                "has a date, and the order of day and month is not known: send ISO 8601, such as \
+                "expects a date, and the order of day and month is ambiguous: send ISO 8601, such as \
                  \"2026-12-27\", or start the gateway with --date-style"
             }
             Shape::Money
                 if self.locale.point_groups_money && text.contains('.') && whole_digits(text).is_some() =>
             {
-                "has money, in which this database separates thousands by a point: send a string such as \"19,90\""
+                "expects money, and this database reads a point as a thousands separator: send a string such \
+                 as \"19,90\""
             }
             _ => return Ok(()),
         };
@@ -203,7 +206,7 @@ impl Types {
         dimensions: usize,
     ) -> Result<String, String> {
         let items: Vec<&RawValue> =
-            parse(array).map_err(|_| "has an array whose lists need the same depth")?;
+            parse(array).map_err(|_| "expects an array whose lists all have the same depth")?;
         let texts = items.into_iter().map(|item| match dimensions {
             1 => match self.text(element, item) {
                 Ok(text) => Ok(text.map_or("NULL".into(), |text| quote(&text))),
@@ -244,7 +247,7 @@ fn parse<'a, T: Deserialize<'a>>(value: &'a RawValue) -> Result<T, String> {
 
 fn hstore_text(object: &RawValue) -> Result<String, String> {
     let pairs: BTreeMap<String, Option<String>> =
-        parse(object).map_err(|_| "has an hstore: send strings and null as its values")?;
+        parse(object).map_err(|_| "expects an hstore: send strings and null as its values")?;
     let pairs = pairs.iter().map(|(key, value)| {
         format!(
             "{}=>{}",

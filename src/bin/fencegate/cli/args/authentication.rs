@@ -134,7 +134,7 @@ fn jwt_algorithm(text: &str) -> Result<JwtAlgorithm, String> {
         .find(|algorithm| algorithm.as_str() == text);
     found.ok_or_else(|| {
         format!(
-            "allowed is {}",
+            "it must be {}",
             JwtAlgorithm::ALL.map(JwtAlgorithm::as_str).join(", ")
         )
     })

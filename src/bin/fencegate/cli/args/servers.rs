@@ -29,7 +29,7 @@ pub struct StoreArgs {
     config: Option<PathBuf>,
     /// Database with the fences and their records: postgres://user@host:5432/database or sqlite:FILE
     ///
-    /// file:FILE reads the URL from a file. Without --store and FENCEGATE_STORE, DATABASE_URL counts.
+    /// file:FILE reads the URL from a file. The default is FENCEGATE_STORE, or else DATABASE_URL.
     #[arg(long, alias = "database", value_name = "URL", env, hide_env_values = true,
           value_parser = values::url_source)]
     store: Option<UrlSource>,

@@ -13,7 +13,7 @@ pub const NO_TOKEN: &str = "no token: set FENCING_TOKEN, or give --token-file FI
 #[derive(Args)]
 #[command(next_help_heading = "Token")]
 pub struct TokenArgs {
-    /// The lease's token. All users of this machine can see it in the list of processes: better set
+    /// The lease's token. All users of this machine can see it in the list of processes, so prefer
     /// FENCING_TOKEN
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
     token: Option<String>,

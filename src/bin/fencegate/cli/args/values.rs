@@ -39,14 +39,14 @@ pub fn url_source(text: &str) -> Result<UrlSource, String> {
 pub fn duration(text: &str) -> Result<Duration, String> {
     match text::parse_duration(text)? {
         duration if duration <= MAX_DURATION => Ok(duration),
-        _ => Err("a duration is at most 365days".into()),
+        _ => Err("the duration must be at most 365days".into()),
     }
 }
 
 /// Parses a duration that has to be above zero.
 pub fn positive_duration(text: &str) -> Result<Duration, String> {
     if text::unquote(text).starts_with('-') || duration(text)?.is_zero() {
-        return Err("it has to be above zero, such as 10m".into());
+        return Err("it must be above zero, such as 10m".into());
     }
     duration(text)
 }
@@ -92,7 +92,7 @@ pub fn bytes<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let bytes = unit.and_then(|unit| digits.trim_end().parse::<u64>().ok()?.checked_mul(unit));
     bytes
         .and_then(|bytes| T::try_from(bytes).ok())
-        .ok_or_else(|| "a number of bytes looks like 4096, 64KiB, 1MiB or 1GiB".into())
+        .ok_or_else(|| "expected a number of bytes, such as 4096, 64KiB, 1MiB or 1GiB".into())
 }
 
 pub fn format_bytes(bytes: impl TryInto<u64>) -> String {
@@ -127,7 +127,7 @@ pub fn in_range<T: PartialOrd + Clone>(
 ) -> impl Fn(&str) -> Result<T, String> + Clone {
     move |text| {
         let allowed = format!(
-            "allowed is {} to {}",
+            "it must be from {} to {}",
             format(range.start().clone()),
             format(range.end().clone())
         );
@@ -173,6 +173,6 @@ mod tests {
             assert!(duration(text).is_err(), "{text}");
         }
         let error = in_range(10..=20, number::<u32>, format_number)("21").unwrap_err();
-        assert_eq!(error, "allowed is 10 to 20");
+        assert_eq!(error, "it must be from 10 to 20");
     }
 }

@@ -42,7 +42,7 @@ impl WrittenTime {
         looks_like_date(text).then(|| {
             format!(
                 "--once-for {text} is read as seconds since 1970, which is {time}. If it is a date, write it as \
-                 2026-12-26: otherwise a later day can be a smaller number, and is skipped. If it is a number, \
+                 2026-12-26: otherwise a later day may be skipped as an earlier time. If it is a number, \
                  write @{text}"
             )
         })

@@ -83,7 +83,7 @@ pub(super) fn check(arg: &Arg, values: &[String]) -> Result<(), String> {
     parsed.map(drop).map_err(|error| match error.source() {
         Some(source) => format!(": {source}"),
         None if allowed.is_empty() => String::new(),
-        None => format!(": allowed is {}", allowed.join(" or ")),
+        None => format!(": it must be {}", allowed.join(" or ")),
     })
 }
 

@@ -49,9 +49,9 @@ From Python, Node.js, Java or Go: README.md";
 /// Has no settings: they may name a production database, which the run without tokens must not reach.
 #[derive(Args)]
 #[command(
-    after_help = "The demo starts a gateway of its own. Without --store it uses a temporary SQLite file. A \
-        database that is named gets fencegate's tables, and keeps a few fences with names that begin with \
-        demo:."
+    after_help = "The demo starts a gateway of its own. Without --store it uses a temporary SQLite file. \
+        With --store, it installs fencegate's tables in that database, and leaves a few fences named \
+        demo:... behind."
 )]
 pub struct DemoCommand {
     /// How A loses its lock

@@ -21,7 +21,8 @@ use crate::cli::{
 pub struct HistoryCommand {
     /// Name of the fence. Its slots are included
     fence: FenceName,
-    /// Exit with 1 unless a run has succeeded in this time. If the fence has jobs, only they count
+    /// Exit with 1 unless a run has succeeded in this time. If jobs have run on the fence, other leases are
+    /// ignored
     #[arg(long, value_name = "DURATION", value_parser = values::past_period, allow_hyphen_values = true)]
     expect: Option<Duration>,
     /// Number of leases, the newest first

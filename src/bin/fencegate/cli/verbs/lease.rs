@@ -227,8 +227,8 @@ impl ReleaseCommand {
                 holder.filter(|holder| next.as_ref().map(describe_holder).as_ref() != Some(holder))
             {
                 note(&format!(
-                    "{holder} can write no more. `fencegate run` ends its command within seconds; other programs \
-                        go on until they renew the lease or write"
+                    "{holder} can write no more. `fencegate run` stops its command within seconds. Other \
+                     programs notice at their next renewal or write"
                 ));
             }
             return self.print_released();

@@ -41,7 +41,7 @@ pub enum Verb {
     Lease(lease::LeaseVerb),
     /// Show the holders of all fences and the newest refused writes
     Status(status::StatusCommand),
-    /// Show who held a fence and how that ended, or check that a job has run
+    /// Show who held a fence and how each lease ended, or check that a job has run
     History(history::HistoryCommand),
     /// Let a job run again for a scheduled time that is done
     Reopen(reopen::ReopenCommand),
@@ -69,7 +69,7 @@ pub enum Verb {
     Uninstall(uninstall::UninstallCommand),
     /// Check that the servers are reachable and safely configured
     Doctor(doctor::DoctorCommand),
-    /// Run the gateway: leases and records over HTTP
+    /// Run the gateway, which lets only a lock's holder write your rows over HTTP
     Serve(Box<serve::ServeCommand>),
     /// Print or check the settings of the gateway
     #[command(subcommand)]

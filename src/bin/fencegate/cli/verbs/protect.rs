@@ -23,7 +23,7 @@ const ALL_OPERATIONS: &str = "insert,update,delete";
 enum ProtectionMode {
     /// Refuse the write
     Enforce,
-    /// Let the write pass and store it: see `fencegate rejections`
+    /// Allow the write, and report it in `fencegate rejections`
     Report,
 }
 

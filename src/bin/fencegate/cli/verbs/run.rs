@@ -37,11 +37,13 @@ use crate::cli::{
     after_help = "The command finds its token in FENCING_TOKEN, and the fence in FENCEGATE_FENCE. PGOPTIONS \
         contains the token, too, so that an unchanged program that uses Postgres can write to protected \
         tables. All processes that can read its environment can write as the holder.\n\nExit status: that \
-        of the command, or 128 and the number of the signal that ended it; 75 if the lock could not be \
+        of the command, or 128 plus the number of the signal that terminated it; 75 if the lock could not be \
         acquired in time; 76 if the lease was lost, or --max-hold was over, before the command ended; 1 and 2 \
         for errors before the command was started. With --once-for, after a command that exited with 0: 1 if \
-        the run has failed all the same, and 74 if its outcome is unknown.\n\nIf the command cannot connect to Postgres through PgBouncer (unsupported startup parameter: options), start it \
-        without PGOPTIONS: fencegate run billing -- env -u PGOPTIONS ./bill.sh. It then needs fencegate.enter() to write to protected tables."
+        the database recorded the run as failed, and 74 if its outcome is unknown.\n\nIf the command cannot \
+        connect to Postgres through PgBouncer (unsupported startup parameter: options), start it without \
+        PGOPTIONS: fencegate run billing -- env -u PGOPTIONS ./bill.sh. It then needs fencegate.enter() to \
+        write to protected tables."
 )]
 pub struct RunCommand {
     /// Name of the fence
@@ -69,21 +71,24 @@ pub struct RunCommand {
     /// With --once-for: the run succeeds only if the command commits a transaction that calls fencegate.complete
     #[arg(long, requires = "once_for", conflicts_with_all = ["once", "lead", "limit"])]
     exactly_once: bool,
-    /// Start the command once in this time, on all machines together, and do not repeat it if it fails. If another machine runs it or has run it, exit with 0
+    /// Start the command at most once in this period across all machines, even if it fails. A skip exits
+    /// with 0
     #[arg(long, value_name = "DURATION", value_parser = values::positive_duration, allow_hyphen_values = true,
           conflicts_with = "wait")]
     once: Option<Duration>,
-    /// Do not report the skip of a time that is done or running elsewhere, because cron mails all output. With --once, report only a skip after a failed run
+    /// Print nothing if the job is skipped because it is done or running elsewhere. Useful under cron,
+    /// which mails all output. With --once, report only a skip after a failed run
     #[arg(long)]
     quiet: bool,
-    /// Be the one leader: if the lease is lost, end the command, wait for the fence, and start the command again
+    /// Leader election: if the lease is lost, terminate the command, wait for the fence, and start the
+    /// command again
     #[arg(long, conflicts_with_all = ["once", "wait"])]
     lead: bool,
     /// Let up to NUMBER commands run at once. Each holds a fence of its own: FENCE.slot-1, FENCE.slot-2, ...
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, conflicts_with = "once",
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: Option<u32>,
-    /// End the command, and give the fence up, when it has been held for this long: for a job that may hang
+    /// Terminate the command and release the fence after this long, in case the job hangs
     #[arg(long, value_name = "DURATION", value_parser = values::positive_duration, allow_hyphen_values = true)]
     max_hold: Option<Duration>,
     /// Time between SIGTERM and SIGKILL for the command if the lease is lost. After a signal has ended the command, its other processes get this time, too

@@ -54,12 +54,12 @@ pub struct ServeCommand {
     function: Vec<Function>,
     /// Time zone of defaults, triggers and functions, such as Europe/Berlin
     ///
-    /// Without it, the setting of the role or the database counts, or else UTC.
+    /// The default is the setting of the role or the database, or else UTC.
     #[arg(long, value_name = "ZONE", env, hide_short_help = true)]
     time_zone: Option<String>,
     /// DateStyle of Postgres for rows and functions, such as "ISO, DMY"
     ///
-    /// Without it, the setting of the role or the database counts, or else "ISO, MDY".
+    /// The default is the setting of the role or the database, or else "ISO, MDY".
     #[arg(long, value_name = "STYLE", env, hide_short_help = true)]
     date_style: Option<String>,
     #[command(flatten)]
@@ -71,8 +71,9 @@ pub struct ServeCommand {
 }
 
 fn address(text: &str) -> Result<SocketAddr, String> {
-    text.parse()
-        .map_err(|_| "an address has an IP address and a port, as 127.0.0.1:7411 or [::1]:7411".into())
+    text.parse().map_err(|_| {
+        "the address must be an IP address and a port, such as 127.0.0.1:7411 or [::1]:7411".into()
+    })
 }
 
 impl ServeCommand {

@@ -31,10 +31,10 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 #[derive(Args)]
 pub struct StatusCommand {
-    /// Show only this fence, also if it is free. A URL names the database instead, like --store
+    /// Show only this fence, even if it is free. A URL names the database instead, like --store
     #[arg(value_name = "FENCE")]
     subject: Option<String>,
-    /// Largest number of fences
+    /// Maximum number of fences to show
     #[arg(long, value_name = "NUMBER", default_value_t = 1000, allow_negative_numbers = true,
           value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,

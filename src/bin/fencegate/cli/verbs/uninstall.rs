@@ -17,8 +17,8 @@ use crate::cli::{args::StoreArgs, output::print_line};
 
 #[derive(Args)]
 #[command(
-    after_help = "It works while jobs run: the table of a job is unprotected after the job's transaction, and leases \
-        that are still held are named. `fencegate run` ends a command whose lease is gone."
+    after_help = "You can uninstall while jobs are running. The command waits for their transactions, and \
+        lists the leases that are still held. `fencegate run` terminates a command whose lease is gone."
 )]
 pub struct UninstallCommand {
     /// Delete the records that gateways have stored, too

@@ -22,9 +22,9 @@ use crate::cli::{
 
 #[derive(Args)]
 #[command(
-    after_help = "If the answer is lost, the write is repeated with its idempotency key, so that it happens \
-        once.\n\nExit status: 77 if the token may not write, 73 if the condition is not met, 74 if the \
-        write may have happened or not: repeat it then with the idempotency key that is printed."
+    after_help = "If the response is lost, the write is retried with the same idempotency key, so it happens \
+        only once.\n\nExit status: 77 if the token may not write, 73 if the condition is not met, 74 if the \
+        outcome is unknown. In that case, retry with the idempotency key that is printed."
 )]
 pub struct WriteCommand {
     /// Name of the fence
@@ -84,7 +84,7 @@ impl WriteCommand {
             true => Failure::error(
                 ExitStatus::OutcomeUnknown,
                 format!(
-                    "{}; the write may have happened or not: repeat it with --idempotency-key \
+                    "{}; the write may or may not have happened: retry it with --idempotency-key \
                         {idempotency_key}",
                     describe(&error)
                 ),
@@ -137,14 +137,14 @@ fn content_type(text: &str) -> Result<String, String> {
         .is_some_and(|(kind, subtype)| !kind.is_empty() && !subtype.is_empty());
     match has_type && !text.chars().any(char::is_control) {
         true => Ok(text.to_owned()),
-        false => Err("a media type looks like text/plain".into()),
+        false => Err("expected a media type, such as text/plain".into()),
     }
 }
 
 fn idempotency_key(text: &str) -> Result<String, String> {
     match (1..=255).contains(&text.len()) && text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         true => Ok(text.to_owned()),
-        false => Err("an idempotency key has 1 to 255 visible ASCII characters".into()),
+        false => Err("the idempotency key must have 1 to 255 visible ASCII characters".into()),
     }
 }
 
@@ -154,6 +154,6 @@ fn version(text: &str) -> Result<Condition, String> {
     }
     match text.trim_matches('"').parse() {
         Ok(number) if number > 0 => Ok(Condition::Version(Version(number))),
-        _ => Err("a version is a number, as `fencegate read` prints it, or *".into()),
+        _ => Err("the version must be a number, as `fencegate read` prints it, or *".into()),
     }
 }

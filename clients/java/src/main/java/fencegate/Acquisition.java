@@ -100,7 +100,7 @@ final class Acquisition {
     Errors.require(!names.isEmpty(), "a lock needs a name");
     Errors.require(
         terms.limit == 0 || names.size() == 1 && !terms.isJob(),
-        "limit is for a single lock, and not for once");
+        "limit cannot be combined with several locks or with once");
   }
 
   /** Sends one request, without a place in the queue. */

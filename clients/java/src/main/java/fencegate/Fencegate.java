@@ -162,7 +162,7 @@ public final class Fencegate implements AutoCloseable {
   /** Like {@link #oncePer(String, Duration, Job)}. */
   public <E extends Exception> JobResult oncePer(
       String name, Duration period, LockOptions options, Job<E> job) throws E {
-    Errors.require(period.toMillis() >= 100, "period is 100 ms or more, not " + period);
+    Errors.require(period.toMillis() >= 100, "period must be 100 ms or more, not " + period);
     Acquisition.Terms terms = options.terms(period, null);
     return new Once(service, name, terms, Duration.ZERO).run(this::begin, job);
   }
@@ -236,7 +236,7 @@ public final class Fencegate implements AutoCloseable {
     var adopted = new Token(Objects.requireNonNull(name, "name"), token.strip());
     Errors.require(
         Token.isWellFormed(adopted.text()),
-        "this is no token: pass lease.token() as it is, a number, a hyphen and 32 hex digits");
+        "this is not a token: pass lease.token() unchanged (a number, a hyphen and 32 hex digits)");
     return begin(List.of(new Grant(service, adopted, Grant.Kind.ADOPTED, null)));
   }
 

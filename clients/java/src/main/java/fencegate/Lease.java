@@ -151,7 +151,7 @@ public final class Lease implements AutoCloseable {
     if (connection.getAutoCommit()
         && connection.unwrap(BaseConnection.class).getTransactionState() == TransactionState.IDLE) {
       throw new IllegalStateException(
-          "complete belongs inside the job's last transaction, but the connection is in autocommit");
+          "complete must be inside the job's last transaction, but the connection is in autocommit");
     }
     try (PreparedStatement statement = connection.prepareStatement(COMPLETE)) {
       statement.setString(1, grant.token.fence());
@@ -178,7 +178,7 @@ public final class Lease implements AutoCloseable {
     List<Connection> connections = transaction.connections();
     if (connections.size() != 1) {
       throw new IllegalStateException(
-          "complete belongs inside the job's last transaction, but this thread has no transaction"
+          "complete must be inside the job's last transaction, but this thread has no transaction"
               + " of Spring with exactly one connection: begin one, or pass the connection");
     }
     try {

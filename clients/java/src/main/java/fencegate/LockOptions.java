@@ -59,21 +59,21 @@ public final class LockOptions {
   public LockOptions withTtl(Duration ttl) {
     require(
         ttl.compareTo(MIN_TTL) >= 0 && ttl.compareTo(MAX_TTL) <= 0,
-        "ttl is from 100 ms to one day, not " + ttl);
+        "ttl must be from 100 ms to one day, not " + ttl);
     return new LockOptions(
         ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
   /** For how long the caller waits for the lock. With zero it asks once. Jobs ignore it. */
   public LockOptions withWait(Duration wait) {
-    require(!wait.isNegative(), "wait is zero or more, not " + wait);
+    require(!wait.isNegative(), "wait must be zero or more, not " + wait);
     return new LockOptions(
         ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
   /** After this time the lease is not renewed any more, so a job that hangs frees the lock. */
   public LockOptions withMaxHold(Duration maxHold) {
-    require(maxHold.compareTo(Duration.ZERO) > 0, "maxHold is more than zero, not " + maxHold);
+    require(maxHold.compareTo(Duration.ZERO) > 0, "maxHold must be more than zero, not " + maxHold);
     return new LockOptions(
         ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
@@ -94,7 +94,9 @@ public final class LockOptions {
 
   /** Lets this many clients hold the lock. Each gets a slot, which is a fence of its own. */
   public LockOptions withLimit(int limit) {
-    require(limit >= 1 && limit <= MAX_LIMIT, "limit is from 1 to " + MAX_LIMIT + ", not " + limit);
+    require(
+        limit >= 1 && limit <= MAX_LIMIT,
+        "limit must be from 1 to " + MAX_LIMIT + ", not " + limit);
     return new LockOptions(
         ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
@@ -130,7 +132,7 @@ public final class LockOptions {
    * default, it skips the job at once.
    */
   public LockOptions withWaitForRun(Duration waitForRun) {
-    require(!waitForRun.isNegative(), "waitForRun is zero or more, not " + waitForRun);
+    require(!waitForRun.isNegative(), "waitForRun must be zero or more, not " + waitForRun);
     return new LockOptions(
         ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }

@@ -82,7 +82,7 @@ public final class FencingTokenFilter implements Filter {
         lease.check();
       } catch (IllegalArgumentException e) {
         String rule =
-            "the name of a fence has 1 to 200 bytes without slashes and control characters";
+            "the name of a fence must have 1 to 200 bytes without slashes and control characters";
         refuse(answer, Problem.BAD_NAME, fence, rule);
         return;
       }

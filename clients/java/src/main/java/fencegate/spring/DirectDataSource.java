@@ -83,7 +83,7 @@ final class DirectDataSource extends AbstractDataSource {
     }
     if (source.getUrl() == null) {
       throw new SQLException(
-          "the primary DataSource does not tell its URL: set fencegate.datasource.url");
+          "cannot determine the URL of the primary DataSource: set fencegate.datasource.url");
     }
     source.setConnectionProperties(properties);
     return source;
