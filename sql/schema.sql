@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 36;
+    revision constant int := 37;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -935,7 +935,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 36$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 37$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1869,13 +1869,13 @@ declare
     cause text;
 begin
     if time_text ~ '^20[23][0-9]((0[1-9]|1[0-2])([0-3][0-9]([01][0-9]|2[0-3])?)?)?$' then
-        cause := 'it may be a date, or a number of seconds, which is clear with an @ before it';
+        cause := 'it may be a date or a number of seconds (for seconds, put an @ before it)';
     elsif length(seconds[1]) > 11 then
         cause := 'it is too large for seconds since 1970: it may be milliseconds, or a time without dashes';
     elsif seconds is not null then
         return to_timestamp(seconds[1]::bigint) + microseconds;
     elsif part[4] is not null and part[8] is null then
-        cause := 'it has no time zone: machines may differ in theirs, and one hour comes twice in autumn';
+        cause := 'it has no time zone, so machines could read it as different times';
     elsif part is not null then
         begin
             return timezone('UTC', make_date(part[1]::int, part[2]::int, coalesce(part[3], '1')::int)
@@ -1887,13 +1887,13 @@ begin
             cause := 'there is no such day';
         end;
     elsif time_text ~ '^[0-9]{1,2}[-/.][0-9]{1,2}[-/.][0-9]' then
-        cause := 'countries differ in the order of day and month';
+        cause := 'the order of day and month is ambiguous';
     elsif lower(time_text) in ('now', 'today', 'yesterday', 'tomorrow') then
-        cause := 'each machine would read its own clock, and a retry a later one';
+        cause := 'each machine and each retry would read its own clock, and could get a different time';
     elsif time_text = '' then
         cause := 'it is empty';
     else
-        cause := 'it has no known form';
+        cause := 'its format is not recognized';
     end if;
     raise exception '% is not a scheduled time: %', to_json(left(time_text, 60)), cause
         using errcode = 'invalid_datetime_format',
@@ -2254,7 +2254,7 @@ declare
     slot int;
 begin
     if (slots between 1 and 1000) is not true then
-        raise exception 'slots is from 1 to 1000, not %', coalesce(slots::text, 'null')
+        raise exception 'slots must be from 1 to 1000, not %', coalesce(slots::text, 'null')
             using errcode = 'invalid_parameter_value';
     end if;
     perform fencegate.require_fence_name(name), fencegate.require_fence_name(prefix || slots),
@@ -2382,7 +2382,8 @@ declare
 begin
     if idle is null or idle < '0 s' then
         raise exception 'idle is %', coalesce(idle::text, 'null')
-            using errcode = 'invalid_parameter_value', hint = 'Pass how long a fence stays: ''30 days''.';
+            using errcode = 'invalid_parameter_value',
+                  hint = 'Pass how long to keep an idle fence, such as ''30 days''.';
     elsif not pg_try_advisory_xact_lock(hashtextextended('fencegate.delete_idle_fences', 7411)) then
         return 0;
     end if;
@@ -2825,7 +2826,7 @@ declare
     is_done boolean;
 begin
     if current_setting('transaction_isolation') not like 'read %' then
-        raise exception 'a fence is acquired and released at read committed only'
+        raise exception 'a fence may be acquired or released at read committed only'
             using errcode = 'invalid_transaction_state', detail = 'An older snapshot would hide what the last holder wrote.',
                   hint = 'Do it in a separate transaction, with begin isolation level read committed or set default_transaction_isolation';
     end if;
@@ -3084,7 +3085,7 @@ declare
     renewed int[];
 begin
     if (cardinality(fences) = cardinality(tokens) and cardinality(fences) <= 1000) is not true then
-        raise exception 'fences and tokens are two lists of the same length, at most 1000'
+        raise exception 'fences and tokens must be lists of the same length, at most 1000'
             using errcode = 'invalid_parameter_value';
     end if;
     -- A client that stalls before its commit would keep the rows locked.
@@ -3268,7 +3269,7 @@ create or replace function fencegate.require_once(once interval) returns void
 as $$
 begin
     if once not between '100 ms' and '1 year' then
-        raise exception 'once: a fence is reserved for 100 ms to 1 year, not %', once
+        raise exception 'once must be from 100 ms to 1 year, not %', once
             using errcode = 'invalid_parameter_value';
     end if;
 end;
@@ -3283,7 +3284,7 @@ create or replace function fencegate.require_ttl(ttl interval) returns void
 as $$
 begin
     if fencegate.is_ttl(ttl) is not true then
-        raise exception 'ttl: a lease lasts from 100 ms to 1 day, not %', coalesce(ttl::text, 'null')
+        raise exception 'ttl must be from 100 ms to 1 day, not %', coalesce(ttl::text, 'null')
             using errcode = 'invalid_parameter_value';
     end if;
 end;
@@ -3352,7 +3353,8 @@ begin
             raise exception '% is reserved until %', fence,
                 date_trunc('second', fencegate.reserved_until(seen))
                 using errcode = 'ZF007', detail = 'Its last holder acquired it with `once`.',
-                      hint = 'Give your lock back, and try again then. To end it: select fencegate.force_release(...)';
+                      hint = 'Release your lock, and retry after that time. To cancel the reservation: '
+                             'select fencegate.force_release(...)';
         end if;
         if number is null and over is null then
             next.number := seen.number + 1;
@@ -5093,13 +5095,13 @@ begin
         raise exception 'there is no mode "%"', mode
             using errcode = 'invalid_parameter_value', hint = 'The modes are enforce and report.';
     elsif guarded is null or not guarded <@ array['insert', 'update', 'delete'] then
-        raise exception 'operations => "%" names something else', operations
+        raise exception 'operations => "%" is not a list of operations', operations
             using errcode = 'invalid_parameter_value', hint = 'Name one or more of insert, update and delete: operations => ''update, delete''';
     elsif num_nulls(fence, fence_column) <> 1 then
-        raise exception 'a table is protected by one fence, or by one column'
+        raise exception 'a table must be protected by either one fence or one column'
             using errcode = 'invalid_parameter_value', hint = 'Give either fence => or fence_column =>.';
     elsif relation.relkind = 'p' and 'update' = any (guarded) and 'delete' <> all (guarded) then
-        raise exception '% is partitioned, so its updates are protected together with its deletes', target
+        raise exception '% is partitioned, so its updates must be protected together with its deletes', target
             using errcode = 'invalid_parameter_value',
                   hint = 'To Postgres, an update that moves a row to another partition is a delete. Pass operations => ''update, delete''';
     elsif fence_column is not null and not fencegate.is_fence_column(target, fence_column) then
@@ -5604,7 +5606,8 @@ begin
     when 'missing' then
         code := 'ZF003';
         cause := format('fence "%s": this transaction has no token', fence)
-            || case when current_setting('fencegate.token', true) <> '' then ', because its setting fencegate.token is not one' else '' end;
+            || case when current_setting('fencegate.token', true) <> ''
+                    then ', because its setting fencegate.token is not a valid token' else '' end;
         advice := format('Start the program with `fencegate run %s -- ...`. Poolers, and connection options of the program, may drop the token. '
                          'So do sudo, runuser -l and env -i: call `fencegate run` inside them. '
                          'Or call fencegate.enter(fence, token) in an earlier statement of the transaction, outside any savepoint.',
@@ -5634,7 +5637,9 @@ as $$
 begin
     if not fencegate.is_fence_name(name) then
         raise exception 'not the name of a fence: %', coalesce('"' || left(name, 200) || '"', 'null')
-            using errcode = 'ZF004', hint = 'A name has 1 to 200 bytes, no slash and no control character, and is not . or ..';
+            using errcode = 'ZF004',
+                  hint = 'A name must have 1 to 200 bytes, no slash and no control character, '
+                         'and must not be . or ..';
     end if;
 end;
 $$;
@@ -5852,7 +5857,7 @@ begin
             exception when lock_not_available or deadlock_detected then
                 if clock_timestamp() > give_up then
                     raise exception 'a transaction has used % for half a minute', coalesce('the table ' || target, 'fencegate')
-                        using errcode = 'object_in_use', hint = 'Call it again after its end.';
+                        using errcode = 'object_in_use', hint = 'Retry when that transaction has ended.';
                 end if;
                 is_done := false;
             end;
