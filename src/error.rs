@@ -8,9 +8,7 @@ use std::time::Duration;
 
 pub use self::refusal::{Refusal, RefusalReason};
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
-pub(crate) use self::sqlx_error::{
-    LEASE_IS_OVER_PARAMETER, after_commit, before_commit, has_sqlstate, names_loss,
-};
+pub(crate) use self::sqlx_error::{LEASE_IS_OVER_PARAMETER, after_commit, before_commit, names_loss};
 use crate::{
     database::DatabaseError,
     name::{FenceName, NameError},

@@ -1,74 +1,17 @@
 //! Connections to the databases, shared by the stores and by the lock services that live in the same ones.
 
-#[cfg(feature = "postgres-base")]
-pub(crate) mod commit;
-#[cfg(feature = "postgres-base")]
-mod connection_shortage;
-#[cfg(feature = "postgres-base")]
-pub(crate) mod direct_session;
-#[cfg(feature = "postgres-base")]
-mod encryption_fallback;
 mod id;
 #[cfg(feature = "postgres-base")]
-pub(crate) mod kept_connection;
-#[cfg(feature = "postgres-base")]
-mod pooler;
-#[cfg(feature = "postgres-base")]
 pub mod postgres;
-#[cfg(feature = "postgres-base")]
-pub(crate) mod primary_pool;
-#[cfg(feature = "postgres-base")]
-pub(crate) mod replication_warning;
-#[cfg(feature = "sqlite-base")]
-mod restored_file;
-#[cfg(feature = "postgres-base")]
-pub mod schema;
-#[cfg(feature = "postgres-base")]
-mod server_list;
-#[cfg(feature = "postgres-base")]
-mod session;
-#[cfg(feature = "postgres-base")]
-mod settings;
 #[cfg(feature = "sqlite-base")]
 pub mod sqlite;
-#[cfg(feature = "postgres-base")]
-pub(crate) mod timestamp;
+mod sqlstate;
 
 pub use id::DatabaseId;
-
-/// Includes the files of a folder in `migrations/`, in order.
-#[cfg(feature = "sqlite-base")]
-macro_rules! include_migrations {
-    ($folder:literal: $($name:literal)*) => {
-        crate::database::migrator(&[$(($name, include_str!(concat!("../../migrations/", $folder, "/", $name, ".sql")))),*])
-    };
-}
-#[cfg(feature = "sqlite-base")]
-use include_migrations;
-
-/// Returns migrations from their names, such as `20261217000000_create_tables`, and their SQL. sqlx's own macro would
-/// compile sqlx with its databases once more.
-#[cfg(feature = "sqlite-base")]
-fn migrator(files: &[(&str, &'static str)]) -> sqlx::migrate::Migrator {
-    use sqlx::{
-        SqlSafeStr,
-        migrate::{Migration, MigrationType, Migrator},
-    };
-    let migrations = files.iter().map(|(name, sql)| {
-        let (version, description) = name
-            .split_once('_')
-            .expect("a migration has a version and a description");
-        let version = version.parse().expect("the version of a migration is a number");
-        Migration::new(
-            version,
-            description.replace('_', " ").into(),
-            MigrationType::Simple,
-            sql.into_sql_str(),
-            false,
-        )
-    });
-    Migrator::with_migrations(migrations.collect())
-}
+#[cfg(feature = "postgres-base")]
+pub use postgres::schema;
+pub(crate) use sqlstate::SqlClass;
+pub use sqlstate::SqlState;
 
 /// Why the database did not do as it was asked.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -141,49 +84,12 @@ impl DatabaseError {
             E::PoolTimedOut => {
                 Self::Unavailable("no connection was free in time, or none could be opened".into())
             }
-            E::Database(error) => {
-                let code = error.code().unwrap_or_default();
-                let text = error.message().to_owned();
-                match code.as_ref() {
-                    _ if is_read_only_server(&**error) => Self::Unavailable(text),
-                    // Postgres: serialization failure, deadlock.
-                    "40001" | "40P01" => Self::Conflict(text),
-                    // Postgres: lock not available. The hint of a blocked takeover names the missing grant.
-                    #[cfg(feature = "postgres-base")]
-                    "55P03" => Self::Conflict(postgres::message_with_hint(&**error)),
-                    // Postgres: the session was ended because it was idle in a transaction.
-                    "25P03" => Self::Unavailable(text),
-                    // Postgres: a prepared statement is missing, or is there already.
-                    #[cfg(feature = "postgres-base")]
-                    "26000" | "42P05" => Self::Url(postgres::MIXED_UP_STATEMENTS.into()),
-                    // Undefined table, schema, function, column.
-                    "42P01" | "3F000" | "42883" | "42703" => Self::NotMigrated(text),
-                    // Postgres: the rules for connections refuse this one.
-                    #[cfg(feature = "postgres-base")]
-                    "28000" => Self::Refused(encryption_fallback::with_remedy(text)),
-                    // Insufficient privilege.
-                    "42501" => Self::NotPermitted(text),
-                    // fencegate.acquire and fencegate.take.
-                    "ZF007" => Self::LockedElsewhere(text),
-                    // SQLite: busy and locked, with their extended codes.
-                    "5" | "6" | "261" | "262" | "517" | "518" => Self::Conflict(text),
-                    // SQLite: the disk is full.
-                    "13" => Self::Unavailable(text),
-                    // SQLite: an I/O error, with its extended codes. SQLSTATEs are longer.
-                    code if code.len() < 5 && code.parse().is_ok_and(|code: u16| code & 0xff == 10) => {
-                        Self::Unavailable(text)
-                    }
-                    // Connection failure, insufficient resources, operator intervention, system error.
-                    code if ["08", "53", "57", "58"].contains(&code.get(..2).unwrap_or_default()) => {
-                        Self::Unavailable(text)
-                    }
-                    _ if text.starts_with("no such table") => Self::NotMigrated(text),
-                    _ => Self::Refused(text),
-                }
-            }
+            #[cfg(feature = "postgres-base")]
+            E::Database(cause) if SqlClass::of(error).is_some() => Self::of_postgres(error, &**cause),
+            E::Database(cause) => Self::of_sqlite(&**cause),
             #[cfg(feature = "postgres-base")]
             E::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                Self::Unavailable(encryption_fallback::with_remedy(error.to_string()))
+                Self::Unavailable(postgres::with_remedy(error.to_string()))
             }
             E::Io(error) => {
                 let text = error.to_string();
@@ -199,6 +105,45 @@ impl DatabaseError {
             other => Self::Refused(other.to_string()),
         }
     }
+
+    #[cfg(feature = "postgres-base")]
+    fn of_postgres(error: &sqlx::Error, cause: &dyn sqlx::error::DatabaseError) -> Self {
+        use SqlState as S;
+        let text = cause.message().to_owned();
+        if postgres::is_from_read_only_server(error) || SqlClass::of(error).is_some_and(SqlClass::is_outage) {
+            return Self::Unavailable(text);
+        }
+        match SqlState::of(error) {
+            Some(S::SerializationFailure | S::DeadlockDetected) => Self::Conflict(text),
+            // The hint of a blocked takeover names the missing grant.
+            Some(S::LockNotAvailable) => Self::Conflict(message_with_hint(cause)),
+            Some(S::IdleInTransactionTimeout) => Self::Unavailable(text),
+            Some(S::UndefinedPreparedStatement | S::DuplicatePreparedStatement) => {
+                Self::Url(postgres::MIXED_UP_STATEMENTS.into())
+            }
+            Some(S::UndefinedTable | S::UndefinedSchema | S::UndefinedFunction | S::UndefinedColumn) => {
+                Self::NotMigrated(text)
+            }
+            Some(S::InvalidAuthorization) => Self::Refused(postgres::with_remedy(text)),
+            Some(S::InsufficientPrivilege) => Self::NotPermitted(text),
+            Some(S::LockedElsewhere) => Self::LockedElsewhere(text),
+            _ => Self::Refused(text),
+        }
+    }
+
+    fn of_sqlite(cause: &dyn sqlx::error::DatabaseError) -> Self {
+        let text = cause.message().to_owned();
+        match cause.code().and_then(|code| code.parse::<u16>().ok()) {
+            // Busy and locked, with their extended codes.
+            Some(5 | 6 | 261 | 262 | 517 | 518) => Self::Conflict(text),
+            // The disk is full.
+            Some(13) => Self::Unavailable(text),
+            // An I/O error, with its extended codes.
+            Some(code) if code & 0xff == 10 => Self::Unavailable(text),
+            _ if text.starts_with("no such table") => Self::NotMigrated(text),
+            _ => Self::Refused(text),
+        }
+    }
 }
 
 /// An error of the file beside an SQLite database.
@@ -206,16 +151,6 @@ impl DatabaseError {
 impl From<std::io::Error> for DatabaseError {
     fn from(error: std::io::Error) -> Self {
         Self::Unavailable(error.to_string())
-    }
-}
-
-/// Returns whether Postgres refused a write because the server or the session is read-only.
-#[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
-fn is_read_only_server(error: &dyn sqlx::error::DatabaseError) -> bool {
-    match error.code().as_deref() {
-        Some("25006") => true,
-        Some("55000") => error.message() == "recovery is in progress",
-        _ => false,
     }
 }
 
@@ -230,5 +165,17 @@ impl From<sqlx::migrate::MigrateError> for DatabaseError {
             ),
             other => Self::Refused(other.to_string()),
         }
+    }
+}
+
+/// Returns the server's message, followed by its hint if there is one.
+#[cfg(feature = "postgres-base")]
+fn message_with_hint(error: &dyn sqlx::error::DatabaseError) -> String {
+    match error
+        .try_downcast_ref()
+        .and_then(sqlx::postgres::PgDatabaseError::hint)
+    {
+        Some(hint) => format!("{}. {hint}", error.message()),
+        None => error.message().to_owned(),
     }
 }

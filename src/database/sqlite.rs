@@ -1,5 +1,8 @@
 //! An SQLite file: one transaction writes at a time, also if several processes of one machine use the file.
 
+mod migrations;
+mod restored_file;
+
 use std::{
     fs::File,
     os::unix::fs::MetadataExt,
@@ -18,10 +21,11 @@ use sqlx_core::transaction::TransactionManager;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use uuid::Uuid;
 
-use super::{
-    DatabaseError, include_migrations,
+use self::{
+    migrations::include_migrations,
     restored_file::{Changes, Remembered},
 };
+use super::DatabaseError;
 
 /// How long a transaction waits while another process writes.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use crate::{database::DatabaseError, name::FenceName};
+use crate::{
+    database::{DatabaseError, SqlState},
+    name::FenceName,
+};
 
 /// Why a token may not write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -19,7 +22,7 @@ pub(crate) struct ReasonFacts {
     /// The name in SQL, responses, logs and metrics.
     name: &'static str,
     /// The SQLSTATE with which Postgres refuses the write.
-    pub(crate) sqlstate: &'static str,
+    pub(crate) sqlstate: SqlState,
     /// The name of the gateway's problem type.
     #[cfg_attr(not(feature = "client-base"), allow(dead_code))]
     pub(crate) problem: &'static str,
@@ -34,8 +37,13 @@ impl RefusalReason {
     /// The table of reasons.
     pub(crate) fn facts(self) -> ReasonFacts {
         let (name, sqlstate, problem, is_retryable) = match self {
-            Self::Stale => ("stale", "ZF001", "token-stale", false),
-            Self::NotRenewed => ("not-renewed", "ZF002", "token-not-renewed", true),
+            Self::Stale => ("stale", SqlState::TokenStale, "token-stale", false),
+            Self::NotRenewed => (
+                "not-renewed",
+                SqlState::TokenNotRenewed,
+                "token-not-renewed",
+                true,
+            ),
         };
         ReasonFacts {
             name,

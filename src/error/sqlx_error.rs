@@ -4,27 +4,16 @@ use std::{borrow::Cow, error::Error as StdError, io};
 
 use sqlx::error::ErrorKind;
 
-use super::{Error, RefusalReason};
-use crate::database::DatabaseError;
-
-/// SQLSTATE of a statement that was cancelled, for example by the application's `statement_timeout`.
-const CANCELLED: &str = "57014";
-
-/// Returns whether the server reported this SQLSTATE.
-pub(crate) fn has_sqlstate(error: &sqlx::Error, code: &str) -> bool {
-    matches!(error, sqlx::Error::Database(error) if error.code().as_deref() == Some(code))
-}
+use super::Error;
+use crate::database::{DatabaseError, SqlClass, SqlState};
 
 /// The startup parameter with which a fenced pool has Postgres reject its logins after the lease has ended.
 pub(crate) const LEASE_IS_OVER_PARAMETER: &str = "fencegate_lease_is_over";
 
-/// SQLSTATE of an unknown parameter, among other objects.
-const UNDEFINED_OBJECT: &str = "42704";
-
 /// Returns whether the error itself says that a lease is over.
 pub(crate) fn names_loss(error: &sqlx::Error) -> bool {
-    has_sqlstate(error, RefusalReason::Stale.facts().sqlstate)
-        || has_sqlstate(error, UNDEFINED_OBJECT) && error.to_string().contains(LEASE_IS_OVER_PARAMETER)
+    SqlState::TokenStale.matches(error)
+        || SqlState::UndefinedObject.matches(error) && error.to_string().contains(LEASE_IS_OVER_PARAMETER)
 }
 
 /// For the errors of the application's own statements.
@@ -57,17 +46,19 @@ fn is_broken_connection(error: &sqlx::Error) -> bool {
             io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
         ),
         // The session was terminated, another one has crashed, or a pooler has lost its server.
-        sqlx::Error::Database(error) => error
-            .code()
-            .is_some_and(|code| matches!(&*code, "57P01" | "57P02") || code.starts_with("08")),
-        _ => false,
+        _ => {
+            matches!(
+                SqlState::of(error),
+                Some(SqlState::AdminShutdown | SqlState::CrashShutdown)
+            ) || SqlClass::of(error) == Some(SqlClass::Connection)
+        }
     }
 }
 
 /// Returns the conflict or the outage that has failed a statement of the application.
 fn as_retryable(error: &sqlx::Error) -> Option<DatabaseError> {
-    let is_own_doing =
-        matches!(error, sqlx::Error::PoolClosed | sqlx::Error::Protocol(_)) || has_sqlstate(error, CANCELLED);
+    let is_own_doing = matches!(error, sqlx::Error::PoolClosed | sqlx::Error::Protocol(_))
+        || SqlState::QueryCancelled.matches(error);
     Some(DatabaseError::classify(error)).filter(|cause| cause.is_retryable() && !is_own_doing)
 }
 
@@ -115,19 +106,19 @@ impl Error {
             Self::Sql(error) => error,
             error => sqlx::Error::Database(Box::new(GuardError {
                 message: error.to_string(),
-                code: error.sqlstate().map(str::to_owned),
+                code: error.sqlstate().map(|state| state.code().to_owned()),
                 error,
             })),
         }
     }
 
     /// The SQLSTATE that Postgres has for this error.
-    fn sqlstate(&self) -> Option<&'static str> {
+    fn sqlstate(&self) -> Option<SqlState> {
         match self {
             Self::Refused(refusal) => Some(refusal.reason.facts().sqlstate),
-            error if error.needs_new_lease() => Some(RefusalReason::Stale.facts().sqlstate),
-            Self::Database(DatabaseError::Conflict(_)) => Some("40001"),
-            Self::Database(DatabaseError::OutcomeUnknown(_)) => Some("08007"),
+            error if error.needs_new_lease() => Some(SqlState::TokenStale),
+            Self::Database(DatabaseError::Conflict(_)) => Some(SqlState::SerializationFailure),
+            Self::Database(DatabaseError::OutcomeUnknown(_)) => Some(SqlState::TransactionResolutionUnknown),
             _ => None,
         }
     }

@@ -28,7 +28,10 @@ use super::{
     renewal_batches::RenewalBatches,
 };
 use crate::{
-    database::{DatabaseError, DatabaseId, postgres as database, timestamp::Timestamp},
+    database::{
+        DatabaseError, DatabaseId,
+        postgres::{self as database, Timestamp},
+    },
     error::Error,
     name::FenceName,
     token::{Nonce, Secret, Token, TokenDigest},
@@ -503,7 +506,7 @@ fn select_fences(condition: &str) -> String {
     )
 }
 
-pub(crate) fn refusal_query<'q>(fence: &'q FenceName, token: &'q TokenDigest) -> database::Statement<'q> {
+pub(crate) fn refusal_query<'q>(fence: &'q FenceName, token: &'q TokenDigest) -> database::PgQuery<'q> {
     let query = sqlx::query("select reason, current from fencegate.refusal($1, $2)").persistent(false);
     query.bind(fence.as_str()).bind(&token.hash[..])
 }

@@ -267,7 +267,7 @@ fn read_rejection(row: &PgRow) -> Result<StoredRejection, Error> {
     let late: Option<i64> = row.try_get("late_ms")?;
     Ok(StoredRejection {
         id: row.try_get("id")?,
-        at: row.try_get::<crate::database::timestamp::Timestamp, _>("at")?.0,
+        at: row.try_get::<database::Timestamp, _>("at")?.0,
         fence: row.try_get("fence")?,
         reason: row.try_get("reason")?,
         presented: row.try_get("presented")?,

@@ -6,10 +6,7 @@ use sqlx::Row;
 
 use crate::{
     batches::Batches,
-    database::{
-        postgres::{column, run_alone},
-        primary_pool::PrimaryPool,
-    },
+    database::postgres::{PrimaryPool, column, run_alone},
     name::FenceName,
     token::Token,
 };

@@ -8,14 +8,7 @@ use sqlx::{
 };
 
 use super::{GuardedPool, GuardedQuery, GuardedTransaction, Steps};
-use crate::{
-    background_release,
-    error::{Error, has_sqlstate},
-    fence::claim::Claims,
-};
-
-/// SQLSTATE of a write in a read-only transaction.
-const READ_ONLY: &str = "25006";
+use crate::{background_release, database::SqlState, error::Error, fence::claim::Claims};
 
 /// Before version 16, Postgres writes large objects even in a read-only transaction.
 const HAS_WRITTEN: &str = "select pg_catalog.pg_current_xact_id_if_assigned() is not null";
@@ -100,7 +93,10 @@ impl Autocommit {
     async fn end(mut self, failure: Option<&sqlx::Error>) -> sqlx::Result<Option<Error>> {
         let mut transaction = self.transaction.take().expect("the transaction is open");
         if let Some(error) = failure {
-            return Ok(self.loss.take().filter(|_| has_sqlstate(error, READ_ONLY)));
+            return Ok(self
+                .loss
+                .take()
+                .filter(|_| SqlState::ReadOnlyTransaction.matches(error)));
         }
         if self.loss.is_some() && transaction.fetch_one(HAS_WRITTEN).await?.try_get(0)? {
             return Ok(self.loss.take());
@@ -125,7 +121,7 @@ impl Drop for Autocommit {
 
 /// Returns whether the statement cannot run in a transaction block, or is a procedure that commits.
 fn needs_autocommit(error: &sqlx::Error) -> bool {
-    has_sqlstate(error, "25001") || has_sqlstate(error, "2D000")
+    SqlState::ActiveTransaction.matches(error) || SqlState::InvalidTransactionTermination.matches(error)
 }
 
 /// Returns roughly how many bytes the server has sent for a row or a result. Never zero.

@@ -9,7 +9,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::{GuardedPool, GuardedQuery, Steps};
 use crate::{
     background_release,
-    database::{direct_session::is_direct, postgres::is_usable_after, replication_warning::replicated},
+    database::postgres::{direct_session::is_direct, is_usable_after, replicated},
     error::{Error, after_commit},
     fence::postgres::{session, transaction::loss_behind},
 };

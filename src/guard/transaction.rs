@@ -50,7 +50,8 @@ impl GuardedTransaction {
         let (open, tokens) = (claims.open_transaction(), claims.tokens());
         let enter = || async {
             let connection = pool.acquire().await.map_err(Error::Sql)?;
-            let begun = database::begin_on(connection, blocking_commits(statement)).await;
+            let begun =
+                database::begin_on(connection, sqlx::AssertSqlSafe(blocking_commits(statement))).await;
             let mut transaction = begun.map_err(Error::Sql)?;
             enter_all(&mut transaction, &tokens).await?;
             Ok(transaction)

@@ -311,14 +311,11 @@ impl From<Error> for StoreError {
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
 impl From<sqlx::Error> for StoreError {
     fn from(error: sqlx::Error) -> Self {
-        match error
-            .as_database_error()
-            .map(|cause| (cause.code(), cause.message()))
-        {
-            // Postgres: lock not available.
-            Some((Some(code), _)) if code == "55P03" => Self::Locked,
-            // Postgres: query cancelled.
-            Some((Some(code), message)) if code == "57014" => Self::Cancelled(message.to_owned()),
+        use crate::database::SqlState;
+
+        match (SqlState::of(&error), error.as_database_error()) {
+            (Some(SqlState::LockNotAvailable), _) => Self::Locked,
+            (Some(SqlState::QueryCancelled), Some(cause)) => Self::Cancelled(cause.message().to_owned()),
             _ => Self::Database(error.into()),
         }
     }

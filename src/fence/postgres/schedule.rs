@@ -5,10 +5,10 @@ use sqlx::{PgExecutor, PgTransaction, Row, postgres::PgRow};
 use super::{PostgresFences, read_time, unexpected};
 use crate::{
     database::{
-        DatabaseError,
+        DatabaseError, SqlState,
         postgres::{self as database, PrimaryPool},
     },
-    error::{Error, has_sqlstate},
+    error::Error,
     fence::{
         FencedTransaction, Fences, JobTransaction, Outcome, Release, RunEnd, RunRequest, RunState,
         ScheduledTime, Verdict,
@@ -16,9 +16,6 @@ use crate::{
     name::FenceName,
     token::Token,
 };
-
-/// SQLSTATE of `fencegate.complete` for a run that an earlier transaction has completed.
-pub(crate) const ALREADY_COMPLETED: &str = "ZF008";
 
 pub(super) async fn done_for(pool: &PrimaryPool, fence: &FenceName) -> Result<Option<ScheduledTime>, Error> {
     let row = database::one(pool, || {
@@ -145,7 +142,9 @@ pub(crate) async fn complete(
     let query = query.bind(fence.as_str()).bind(token.expose());
     match query.execute(connection).await {
         Ok(_) => Ok(()),
-        Err(error) if has_sqlstate(&error, ALREADY_COMPLETED) => Err(Error::AlreadyCompleted(fence.clone())),
+        Err(error) if SqlState::AlreadyCompleted.matches(&error) => {
+            Err(Error::AlreadyCompleted(fence.clone()))
+        }
         Err(error) => Err(error.into()),
     }
 }

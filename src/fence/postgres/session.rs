@@ -5,7 +5,7 @@ use sqlx::PgConnection;
 
 use super::refusal_of;
 use crate::{
-    error::{Error, RefusalReason, has_sqlstate},
+    error::{Error, RefusalReason},
     fence::claim::Claims,
 };
 
@@ -35,7 +35,7 @@ pub(crate) async fn enter(
 
 fn is_refusal(error: &sqlx::Error) -> bool {
     let mut reasons = RefusalReason::ALL.into_iter();
-    reasons.any(|reason| has_sqlstate(error, reason.facts().sqlstate))
+    reasons.any(|reason| reason.facts().sqlstate.matches(error))
 }
 
 /// Leaves the fences that [`enter`] has entered.

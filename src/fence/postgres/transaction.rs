@@ -12,11 +12,13 @@ use sqlx_core::transaction::TransactionManager;
 use super::refusal_of;
 use crate::{
     database::{
-        DatabaseError,
-        commit::{self, CommitOutcome},
-        postgres as database,
+        DatabaseError, SqlState,
+        postgres::{
+            self as database,
+            commit::{self, CommitOutcome},
+        },
     },
-    error::{Error, before_commit, has_sqlstate},
+    error::{Error, before_commit},
     fence::{
         Database, FencedTransaction, Isolation,
         claim::{Claims, LeaseState},
@@ -33,11 +35,6 @@ const BLOCK_COMMITS: &str = "declare fencegate_commit cursor with hold for selec
 
 /// Fails, and so aborts the transaction.
 const ABORT: &str = "do $$ begin raise 'fencegate: the token was refused' using errcode = 'ZF001'; end $$";
-
-/// SQLSTATE of a statement in an aborted transaction.
-const ABORTED: &str = "25P02";
-/// SQLSTATE of a missing cursor.
-const NO_CURSOR: &str = "34000";
 
 /// How long the server has to tell why it ended a session. It answers when the successor has committed.
 const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -176,10 +173,12 @@ pub(crate) async fn commit(
     drop(transaction);
     let own_error = match outcome {
         CommitOutcome::Committed(_) => return Ok(()),
-        CommitOutcome::RolledBack(error) if has_sqlstate(&error, ABORTED) => DatabaseError::Refused(
-            "an earlier statement of the transaction failed, so nothing was committed".into(),
-        ),
-        CommitOutcome::RolledBack(error) if has_sqlstate(&error, NO_CURSOR) => ended_early(),
+        CommitOutcome::RolledBack(error) if SqlState::InFailedTransaction.matches(&error) => {
+            DatabaseError::Refused(
+                "an earlier statement of the transaction failed, so nothing was committed".into(),
+            )
+        }
+        CommitOutcome::RolledBack(error) if SqlState::UndefinedCursor.matches(&error) => ended_early(),
         CommitOutcome::RolledBack(error) => return Err(explain(error, claims, server).await),
         CommitOutcome::Unknown(error) => {
             claims.note_outage();
@@ -195,8 +194,10 @@ pub(crate) async fn require_open(connection: &mut PgConnection) -> Result<bool, 
     // Moving by no row does not run the cursor's query.
     match connection.execute("move 0 in fencegate_commit").await {
         Ok(_) => Ok(true),
-        Err(error) if has_sqlstate(&error, ABORTED) => Ok(false),
-        Err(error) if has_sqlstate(&error, NO_CURSOR) => Err(Error::Database(ended_early()).into_sqlx()),
+        Err(error) if SqlState::InFailedTransaction.matches(&error) => Ok(false),
+        Err(error) if SqlState::UndefinedCursor.matches(&error) => {
+            Err(Error::Database(ended_early()).into_sqlx())
+        }
         Err(error) => Err(error),
     }
 }

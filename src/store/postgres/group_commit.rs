@@ -23,7 +23,10 @@ use tracing::Instrument;
 use super::batch::{Batch, BatchAnswer};
 use crate::{
     SPAN_TARGET,
-    database::{DatabaseError, kept_connection::KeptConnection, primary_pool::PrimaryPool},
+    database::{
+        DatabaseError,
+        postgres::{PrimaryPool, Session, WRITE_MAX_IDLE_WITHOUT_PING},
+    },
     name::{FenceName, RecordKey},
     store::{BatchObserver, BatchStats, Change, StoreError, Write, WriteResult},
 };
@@ -47,10 +50,6 @@ const SLOW_BATCH: Duration = Duration::from_secs(1);
 
 /// The most slow batches, each on a separate connection. Further ones hold up the next batch.
 const MAX_SLOW_BATCHES: usize = 6;
-
-/// A connection that was idle for longer is pinged before it is used: a write that is sent on a dead one has an
-/// unknown outcome.
-pub(super) const MAX_IDLE_WITHOUT_PING: Duration = Duration::from_millis(10);
 
 /// A write that waits for its answer.
 pub(super) struct QueuedWrite {
@@ -155,7 +154,7 @@ struct Worker {
 
 /// Writes one batch after the other.
 struct BatchWriter {
-    connection: KeptConnection,
+    connection: Session,
     observer: Arc<OnceLock<BatchObserver>>,
 }
 
@@ -164,7 +163,7 @@ impl Worker {
         let (sender, queue) = mpsc::channel(MAX_QUEUED_WRITES);
         let worker = Self {
             writer: BatchWriter {
-                connection: KeptConnection::new(group_commit.pool.clone(), MAX_IDLE_WITHOUT_PING),
+                connection: Session::new(group_commit.pool.clone(), WRITE_MAX_IDLE_WITHOUT_PING),
                 observer: group_commit.observer.clone(),
             },
             slow_batches: Arc::new(Semaphore::new(MAX_SLOW_BATCHES)),

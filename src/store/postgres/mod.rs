@@ -37,7 +37,11 @@ use super::{
     Version, transaction::prefix_end,
 };
 use crate::{
-    database::{DatabaseError, postgres as database, schema, timestamp::Timestamp},
+    database::{
+        DatabaseError,
+        postgres::{self as database, Timestamp},
+        schema,
+    },
     name::{FenceName, RecordKey},
 };
 

@@ -1,16 +1,17 @@
-//! A connection that serves one request after the other, and knows whether it may have committed.
+//! The settings and the transaction of a request on a [`Session`], and whether it may have committed.
 //!
 //! Connected to Postgres itself, the session gets its settings once, and a request of one statement needs no
 //! `begin` and `commit`. Behind a pooler, every request is a transaction that begins with the same settings.
 
-use sqlx::{AssertSqlSafe, Connection, Executor, Postgres, pool::PoolConnection, postgres::PgRow};
-use tokio::{runtime::Handle, time::Instant};
+use sqlx::{AssertSqlSafe, Connection, Executor, postgres::PgRow};
 
-use super::{group_commit::MAX_IDLE_WITHOUT_PING, session_marker::SessionMarker};
+use super::session_marker::SessionMarker;
 use crate::database::{
     DatabaseError,
-    commit::{self, CommitOutcome},
-    postgres::{self as database, PrimaryPool, STATEMENT_TIMEOUT, Statement},
+    postgres::{
+        self as database, PgQuery, PrimaryPool, STATEMENT_TIMEOUT, Session, WRITE_MAX_IDLE_WITHOUT_PING,
+        commit::{self, CommitOutcome},
+    },
 };
 
 /// The settings of all requests, as names and SQL literals. Lock timeouts and the isolation level stay those of
@@ -30,9 +31,7 @@ pub(super) struct TimeSettings {
 }
 
 pub(super) struct RequestSession {
-    pool: PrimaryPool,
-    /// `None` only while a ping has it.
-    connection: Option<PoolConnection<Postgres>>,
+    session: Session,
     marker: SessionMarker,
     is_pooled: bool,
     time_settings: Option<TimeSettings>,
@@ -40,8 +39,6 @@ pub(super) struct RequestSession {
     is_set_up: bool,
     state: TransactionState,
     failure: Option<ConnectionFailure>,
-    opened: Instant,
-    used: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,37 +60,27 @@ enum ConnectionFailure {
 impl RequestSession {
     /// Takes a connection out of the pool. It is closed afterwards, because its settings are not the pool's.
     pub(super) async fn open(pool: &PrimaryPool) -> Result<Self, DatabaseError> {
-        let opened = Instant::now();
-        let mut connection = database::acquire(pool).await?;
-        connection.close_on_drop();
+        let mut session = Session::dedicated(pool.clone(), WRITE_MAX_IDLE_WITHOUT_PING).await?;
         let is_pooled = pool.is_pooled();
         let marker = match is_pooled {
             true => SessionMarker::random_lock(),
-            false => SessionMarker::of_process(&mut connection).await?,
+            false => SessionMarker::of_process(session.connection()).await?,
         };
         Ok(Self {
-            pool: pool.clone(),
-            connection: Some(connection),
+            session,
             marker,
             is_pooled,
             time_settings: None,
             is_set_up: false,
             state: TransactionState::Idle,
             failure: None,
-            opened,
-            used: Instant::now(),
         })
     }
 
     /// Returns the session if it can serve another request. One that was idle is pinged, because a write on
     /// a dead connection has an unknown outcome.
     pub(super) async fn if_alive(mut self) -> Option<Self> {
-        if !self.pool.is_current(self.opened.elapsed()) {
-            return None;
-        }
-        if self.used.elapsed() >= MAX_IDLE_WITHOUT_PING {
-            self.connection = Some(Box::pin(database::ping(self.connection.take()?)).await.ok()?);
-        }
+        self.session = self.session.if_alive().await?;
         Some(self)
     }
 
@@ -148,7 +135,7 @@ impl RequestSession {
             true => begin += &format!("; {}", self.settings()),
             false => self.set_up().await?,
         }
-        let begin = database::in_new_session(&self.pool, &format!("{begin}; {first_statements}"));
+        let begin = database::in_new_session(self.session.pool(), &format!("{begin}; {first_statements}"));
         // Also if it fails, `begin` itself may have succeeded.
         let begun = self.control(begin.as_str()).await;
         self.state = TransactionState::Open;
@@ -175,24 +162,24 @@ impl RequestSession {
 
     /// Runs statements without parameters that wait for nothing, such as `savepoint` and `set`.
     pub(super) async fn control(&mut self, statements: &str) -> Result<(), sqlx::Error> {
-        let statements = self.connection().execute(AssertSqlSafe(statements));
+        let statements = self.session.connection().execute(AssertSqlSafe(statements));
         let result = database::within(STATEMENT_TIMEOUT, statements).await;
         result.map(drop).inspect_err(|error| self.note_failure(error))
     }
 
     /// Runs a query, or a statement of the open transaction.
-    pub(super) async fn fetch(&mut self, statement: Statement<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
-        let rows = statement.fetch_all(&mut **self.connection()).await;
+    pub(super) async fn fetch(&mut self, statement: PgQuery<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
+        let rows = statement.fetch_all(self.session.connection()).await;
         rows.inspect_err(|error| self.note_failure(error))
     }
 
     /// Runs a statement that writes, and returns a row. Outside a transaction it commits by itself.
-    pub(super) async fn write(&mut self, statement: Statement<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
+    pub(super) async fn write(&mut self, statement: PgQuery<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
         if self.is_in_transaction() {
             return self.fetch(statement).await;
         }
         self.state = TransactionState::Committing;
-        let outcome = commit::autocommit(self.connection(), statement).await;
+        let outcome = commit::autocommit(self.session.connection(), statement).await;
         self.settle(outcome, TransactionState::Idle)
     }
 
@@ -202,7 +189,7 @@ impl RequestSession {
             return Ok(Vec::new());
         }
         self.state = TransactionState::Committing;
-        let outcome = Box::pin(commit::send(self.connection(), last_statements)).await;
+        let outcome = Box::pin(commit::send(self.session.connection(), last_statements)).await;
         self.settle(outcome, TransactionState::Open)
     }
 
@@ -236,13 +223,13 @@ impl RequestSession {
                 Err(_) => self.failure = Some(ConnectionFailure::Broken),
             }
         }
-        self.used = Instant::now();
+        self.session.mark_used();
         self.is_usable()
     }
 
     /// Frees the memory of the longest statement and result so far, which sqlx would keep.
     pub(super) fn shrink_buffers(&mut self) {
-        self.connection().shrink_buffers();
+        self.session.connection().shrink_buffers();
     }
 
     /// Rolls back after an error, so that queries can look for its cause. Returns whether they can.
@@ -254,28 +241,11 @@ impl RequestSession {
         if database::is_usable_after(error) {
             return;
         }
-        self.pool.replace_connections_after(error);
+        self.session.pool().replace_connections_after(error);
         let is_stale = self.state == TransactionState::Idle || database::is_from_read_only_server(error);
         self.failure = Some(match is_stale {
             true => ConnectionFailure::Stale,
             false => ConnectionFailure::Broken,
         });
-    }
-
-    fn connection(&mut self) -> &mut PoolConnection<Postgres> {
-        self.connection
-            .as_mut()
-            .expect("only a ping takes the connection")
-    }
-}
-
-/// sqlx closes connections in a task, so outside a Tokio runtime it would panic.
-impl Drop for RequestSession {
-    fn drop(&mut self) {
-        if let Some(connection) = self.connection.take()
-            && Handle::try_current().is_err()
-        {
-            drop(connection.leak());
-        }
     }
 }

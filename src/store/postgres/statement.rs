@@ -50,11 +50,11 @@ impl Parameters {
 
 impl Statement {
     /// Like [`Statement::query`], and frees the parameters, of which the query has a copy.
-    pub(super) fn into_query(self) -> database::Statement<'static> {
+    pub(super) fn into_query(self) -> database::PgQuery<'static> {
         self.query()
     }
 
-    pub(super) fn query(&self) -> database::Statement<'static> {
+    pub(super) fn query(&self) -> database::PgQuery<'static> {
         let query = sqlx::query(AssertSqlSafe(self.sql.as_str()));
         self.parameters
             .iter()

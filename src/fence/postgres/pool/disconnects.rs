@@ -14,7 +14,7 @@ use sqlx::{ConnectOptions, Connection, Executor, PgConnection, PgPool, Row};
 use tokio::time::{sleep, timeout};
 
 use super::login::Login;
-use crate::database::direct_session::is_out_of_connections;
+use crate::database::postgres::direct_session::is_out_of_connections;
 
 /// A disconnect counts as recent for one to two of these periods.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(5);

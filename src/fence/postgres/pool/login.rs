@@ -4,7 +4,7 @@ use sqlx::{Connection, Executor, PgConnection, PgPool, Row};
 
 use super::older_schema;
 use crate::{
-    database::{DatabaseError, direct_session},
+    database::{DatabaseError, postgres::direct_session},
     error::Error,
     fence::{
         claim::Claims,

@@ -2,14 +2,10 @@
 
 use super::{RowWriter, classify};
 use crate::{
-    error::has_sqlstate,
-    fence::postgres::schedule::ALREADY_COMPLETED,
+    database::SqlState,
     name::FenceName,
     store::{StoreError, WriteResult},
 };
-
-/// SQLSTATE of `fencegate.complete_run` for a lease without a scheduled time.
-const NOT_SCHEDULED: &str = "55000";
 
 impl RowWriter<'_> {
     pub(in crate::store::postgres) async fn complete(
@@ -23,8 +19,8 @@ impl RowWriter<'_> {
         let query = query.bind(fence.as_str()).bind(&token.hash[..]);
         match self.session.fetch(query).await {
             Ok(_) => Ok(WriteResult::new(None, false)),
-            Err(error) if has_sqlstate(&error, NOT_SCHEDULED) => Err(StoreError::NotScheduled),
-            Err(error) if has_sqlstate(&error, ALREADY_COMPLETED) => Err(StoreError::AlreadyCompleted),
+            Err(error) if SqlState::NotInPrerequisiteState.matches(&error) => Err(StoreError::NotScheduled),
+            Err(error) if SqlState::AlreadyCompleted.matches(&error) => Err(StoreError::AlreadyCompleted),
             Err(error) => Err(classify(error)),
         }
     }

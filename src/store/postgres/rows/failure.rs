@@ -7,7 +7,7 @@ use super::{
     types::Shape,
 };
 use crate::{
-    database::DatabaseError,
+    database::{DatabaseError, SqlClass, SqlState},
     store::{
         RowError, RowKey, StoreError, Violation,
         postgres::{
@@ -17,18 +17,6 @@ use crate::{
     },
 };
 
-const NOT_NULL_VIOLATION: &str = "23502";
-pub(super) const FOREIGN_KEY_VIOLATION: &str = "23503";
-pub(super) const UNIQUE_VIOLATION: &str = "23505";
-const CHECK_VIOLATION: &str = "23514";
-const INSUFFICIENT_PRIVILEGE: &str = "42501";
-/// A value for a generated column.
-const GENERATED_ALWAYS: &str = "428C9";
-/// No unique index has the columns of `on conflict`.
-const INVALID_CONFLICT_TARGET: &str = "42P10";
-/// The class of missing objects and syntax errors. Some types also report malformed values with it.
-const SYNTAX_OR_ACCESS: &str = "42";
-
 /// The server's function that reports the errors of PL/pgSQL's `raise`.
 const RAISE_ROUTINE: &str = "exec_stmt_raise";
 
@@ -36,7 +24,7 @@ fn of_postgres(error: &sqlx::Error) -> Option<&PgDatabaseError> {
     error.as_database_error()?.try_downcast_ref()
 }
 
-pub(super) fn sqlstate(error: &sqlx::Error) -> Option<&str> {
+fn sqlstate(error: &sqlx::Error) -> Option<&str> {
     of_postgres(error).map(PgDatabaseError::code)
 }
 
@@ -53,21 +41,16 @@ pub(super) fn violation(error: &sqlx::Error) -> Option<Box<Violation>> {
 
 /// Returns whether a row may be at fault, and not the server or a lock.
 pub(super) fn is_about_values(error: &sqlx::Error) -> bool {
-    let is_transient = |code: &str| {
-        ["08", "25", "40", "53", "55", "57", "58"]
-            .iter()
-            .any(|class| code.starts_with(class))
-    };
-    sqlstate(error).is_some_and(|code| !is_transient(code))
+    SqlClass::of(error).is_some_and(|class| !class.is_transient())
 }
 
 /// Returns whether two statements have failed for the same reason.
 pub(super) fn is_same(one: &sqlx::Error, other: &sqlx::Error) -> bool {
+    // For these, the detail is the whole row, whose defaults may differ each time.
+    let shows_row = SqlState::NotNullViolation.matches(one) || SqlState::CheckViolation.matches(one);
     let (Some(one), Some(other)) = (of_postgres(one), of_postgres(other)) else {
         return false;
     };
-    // For these, the detail is the whole row, whose defaults may differ each time.
-    let shows_row = [NOT_NULL_VIOLATION, CHECK_VIOLATION].contains(&one.code());
     one.code() == other.code()
         && one.message() == other.message()
         && (shows_row || one.detail() == other.detail())
@@ -84,22 +67,24 @@ pub(in crate::store::postgres) fn classify(error: sqlx::Error) -> StoreError {
     if let Some((rejection, subject)) = Rejection::of(&error) {
         return of_rejection(rejection, subject).map_or_else(|| classify_own(error), StoreError::from);
     }
-    let (Some(cause), Some(violation)) = (of_postgres(&error), violation(&error)) else {
+    let (Some(class), Some(violation)) = (SqlClass::of(&error), violation(&error)) else {
         return error.into();
     };
-    let row_error = match (cause.code().get(..2).unwrap_or_default(), cause.code()) {
-        // Data exceptions, and limits such as the length of an index entry.
-        ("22" | "54", _)
-        | (_, NOT_NULL_VIOLATION | CHECK_VIOLATION | GENERATED_ALWAYS | INVALID_CONFLICT_TARGET) => {
+    let row_error = match (class, SqlState::of(&error)) {
+        (SqlClass::Data | SqlClass::ProgramLimit, _)
+        | (_, Some(SqlState::NotNullViolation | SqlState::CheckViolation))
+        | (_, Some(SqlState::GeneratedAlways | SqlState::InvalidColumnReference)) => {
             RowError::Invalid(violation)
         }
-        (_, INSUFFICIENT_PRIVILEGE) => RowError::Forbidden(violation),
+        (_, Some(SqlState::InsufficientPrivilege)) => RowError::Forbidden(violation),
         // The request's own tokens were admitted. So a cascade or a trigger wrote to another protected table.
-        ("ZF", _) => RowError::OtherFence(violation),
+        (SqlClass::Fencegate, _) => RowError::OtherFence(violation),
         // Whatever a trigger or a function raises is meant for the caller, unless it asks for a retry.
-        (class, _) if is_raised(&error) && class != "40" => RowError::Constraint(violation),
+        _ if is_raised(&error) && class != SqlClass::TransactionRollback => RowError::Constraint(violation),
         // A missing table, column or function is not one of fencegate's.
-        ("3F" | SYNTAX_OR_ACCESS | "XX", _) => return DatabaseError::Refused(violation.message).into(),
+        (SqlClass::SchemaName | SqlClass::SyntaxOrAccess | SqlClass::Internal, _) => {
+            return DatabaseError::Refused(violation.message).into();
+        }
         _ => match StoreError::from(error) {
             // Constraints, and limits of Citus.
             StoreError::Database(DatabaseError::Refused(_)) => RowError::Constraint(violation),

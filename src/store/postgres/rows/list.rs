@@ -12,6 +12,7 @@ use super::{
     types::Shape,
 };
 use crate::{
+    database::SqlState,
     name::FenceName,
     store::{
         RowError, RowPage, RowQuery, Served, StoreError, Table,
@@ -25,7 +26,7 @@ use crate::{
 };
 
 /// SQLSTATEs of a filter that does not fit the type of its column: no such operator, and a type mismatch.
-const UNSUITABLE_FILTER: [&str; 2] = ["42883", "42804"];
+const UNSUITABLE_FILTER: [SqlState; 2] = [SqlState::UndefinedFunction, SqlState::DatatypeMismatch];
 
 pub(in crate::store::postgres) struct ListRequest<'a> {
     pub table: &'a Table,
@@ -60,7 +61,7 @@ impl Request for ListRequest<'_> {
             Ok(rows) => return list.page(&rows),
             Err(error) => error,
         };
-        let is_unsuitable = failure::sqlstate(&error).is_some_and(|code| UNSUITABLE_FILTER.contains(&code));
+        let is_unsuitable = SqlState::of(&error).is_some_and(|code| UNSUITABLE_FILTER.contains(&code));
         Err(match failure::violation(&error).filter(|_| is_unsuitable) {
             Some(mut violation) => {
                 let subject = if self.query.order.is_empty() {

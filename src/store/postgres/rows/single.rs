@@ -10,9 +10,12 @@ use super::{
     builder::{ColumnValue, ROW_JSON, ROW_VERSION, Scope, StatementBuilder, at_most},
     failure,
 };
-use crate::store::{
-    Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Version, Violation, WriteResult,
-    postgres::statement::{Rejection, Statement, all_of},
+use crate::{
+    database::SqlState,
+    store::{
+        Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Version, Violation, WriteResult,
+        postgres::statement::{Rejection, Statement, all_of},
+    },
 };
 
 /// A change, checked against the definition of its table.
@@ -141,7 +144,7 @@ impl<'a> RowWriter<'a> {
             .map_err(|error| match error {
                 StoreError::Row(RowError::Constraint(violation))
                     if !request.key.is_empty()
-                        && violation.sqlstate.as_deref() == Some(failure::UNIQUE_VIOLATION) =>
+                        && violation.sqlstate.as_deref() == Some(SqlState::UniqueViolation.code()) =>
                 {
                     RowError::Duplicate(violation).into()
                 }

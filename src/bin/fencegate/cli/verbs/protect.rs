@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
-use fencegate::{DatabaseError, FenceName, internal::database::postgres};
+use fencegate::{
+    DatabaseError, FenceName,
+    internal::database::{SqlState, postgres},
+};
 use serde_json::json;
 use sqlx::{
     PgConnection, Postgres, Row,
@@ -210,8 +213,8 @@ pub fn explain(error: sqlx::Error) -> anyhow::Error {
     let postgres_error = error
         .as_database_error()
         .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
-    match postgres_error.map(|error| (error.code(), error.message(), error.hint())) {
-        Some(("55P03", ..)) => {
+    match SqlState::of(&error).zip(postgres_error) {
+        Some((SqlState::LockNotAvailable, _)) => {
             anyhow::anyhow!(
                 "other transactions used the table for longer than --lock-timeout: nothing was changed, try \
                     again"
@@ -219,12 +222,19 @@ pub fn explain(error: sqlx::Error) -> anyhow::Error {
         }
         // Errors that fencegate's functions raise.
         Some((
-            "22023" | "42501" | "42703" | "42809" | "42601" | "42602" | "2BP01" | "55006" | "ZF004",
-            message,
-            hint,
+            SqlState::InvalidParameterValue
+            | SqlState::InsufficientPrivilege
+            | SqlState::UndefinedColumn
+            | SqlState::WrongObjectType
+            | SqlState::SyntaxError
+            | SqlState::InvalidName
+            | SqlState::DependentObjectsStillExist
+            | SqlState::ObjectInUse
+            | SqlState::MalformedTokenOrName,
+            cause,
         )) => {
-            let hint = hint.map(|hint| format!(". {hint}")).unwrap_or_default();
-            anyhow::anyhow!("{message}{hint}")
+            let hint = cause.hint().map(|hint| format!(". {hint}")).unwrap_or_default();
+            anyhow::anyhow!("{}{hint}", cause.message())
         }
         _ => DatabaseError::from(error).into(),
     }

@@ -4,11 +4,14 @@
 //! the error of the whole body, because a part can fail for other reasons, such as a reference to a later row.
 
 use super::{Bulk, BulkError, in_row};
-use crate::store::{
-    StoreError,
-    postgres::{
-        rows::{RowWriter, failure},
-        statement::Rejection,
+use crate::{
+    database::SqlState,
+    store::{
+        StoreError,
+        postgres::{
+            rows::{RowWriter, failure},
+            statement::Rejection,
+        },
     },
 };
 
@@ -72,7 +75,7 @@ impl<'a> RowWriter<'a> {
             }
         }
         // Foreign keys are checked after the last row, so the other error may have hidden this one.
-        if has_other_error && failure::sqlstate(error) == Some(failure::FOREIGN_KEY_VIOLATION) {
+        if has_other_error && SqlState::ForeignKeyViolation.matches(error) {
             return None;
         }
         let index = indexes.remove(passing);

@@ -41,7 +41,7 @@ thread_local! {
 }
 
 /// Notes that a server has synchronous standbys, so that commits need the detector at any price.
-pub(super) fn expect_standby() {
+pub(crate) fn expect_standby() {
     HAS_STANDBY.call_once(|| {
         if logs_without_subscriber() {
             tracing::warn!(

@@ -5,12 +5,14 @@ use std::{sync::LazyLock, time::Duration};
 use sqlx::{AssertSqlSafe, Row};
 
 use super::{
-    DatabaseError,
-    postgres::{PrimaryPool, acquire, begin, commit, one},
+    commit::commit,
+    primary_pool::PrimaryPool,
+    statements::{acquire, begin, one},
 };
+use crate::database::{DatabaseError, SqlState};
 
 /// Everything that [`migrate`] does, as one statement. `tools/generate-schema` writes it.
-pub const SCRIPT: &str = include_str!("../../sql/schema.sql");
+pub const SCRIPT: &str = include_str!("../../../sql/schema.sql");
 
 /// The revision of [`SCRIPT`], which `fencegate.revision()` returns after [`migrate`].
 pub static REVISION: LazyLock<i32> = LazyLock::new(|| {
@@ -66,7 +68,9 @@ pub async fn migrate_with(pool: &PrimaryPool, max_pause: Option<Duration>) -> Re
     let run = "do $migrate$ begin execute pg_catalog.current_setting('fencegate.script'); end $migrate$";
     match sqlx::raw_sql(run).execute(&mut *transaction).await {
         // The script's own refusals.
-        Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("P0001") => {
+        Err(sqlx::Error::Database(error))
+            if error.code().as_deref() == Some(SqlState::RaiseException.code()) =>
+        {
             return Err(DatabaseError::Refused(error.message().to_owned()));
         }
         ran => ran?,

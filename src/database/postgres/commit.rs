@@ -10,14 +10,8 @@ use sqlx::{
     postgres::{PgDatabaseError, PgRow, PgSeverity},
 };
 
-use super::{
-    DatabaseError,
-    postgres::{STATEMENT_TIMEOUT, Statement},
-    replication_warning::replicated,
-};
-
-/// SQLSTATE of a statement in an aborted transaction.
-const ABORTED: &str = "25P02";
+use super::{PgQuery, sqlx_gaps::replication_warning::replicated, timeouts::STATEMENT_TIMEOUT};
+use crate::database::{DatabaseError, SqlClass, SqlState};
 
 /// The function in which Postgres terminates a session, for an administrator or after a timeout.
 const TERMINATING_ROUTINE: &str = "ProcessInterrupts";
@@ -51,7 +45,7 @@ impl CommitOutcome {
     fn of_error(error: sqlx::Error, may_be_committing: bool) -> Self {
         let is_rolled_back = match &error {
             // A pooler has lost its server.
-            sqlx::Error::Database(cause) if cause.code().is_some_and(|code| code.starts_with("08")) => false,
+            error if SqlClass::of(error) == Some(SqlClass::Connection) => false,
             // Postgres sends the results that it has before it terminates a session. Any other fatal error may
             // be a pooler's, which has an SQLSTATE of its own choice, and has dropped the results.
             sqlx::Error::Database(cause) => {
@@ -74,7 +68,7 @@ impl CommitOutcome {
     pub(crate) fn into_result(self) -> Result<Vec<PgRow>, DatabaseError> {
         match self {
             Self::Committed(rows) => Ok(rows),
-            Self::RolledBack(sqlx::Error::Database(cause)) if cause.code().as_deref() == Some(ABORTED) => {
+            Self::RolledBack(error) if SqlState::InFailedTransaction.matches(&error) => {
                 Err(DatabaseError::Refused(
                     "an earlier statement of the transaction failed, so nothing was committed".into(),
                 ))
@@ -90,7 +84,7 @@ impl CommitOutcome {
 ///
 /// # Cancel safety
 /// The statement may or may not be committed.
-pub(crate) async fn autocommit(connection: &mut PgConnection, statement: Statement<'_>) -> CommitOutcome {
+pub(crate) async fn autocommit(connection: &mut PgConnection, statement: PgQuery<'_>) -> CommitOutcome {
     let mut rows = Vec::new();
     let sent = replicated(async {
         let mut results = statement.fetch(connection);

@@ -15,9 +15,9 @@ const KEYWORD_FORMAT: &str =
 
 /// Connection parameters, by the names that libpq has for them.
 #[derive(Default)]
-pub(super) struct Parameters(BTreeMap<String, String>);
+pub(super) struct UrlParameters(BTreeMap<String, String>);
 
-impl Parameters {
+impl UrlParameters {
     /// Parses a URL or a keyword string.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut parameters = Self::default();

@@ -2,13 +2,16 @@
 
 use sqlx::{PgConnection, Row};
 
-use super::pooler::{self, Pooler};
+use super::{
+    pooler::{self, Pooler},
+    sqlx_gaps::replication_warning,
+};
 
 /// Engines with the protocol of Postgres whose advisory locks or sessions work differently, by a part of their `version()`.
 const UNSUPPORTED_ENGINES: &[(&str, &str)] = &[("CockroachDB", "CockroachDB"), ("-YB-", "YugabyteDB")];
 
 /// A server's answer to a new connection.
-pub(super) struct Session {
+pub(super) struct SessionFacts {
     pub(super) pooler: Pooler,
     /// Whether many commits of this role wait for a lost standby.
     pub(super) waits_for_standby: bool,
@@ -24,7 +27,7 @@ macro_rules! waits_for_standby {
     };
 }
 
-/// Returns [`Session::waits_for_standby`] as it is now.
+/// Returns [`SessionFacts::waits_for_standby`] as it is now.
 pub(super) async fn waits_for_standby(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
     let row = sqlx::raw_sql(concat!("select ", waits_for_standby!()))
         .fetch_one(connection)
@@ -39,7 +42,7 @@ const KEEPALIVES: &str = "
            set_config('tcp_keepalives_interval', '10', false)";
 
 /// Refuses servers that would give wrong answers, and sets up a session that belongs to this connection.
-pub(super) async fn prepare(connection: &mut PgConnection) -> Result<Session, sqlx::Error> {
+pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFacts, sqlx::Error> {
     // A simple query, because behind PgBouncer an unnamed prepared statement may be gone when it is executed.
     // The name of the login has a random part: see `direct_session`.
     let statement = sqlx::raw_sql(concat!(
@@ -67,7 +70,7 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<Session, sq
         return Err(std::io::Error::other("this server is a standby").into());
     }
     if row.try_get("has_standby")? {
-        super::replication_warning::expect_standby();
+        replication_warning::expect_standby();
     }
     if row.try_get("has_citus")? {
         check_citus_node(connection).await?;
@@ -76,7 +79,7 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<Session, sq
     if pooler == Pooler::Absent {
         sqlx::raw_sql(KEEPALIVES).execute(connection).await?;
     }
-    Ok(Session {
+    Ok(SessionFacts {
         pooler,
         waits_for_standby: row.try_get("waits_for_standby")?,
     })
@@ -106,4 +109,12 @@ async fn check_citus_node(connection: &mut PgConnection) -> Result<(), sqlx::Err
             "this server is a worker of Citus: name the coordinator, which has the fences".into(),
         )),
     }
+}
+
+/// Returns whether the server refuses writes, because it is a standby or by its settings.
+pub(super) async fn is_read_only(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
+    let row = sqlx::raw_sql("show transaction_read_only")
+        .fetch_one(connection)
+        .await?;
+    Ok(row.try_get::<&str, _>(0)? == "on")
 }

@@ -1,5 +1,7 @@
-//! Reads a `timestamptz` without sqlx's feature `time`, which would change the types that `query!` returns in
-//! the user's own code.
+//! Times and intervals as arguments and results.
+//!
+//! sqlx reads a `timestamptz` only with its feature `time`, which would change the types that `query!` returns
+//! in the user's own code. It also does not round an interval to the precision of Postgres.
 
 use sqlx::{
     Decode, Postgres, Type,
@@ -28,4 +30,9 @@ impl Decode<'_, Postgres> for Timestamp {
         let time = OffsetDateTime::from_unix_timestamp(POSTGRES_EPOCH)?.checked_add(since_epoch);
         Ok(Self(time.ok_or("the time is out of range")?))
     }
+}
+
+/// Returns a duration that sqlx sends as an interval: it refuses one with nanoseconds.
+pub(crate) fn whole_microseconds(duration: std::time::Duration) -> std::time::Duration {
+    std::time::Duration::new(duration.as_secs(), duration.subsec_micros() * 1000)
 }

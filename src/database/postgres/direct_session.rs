@@ -15,8 +15,7 @@ use sqlx::{
     postgres::{PgConnectOptions, PgDatabaseError},
 };
 
-/// SQLSTATE of a server or a role that has no connection left.
-const TOO_MANY_CONNECTIONS: &str = "53300";
+use crate::database::SqlState;
 
 /// The `application_name` with which fencegate's own connections log in. It carries their proof, because
 /// poolers accept this setting, and may reject any other.
@@ -44,8 +43,10 @@ pub(crate) async fn began_with(
 /// Returns whether a login has failed as it does at a pooler that rejects a startup setting: with a protocol
 /// violation, or as an unsupported feature.
 pub(crate) fn is_startup_rejected(error: &sqlx::Error) -> bool {
-    let code = error.as_database_error().and_then(|error| error.code());
-    matches!(code.as_deref(), Some("08P01" | "0A000"))
+    matches!(
+        SqlState::of(error),
+        Some(SqlState::ProtocolViolation | SqlState::FeatureNotSupported)
+    )
 }
 
 /// Returns whether Postgres itself has rejected a login for lack of connections. A pooler's own errors name
@@ -53,7 +54,8 @@ pub(crate) fn is_startup_rejected(error: &sqlx::Error) -> bool {
 pub(crate) fn is_out_of_connections(error: &sqlx::Error) -> bool {
     let error = error.as_database_error();
     let error = error.and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
-    error.is_some_and(|error| error.code() == TOO_MANY_CONNECTIONS && error.routine().is_some())
+    error
+        .is_some_and(|error| error.code() == SqlState::TooManyConnections.code() && error.routine().is_some())
 }
 
 /// Returns options for a connection of fencegate's own, which [`has_proof`] can examine.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::connection_string::Parameters;
+use super::connection_string::UrlParameters;
 use crate::text;
 
 /// libpq's variables, and their parameters. Of two for one parameter, the later one wins. sqlx reads
@@ -33,11 +33,11 @@ const VARIABLES: &[(&str, &str)] = &[
 ];
 
 /// Completes the parameters of a connection string, as libpq does.
-pub(super) fn complete(parameters: &mut Parameters) -> Result<(), String> {
+pub(super) fn complete(parameters: &mut UrlParameters) -> Result<(), String> {
     if let Some(service) = parameters.take("service").or_else(|| variable("PGSERVICE")) {
         parameters.fill_from(read_service(&service)?);
     }
-    let mut environment = Parameters::default();
+    let mut environment = UrlParameters::default();
     for (variable_name, name) in VARIABLES {
         match variable(variable_name) {
             Some(value) if *name == "password" => environment.set(name, &value),
@@ -70,7 +70,7 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// Returns the parameters in the section `[service]` of the user's service file, or else of the system's.
-fn read_service(service: &str) -> Result<Parameters, String> {
+fn read_service(service: &str) -> Result<UrlParameters, String> {
     let of_user = variable("PGSERVICEFILE").map(PathBuf::from);
     let of_user = of_user.or_else(|| file_in_home(".pg_service.conf"));
     let of_system = variable("PGSYSCONFDIR").map(|folder| PathBuf::from(folder).join("pg_service.conf"));
@@ -79,7 +79,7 @@ fn read_service(service: &str) -> Result<Parameters, String> {
         let text = text::read_file(file).map_err(|error| format!("{}: {error}", file.display()))?;
         let mut lines = text.lines().map(str::trim);
         if lines.any(|line| line == heading) {
-            let mut parameters = Parameters::default();
+            let mut parameters = UrlParameters::default();
             let section = lines.take_while(|line| !line.starts_with('['));
             for line in section.filter(|line| !line.is_empty() && !line.starts_with('#')) {
                 let malformed = || format!("{}: write name=value in each line of {heading}", file.display());

@@ -14,8 +14,8 @@ use std::{net::IpAddr, path::Path, time::Duration};
 use sqlx::{ConnectOptions, postgres::PgConnectOptions};
 use url::Url;
 
-use self::{connection_string::Parameters, defaults::describe, password_file::PasswordFile};
-use super::pooler::Pooler;
+use self::{connection_string::UrlParameters, defaults::describe, password_file::PasswordFile};
+use crate::database::postgres::pooler::Pooler;
 
 const DEFAULT_PORT: u16 = 5432;
 
@@ -67,27 +67,27 @@ const IGNORED_PARAMETERS: &[&str] = &[
 
 /// What a connection string means, together with the environment and the files that they name.
 #[derive(Default)]
-pub(super) struct Settings {
+pub(crate) struct ConnectionSettings {
     /// There is at least one.
-    pub(super) servers: Vec<PgConnectOptions>,
+    pub(crate) servers: Vec<PgConnectOptions>,
     /// Users, passwords and the contents of certificate files. sqlx's options do not reveal whether they have
     /// changed.
-    pub(super) credentials: Vec<Vec<u8>>,
+    pub(crate) credentials: Vec<Vec<u8>>,
     /// Zero if none is given.
-    pub(super) connect_timeout: Duration,
+    pub(crate) connect_timeout: Duration,
     /// The pooler that the string announces.
-    pub(super) pooler: Pooler,
+    pub(crate) pooler: Pooler,
     /// What is ignored, or checked less strictly than by psql.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
-impl Settings {
+impl ConnectionSettings {
     /// Reads a connection string, libpq's variables, the service file and the password file.
     ///
     /// # Errors
     /// Says what to write instead, and shows no password.
-    pub(super) fn read(connection_string: &str) -> Result<Self, String> {
-        let parameters = &mut Parameters::parse(connection_string)?;
+    pub(crate) fn read(connection_string: &str) -> Result<Self, String> {
+        let parameters = &mut UrlParameters::parse(connection_string)?;
         defaults::complete(parameters)?;
         check_session_attributes(parameters)?;
         let mut settings = Self {
@@ -143,7 +143,7 @@ struct Address {
 }
 
 /// Takes the lists `host`, `hostaddr` and `port`.
-fn take_addresses(parameters: &mut Parameters) -> Result<Vec<Address>, String> {
+fn take_addresses(parameters: &mut UrlParameters) -> Result<Vec<Address>, String> {
     let [names, addresses, ports] = ["host", "hostaddr", "port"].map(|name| {
         let list = parameters.take(name).unwrap_or_default();
         list.split(',')
@@ -198,7 +198,7 @@ fn default_host(port: u16) -> &'static str {
 }
 
 /// Takes user, database and the settings for the session.
-fn take_session_options(parameters: &mut Parameters) -> PgConnectOptions {
+fn take_session_options(parameters: &mut UrlParameters) -> PgConnectOptions {
     let is_for_sqlx =
         |name: &str| ["user", "dbname", "options"].contains(&name) || name.starts_with("options[");
     // Only sqlx's parser can set `options` as a whole. With a password, it leaves the password file alone.
@@ -208,7 +208,7 @@ fn take_session_options(parameters: &mut Parameters) -> PgConnectOptions {
     PgConnectOptions::from_url(&url).expect("sqlx accepts any value for these parameters")
 }
 
-fn take_connect_timeout(parameters: &mut Parameters) -> Result<Duration, String> {
+fn take_connect_timeout(parameters: &mut UrlParameters) -> Result<Duration, String> {
     match parameters
         .take("connect_timeout")
         .map(|seconds| seconds.trim().parse::<i64>())
@@ -225,7 +225,7 @@ fn take_connect_timeout(parameters: &mut Parameters) -> Result<Duration, String>
 
 /// fencegate always looks for the server that accepts writes, so it only refuses values that exclude that
 /// one.
-fn check_session_attributes(parameters: &mut Parameters) -> Result<(), String> {
+fn check_session_attributes(parameters: &mut UrlParameters) -> Result<(), String> {
     match parameters.take("target_session_attrs").as_deref() {
         None | Some("any" | "read-write" | "primary" | "prefer-standby") => Ok(()),
         Some(_) => Err("fencegate needs a server that accepts writes: \

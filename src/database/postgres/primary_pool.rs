@@ -4,282 +4,136 @@
 //! at once, all servers are asked, and the pool is led to the one that accepts writes.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::HashSet,
     ops::Deref,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use parking_lot::Mutex;
+use futures::future::join_all;
 use sqlx::{
-    Connection, PgPool, Postgres, Row,
+    PgConnection, PgPool, Postgres,
     pool::PoolConnection,
-    postgres::{PgConnectOptions, PgListener, PgPoolOptions, PgSslMode},
+    postgres::{PgConnectOptions, PgListener, PgPoolOptions},
 };
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    DatabaseError,
+    connection_errors::{is_cut_off, is_dead_connection, is_from_read_only_server, is_login_rejected},
     connection_shortage::ConnectionShortage,
-    encryption_fallback,
     pooler::{self, Pooler},
-    postgres::{
-        CONNECT_TIMEOUT, PING_TIMEOUT, PoolSize, connect, is_dead_connection, is_from_read_only_server,
-        is_read_only, within,
-    },
+    server_group::{MAX_LOGIN_AGE, SEARCH_PAUSE, ServerGroup, check_writable},
     server_list::{ServerList, address},
-    session::{self, Session},
-    settings::Settings,
+    session_setup::{self, is_read_only},
+    sqlx_gaps::{dropped_begin::clean_released_connection, encryption_fallback},
+    timeouts::{CONNECT_TIMEOUT, PING_TIMEOUT, POOL_MAX_IDLE_WITHOUT_PING, within},
 };
-use crate::server_url::UrlSource;
-
-/// Pause between two questions to a server, and before the first one: the pool may only be busy.
-const SEARCH_PAUSE: Duration = Duration::from_millis(250);
+use crate::{database::DatabaseError, server_url::UrlSource};
 
 /// Pause between two looks for an idle connection, while a new one is being opened.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
-
-/// How old a login may be when a connection is opened with it. A login that fails is read again at once.
-const MAX_LOGIN_AGE: Duration = Duration::from_secs(1);
 
 /// Pool of connections to the primary. Clones share it. A pool for one server is made [from](From) a [`PgPool`].
 #[derive(Debug, Clone)]
 pub struct PrimaryPool {
     pool: PgPool,
     /// `None` if the pool was made by the caller.
-    servers: Option<Arc<Servers>>,
+    servers: Option<Arc<ServerGroup>>,
     /// For a pool of one: see [`ConnectionShortage::close_idle`].
     _close_idle: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
-/// The servers of a URL.
-#[derive(Debug)]
-pub(super) struct Servers {
-    list: ServerList,
-    /// Locked until a new login has reached the pool.
-    reloading: Mutex<()>,
-    /// How long a server may take to accept a connection.
-    pub(super) connect_timeout: Duration,
-    /// When the primary was last found. Locked during a search, so that there is one at a time.
-    found: tokio::sync::Mutex<Option<Instant>>,
-    /// Why each server is not the primary, while there is none.
-    problems: Mutex<BTreeMap<String, String>>,
-    /// Connections that were opened earlier are not used any more: see [`PrimaryPool::replace_connections_after`].
-    replaced: Mutex<Option<Instant>>,
-    /// The pooler that needs the most care, of all that connections have met.
-    pooler: Mutex<Pooler>,
-    /// Set when [`pooler::detect_sharing`] has run. No connection prepares a statement before.
-    sharing_checked: tokio::sync::OnceCell<()>,
-    /// Whether new connections have no cache of statements, because the pooler forgets them.
-    is_cache_off: AtomicBool,
-    /// See [`Session::waits_for_standby`].
-    waits_for_standby: AtomicBool,
-    /// Why this server can never be used. sqlx itself would go on trying.
-    refusal: Mutex<Option<String>>,
-    pub(super) shortage: ConnectionShortage,
+/// Size of a connection pool.
+#[derive(Debug, Clone)]
+pub struct PoolSize {
+    /// The most connections. Defaults to 16.
+    pub connections: u32,
+    /// How long a caller waits for a connection. Defaults to 5 s.
+    pub acquire_timeout: Duration,
 }
 
-impl Servers {
-    /// Reads a connection string with one or several hosts.
-    ///
-    /// # Errors
-    /// [`DatabaseError::Url`].
-    pub(super) fn read(source: UrlSource) -> Result<Self, DatabaseError> {
-        let settings = Settings::read(source.url()).map_err(DatabaseError::Url)?;
-        for warning in &settings.warnings {
-            tracing::warn!("{warning}");
-        }
-        let (pooler, connect_timeout) = (settings.pooler, settings.connect_timeout);
-        Ok(Self {
-            pooler: Mutex::new(pooler),
-            connect_timeout: connect_timeout.max(CONNECT_TIMEOUT),
-            ..Self::new(ServerList::of_source(source, settings))
-        })
-    }
-
-    pub(super) fn new(list: ServerList) -> Self {
+impl Default for PoolSize {
+    fn default() -> Self {
         Self {
-            list,
-            reloading: Mutex::default(),
-            connect_timeout: CONNECT_TIMEOUT,
-            found: tokio::sync::Mutex::default(),
-            problems: Mutex::default(),
-            replaced: Mutex::default(),
-            pooler: Mutex::default(),
-            sharing_checked: tokio::sync::OnceCell::new(),
-            is_cache_off: AtomicBool::default(),
-            waits_for_standby: AtomicBool::default(),
-            refusal: Mutex::default(),
-            shortage: ConnectionShortage::default(),
+            connections: 16,
+            acquire_timeout: Duration::from_secs(5),
         }
-    }
-
-    pub(super) fn first(&self) -> PgConnectOptions {
-        self.list.all().swap_remove(0)
-    }
-
-    /// Returns whether a connection that was opened so long ago can be used.
-    pub(super) fn is_current(&self, age: Duration) -> bool {
-        self.replaced
-            .lock()
-            .is_none_or(|replaced| age < replaced.elapsed())
-    }
-
-    /// Remembers what the connections of this pool have to expect.
-    pub(super) fn meet(&self, session: &Result<Session, sqlx::Error>) {
-        let session = match session {
-            Ok(session) => session,
-            Err(sqlx::Error::Configuration(cause)) => {
-                *self.refusal.lock() = Some(cause.to_string());
-                return;
-            }
-            Err(_) => return,
-        };
-        self.expect(session.pooler);
-        self.waits_for_standby
-            .store(session.waits_for_standby, Ordering::Relaxed);
-    }
-
-    /// Takes the care that this pooler needs from now on, whatever later connections find.
-    fn expect(&self, pooler: Pooler) {
-        let mut expected = self.pooler.lock();
-        *expected = pooler.max(*expected);
-    }
-
-    /// Has the pool open new connections with these options.
-    fn set_options(&self, pool: &PgPool, server: PgConnectOptions) {
-        let server = match self.is_cache_off.load(Ordering::Relaxed) {
-            true => server.statement_cache_capacity(0),
-            false => server,
-        };
-        pool.set_connect_options(server);
-    }
-
-    /// Leads new connections to this server, and replaces the open ones.
-    fn lead_to(&self, pool: &PgPool, server: PgConnectOptions) {
-        // Its login may have changed since it answered.
-        self.set_options(
-            pool,
-            self.list.at(&address(&server)).ssl_mode(server.get_ssl_mode()),
-        );
-        *self.replaced.lock() = Some(Instant::now());
-    }
-
-    /// Has new connections use the login that the files have now. Open connections stay.
-    fn reload_login(&self, pool: &PgPool, max_age: Duration) {
-        let _one_at_a_time = self.reloading.lock();
-        if self.list.reload_logins(max_age) {
-            self.set_options(pool, self.list.at(&address(&pool.connect_options())));
-        }
-    }
-
-    /// Leads new connections to this server, unless they go there already, with the same encryption.
-    fn follow(&self, pool: &PgPool, server: PgConnectOptions) {
-        let present = pool.connect_options();
-        let is_plain = |options: &PgConnectOptions| matches!(options.get_ssl_mode(), PgSslMode::Allow);
-        let is_moved = address(&server) != address(&present);
-        if is_moved {
-            tracing::info!(server = address(&server), "the database has another primary");
-        }
-        if is_plain(&server) && !is_plain(&present) {
-            let server = address(&server);
-            tracing::warn!(
-                server,
-                "connected without TLS, which failed: `fencegate doctor` says why"
-            );
-        }
-        if is_moved || is_plain(&server) != is_plain(&present) {
-            self.lead_to(pool, server);
-        }
-    }
-
-    /// Asks all servers until one accepts writes, and leads the pool to it.
-    async fn find_primary(&self, pool: &PgPool) {
-        let mut found = self.found.lock().await;
-        if found.is_some_and(|found| found.elapsed() < SEARCH_PAUSE) {
-            return;
-        }
-        let addresses = self.list.all().iter().map(address).collect::<Vec<_>>();
-        let searches = addresses.iter().map(|address| self.until_writable(pool, address));
-        let mut searches: FuturesUnordered<_> = searches.collect();
-        let Some(primary) = searches.next().await else {
-            return;
-        };
-        self.follow(pool, primary);
-        self.problems.lock().clear();
-        *found = Some(Instant::now());
-    }
-
-    /// Asks a server until it accepts writes. Returns the options that lead to it.
-    async fn until_writable(&self, pool: &PgPool, address: &str) -> PgConnectOptions {
-        loop {
-            self.reload_login(pool, MAX_LOGIN_AGE);
-            match within(self.connect_timeout, check_writable(&self.list.at(address))).await {
-                Ok(server) => return server.options,
-                Err(error) => {
-                    let problem = encryption_fallback::with_remedy(error.to_string());
-                    self.problems.lock().insert(address.to_owned(), problem);
-                }
-            }
-            tokio::time::sleep(SEARCH_PAUSE).await;
-        }
-    }
-
-    /// The error for a caller that got no connection.
-    fn error(&self) -> DatabaseError {
-        let problems = self.problems.lock();
-        if problems.is_empty() {
-            return sqlx::Error::PoolTimedOut.into();
-        }
-        let problems: Vec<_> = problems
-            .iter()
-            .map(|(server, problem)| format!("{server}: {problem}"))
-            .collect();
-        DatabaseError::Unavailable(format!("no server accepts writes: {}", problems.join("; ")))
     }
 }
 
-/// A primary that accepts writes.
-struct WritableServer {
-    options: PgConnectOptions,
-    /// Tells it from other servers, whichever address or pooler leads to it.
-    started_at: String,
+/// Makes a pool for the database at a URL, which can name several servers: `postgres://a:5432,b:5433/app`. Does
+/// not connect yet.
+///
+/// A pool of one connection closes it soon after each use while the server runs short of connections.
+///
+/// # Errors
+/// [`DatabaseError::Url`] if the URL cannot be used.
+pub fn connect(url: impl Into<UrlSource>, size: &PoolSize) -> Result<PrimaryPool, DatabaseError> {
+    Ok(connect_to(ServerGroup::read(url.into())?, size))
 }
 
-/// Fails unless the server is a primary that accepts writes.
-async fn check_writable(options: &PgConnectOptions) -> Result<WritableServer, sqlx::Error> {
-    let (mut connection, options) = encryption_fallback::connect(options).await?;
-    session::prepare(&mut connection).await?;
-    if is_read_only(&mut connection).await? {
-        return Err(std::io::Error::other("this server is read-only").into());
-    }
-    let start = sqlx::raw_sql("select extract(epoch from pg_postmaster_start_time())::text");
-    let started_at = start.fetch_one(&mut connection).await?.try_get(0)?;
-    connection.close().await?;
-    Ok(WritableServer { options, started_at })
+/// Makes a pool of the default size for one server. Does not connect yet.
+pub(crate) fn connect_with(options: PgConnectOptions) -> PrimaryPool {
+    connect_to(
+        ServerGroup::new(ServerList::of_options(options)),
+        &PoolSize::default(),
+    )
 }
 
-/// Returns whether the server closed the connection before it was ready.
-fn is_cut_off(error: &sqlx::Error) -> bool {
-    use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-    let kind = match error {
-        sqlx::Error::Io(error) => error.kind(),
-        _ => return false,
+fn connect_to(servers: ServerGroup, size: &PoolSize) -> PrimaryPool {
+    let servers = Arc::new(servers);
+    let options = servers.first();
+    // sqlx counts the time to connect as waiting. A serverless database takes long to wake up.
+    let acquire_timeout = match servers.connect_timeout {
+        CONNECT_TIMEOUT => size.acquire_timeout,
+        longer => size.acquire_timeout.max(longer),
     };
-    [BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof].contains(&kind)
+    let pool = PgPoolOptions::new()
+        .max_connections(size.connections)
+        .acquire_timeout(acquire_timeout)
+        .test_before_acquire(false)
+        .after_connect({
+            let servers = servers.clone();
+            move |connection, _| {
+                let servers = servers.clone();
+                Box::pin(async move {
+                    let session = session_setup::prepare(connection).await;
+                    servers.meet(&session);
+                    session.map(drop)
+                })
+            }
+        })
+        .before_acquire({
+            let servers = servers.clone();
+            move |connection, metadata| {
+                let is_current = servers.is_current(metadata.age);
+                Box::pin(async move { Ok(is_current && is_alive(connection, metadata.idle_for).await) })
+            }
+        })
+        .after_release({
+            let (servers, is_only) = (servers.clone(), size.connections == 1);
+            move |connection, _| {
+                let servers = servers.clone();
+                Box::pin(async move {
+                    let is_clean = clean_released_connection(connection).await?;
+                    if is_clean && is_only {
+                        servers.shortage.after_release(connection).await;
+                    }
+                    Ok(is_clean)
+                })
+            }
+        })
+        .connect_lazy_with(options);
+    PrimaryPool::new(pool, servers)
 }
 
-/// Returns whether the server rejected the login. Some report an expired token without the code for
-/// passwords.
-fn is_login_rejected(error: &sqlx::Error) -> bool {
-    let code = error.as_database_error().and_then(|error| error.code());
-    // PgBouncer reports it as a protocol violation.
-    code.is_some_and(|code| code.starts_with("28") || code == "08P01")
+/// Returns whether a connection can be used. One that was idle for long is asked, because the network may have
+/// lost it without a sign, or the server may have become read-only. Others are used at once, and replaced when a
+/// statement fails.
+async fn is_alive(connection: &mut PgConnection, idle_for: Duration) -> bool {
+    idle_for < POOL_MAX_IDLE_WITHOUT_PING
+        || matches!(within(PING_TIMEOUT, is_read_only(connection)).await, Ok(false))
 }
 
 impl PrimaryPool {
@@ -292,7 +146,7 @@ impl PrimaryPool {
         connect(url, &PoolSize::default())
     }
 
-    pub(super) fn new(pool: PgPool, servers: Arc<Servers>) -> Self {
+    fn new(pool: PgPool, servers: Arc<ServerGroup>) -> Self {
         let close_idle = (pool.options().get_max_connections() == 1).then(|| {
             let (pool, servers) = (pool.clone(), servers.clone());
             let task = tokio::spawn(async move { servers.shortage.close_idle(&pool).await });
@@ -305,7 +159,7 @@ impl PrimaryPool {
         }
     }
 
-    fn several_servers(&self) -> Option<&Arc<Servers>> {
+    fn several_servers(&self) -> Option<&Arc<ServerGroup>> {
         self.servers.as_ref().filter(|servers| servers.list.has_several())
     }
 
@@ -366,7 +220,7 @@ impl PrimaryPool {
             return Ok(());
         }
         let mut connection = self.connection().await?;
-        let waits = within(PING_TIMEOUT, session::waits_for_standby(&mut connection)).await?;
+        let waits = within(PING_TIMEOUT, session_setup::waits_for_standby(&mut connection)).await?;
         servers.waits_for_standby.store(waits, Ordering::Relaxed);
         match waits {
             false => Ok(()),
@@ -467,7 +321,7 @@ impl PrimaryPool {
         let connect = async {
             let (mut connection, options) =
                 encryption_fallback::connect(&self.pool.connect_options()).await?;
-            let session = session::prepare(&mut connection).await;
+            let session = session_setup::prepare(&mut connection).await;
             if let Some(servers) = &self.servers {
                 servers.follow(&self.pool, options);
                 servers.expect(session.as_ref().map_or(Pooler::Absent, |session| session.pooler));

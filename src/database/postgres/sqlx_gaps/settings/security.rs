@@ -9,8 +9,8 @@ use std::{io::ErrorKind, os::unix::fs::FileTypeExt, path::Path};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use super::{
-    Settings,
-    connection_string::{Parameters, plain_name},
+    ConnectionSettings,
+    connection_string::{UrlParameters, plain_name},
     defaults::{describe, file_in_home},
     system_roots,
 };
@@ -48,9 +48,9 @@ const PUBLIC_AUTHORITIES: &str = "the server's host name is not checked, and pub
 /// Takes the parameters that protect a connection, and returns options with them.
 pub(super) fn apply(
     mut options: PgConnectOptions,
-    parameters: &mut Parameters,
+    parameters: &mut UrlParameters,
     is_socket: bool,
-    settings: &mut Settings,
+    settings: &mut ConnectionSettings,
 ) -> Result<PgConnectOptions, String> {
     let mode = parameters
         .take("sslmode")
@@ -121,7 +121,7 @@ pub(super) fn apply(
 }
 
 /// Takes the remaining parameters that concern security, and fails unless ignoring them changes nothing.
-fn check_other_parameters(parameters: &mut Parameters) -> Result<(), String> {
+fn check_other_parameters(parameters: &mut UrlParameters) -> Result<(), String> {
     let concerns_security = |name: &str| PREFIXES.iter().any(|prefix| plain_name(name).starts_with(prefix));
     for (name, value) in parameters.take_all(concerns_security) {
         let plain = plain_name(&name);

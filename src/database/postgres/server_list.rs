@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use sqlx::postgres::PgConnectOptions;
 use tokio::time::Instant;
 
-use super::{direct_session, settings::Settings};
+use super::{direct_session, sqlx_gaps::settings::ConnectionSettings};
 use crate::server_url::UrlSource;
 
 /// There is at least one server.
@@ -15,11 +15,11 @@ pub(super) struct ServerList(Mutex<ListState>);
 struct ListState {
     servers: Vec<PgConnectOptions>,
     /// `None` if the application supplies the options.
-    origin: Option<Origin>,
+    origin: Option<LoginSource>,
 }
 
 /// The connection string of the servers, and what it meant when it was last read.
-struct Origin {
+struct LoginSource {
     source: UrlSource,
     credentials: Vec<Vec<u8>>,
     read_at: Instant,
@@ -27,8 +27,8 @@ struct Origin {
 
 impl ServerList {
     /// Returns the list for settings that were just read from this source.
-    pub(super) fn of_source(source: UrlSource, settings: Settings) -> Self {
-        let origin = Origin {
+    pub(super) fn of_source(source: UrlSource, settings: ConnectionSettings) -> Self {
+        let origin = LoginSource {
             source,
             credentials: settings.credentials,
             read_at: Instant::now(),
@@ -80,7 +80,7 @@ impl ServerList {
             return false;
         };
         origin.read_at = Instant::now();
-        let settings = Settings::read(&origin.source.reread()).ok();
+        let settings = ConnectionSettings::read(&origin.source.reread()).ok();
         let Some(settings) = settings.filter(|settings| settings.credentials != origin.credentials) else {
             return false;
         };

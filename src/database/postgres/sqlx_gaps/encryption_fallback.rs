@@ -11,8 +11,7 @@ use sqlx::{
     postgres::{PgConnectOptions, PgSslMode},
 };
 
-/// SQLSTATE of a connection that `pg_hba.conf` does not allow.
-const NOT_AUTHORIZED: &str = "28000";
+use crate::database::SqlState;
 
 /// A part of an error's message, and what to do about it. The TLS library's error types are not ours to name:
 /// the application chooses that library.
@@ -41,7 +40,7 @@ const REMEDIES: &[(&str, &str)] = &[
 ];
 
 /// Connects, if necessary in the other way that the `sslmode` permits. Returns the options that worked, too.
-pub(super) async fn connect(
+pub(crate) async fn connect(
     options: &PgConnectOptions,
 ) -> Result<(PgConnection, PgConnectOptions), sqlx::Error> {
     let error = match PgConnection::connect_with(options).await {
@@ -57,25 +56,21 @@ pub(super) async fn connect(
     match PgConnection::connect_with(&other).await {
         Ok(connection) => Ok((connection, other)),
         // Then the first error tells more: that of TLS, if the server demands it.
-        Err(second) if is_not_authorized(&second) => Err(error),
+        Err(second) if SqlState::InvalidAuthorization.matches(&second) => Err(error),
         Err(second) => Err(second),
     }
 }
 
 /// Returns whether a connection that failed with this error may succeed with TLS, or without it.
-pub(super) fn depends_on_encryption(error: &sqlx::Error) -> bool {
+pub(crate) fn depends_on_encryption(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Io(error) => error.kind() == ErrorKind::InvalidData,
-        error => is_not_authorized(error),
+        error => SqlState::InvalidAuthorization.matches(error),
     }
 }
 
-fn is_not_authorized(error: &sqlx::Error) -> bool {
-    matches!(error, sqlx::Error::Database(error) if error.code().as_deref() == Some(NOT_AUTHORIZED))
-}
-
 /// Appends the remedy to the message of a failed connection, if there is one.
-pub(super) fn with_remedy(message: String) -> String {
+pub(crate) fn with_remedy(message: String) -> String {
     match REMEDIES.iter().find(|(mark, _)| message.contains(mark)) {
         Some((_, remedy)) => format!("{message}: {remedy}"),
         None => message,

@@ -11,8 +11,9 @@
 use sqlx::{Connection, PgConnection, Row, postgres::PgConnectOptions};
 
 use super::direct_session;
+use crate::database::SqlState;
 
-/// A new session has no prepared statements, and none of the settings that `session::prepare` makes on direct
+/// A new session has no prepared statements, and none of the settings that `session_setup::prepare` makes on direct
 /// connections.
 const IS_UNUSED: &str = "
     select pg_backend_pid() as process,
@@ -25,15 +26,14 @@ const IS_RENAMED: &str = "
     select exists (select from pg_prepared_statements
                     where name not like '%sqlx%' and statement = current_query())";
 
-/// SQLSTATE of a statement name that is taken.
-const DUPLICATE_STATEMENT: &str = "42P05";
-
-/// SQLSTATE of a statement name that the session does not know.
-const UNKNOWN_STATEMENT: &str = "26000";
+/// The error for a pool that the caller made, behind PgBouncer in transaction mode, if that is older than 1.21 or has no
+/// `max_prepared_statements`.
+pub(crate) const MIXED_UP_STATEMENTS: &str = "a connection pooler mixes up the prepared statements of its \
+    clients: use PgBouncer 1.21 or newer with max_prepared_statements, or connect to Postgres itself";
 
 /// What is between this program and Postgres. Later variants need more care.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Pooler {
+pub(crate) enum Pooler {
     /// The connection has a session of its own.
     #[default]
     Absent,
@@ -101,6 +101,8 @@ async fn process_id(connection: &mut PgConnection) -> Result<i32, sqlx::Error> {
 
 /// Returns whether the session lacks a statement of this connection, or has another client's.
 pub(super) fn has_mixed_up_statements(error: &sqlx::Error) -> bool {
-    let code = error.as_database_error().and_then(|error| error.code());
-    matches!(code.as_deref(), Some(DUPLICATE_STATEMENT | UNKNOWN_STATEMENT))
+    matches!(
+        SqlState::of(error),
+        Some(SqlState::DuplicatePreparedStatement | SqlState::UndefinedPreparedStatement)
+    )
 }

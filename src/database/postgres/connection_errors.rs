@@ -1,0 +1,50 @@
+//! What an error says about its connection.
+
+use sqlx::postgres::{PgDatabaseError, PgSeverity};
+
+use crate::database::{SqlClass, SqlState};
+
+/// Returns whether only the connection failed, so that another one may do.
+pub(crate) fn is_dead_connection(error: &sqlx::Error) -> bool {
+    match error {
+        sqlx::Error::Io(error) => error.kind() != std::io::ErrorKind::TimedOut,
+        sqlx::Error::Protocol(_) => true,
+        _ => SqlState::of(error).is_some_and(SqlState::is_shutdown) || is_from_read_only_server(error),
+    }
+}
+
+/// Returns whether the server refused a statement because it is a standby or read-only. Nothing was written.
+pub(crate) fn is_from_read_only_server(error: &sqlx::Error) -> bool {
+    match SqlState::of(error) {
+        Some(SqlState::ReadOnlyTransaction) => true,
+        Some(SqlState::NotInPrerequisiteState) => error
+            .as_database_error()
+            .is_some_and(|cause| cause.message() == "recovery is in progress"),
+        _ => false,
+    }
+}
+
+/// Returns whether a connection can be used after this error.
+pub(crate) fn is_usable_after(error: &sqlx::Error) -> bool {
+    let cause = error
+        .as_database_error()
+        .and_then(|cause| cause.try_downcast_ref());
+    cause.map(PgDatabaseError::severity) == Some(PgSeverity::Error) && !is_dead_connection(error)
+}
+
+/// Returns whether the server closed the connection before it was ready.
+pub(super) fn is_cut_off(error: &sqlx::Error) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    let kind = match error {
+        sqlx::Error::Io(error) => error.kind(),
+        _ => return false,
+    };
+    [BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof].contains(&kind)
+}
+
+/// Returns whether the server rejected the login. Some report an expired token without the code for
+/// passwords.
+pub(super) fn is_login_rejected(error: &sqlx::Error) -> bool {
+    // PgBouncer reports it as a protocol violation.
+    SqlClass::of(error) == Some(SqlClass::Authorization) || SqlState::ProtocolViolation.matches(error)
+}

@@ -1,0 +1,42 @@
+//! The layer that talks to Postgres. Other modules use only what this file exports.
+//!
+//! A statement runs either on the [`PrimaryPool`], or on a `Session`, which keeps one of the pool's
+//! connections. A connection that does not answer within `STATEMENT_TIMEOUT` is closed, and if it was
+//! committing, the outcome is unknown. Connections that died while idle are replaced without an error.
+
+pub(crate) mod commit;
+mod connection_errors;
+mod connection_shortage;
+pub(crate) mod direct_session;
+mod pooler;
+mod primary_pool;
+pub mod schema;
+mod server_group;
+mod server_list;
+mod session;
+mod session_setup;
+mod sqlx_gaps;
+mod statements;
+mod timeouts;
+
+pub(crate) use self::{
+    commit::{commit, commit_within_deadline},
+    connection_errors::{is_dead_connection, is_from_read_only_server, is_usable_after},
+    primary_pool::connect_with,
+    session::Session,
+    sqlx_gaps::{
+        dropped_begin::begin_on,
+        replication_warning::replicated,
+        time_types::{Timestamp, whole_microseconds},
+    },
+    statements::{begin_with, column, in_new_session, one, optional, rows, run_alone},
+    timeouts::{POOL_MAX_IDLE_WITHOUT_PING, STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING, within},
+};
+pub(super) use self::{pooler::MIXED_UP_STATEMENTS, sqlx_gaps::encryption_fallback::with_remedy};
+pub use self::{
+    primary_pool::{PoolSize, PrimaryPool, connect},
+    statements::{acquire, begin, begin_to_read},
+};
+
+/// A statement with its arguments.
+pub(crate) type PgQuery<'q> = sqlx::query::Query<'q, sqlx::Postgres, sqlx::postgres::PgArguments>;

@@ -1,0 +1,32 @@
+//! The migrations of an SQLite file, compiled into the program.
+
+/// Includes the files of a folder in `migrations/`, in order.
+macro_rules! include_migrations {
+    ($folder:literal: $($name:literal)*) => {
+        crate::database::sqlite::migrations::migrator(&[$(($name, include_str!(concat!("../../migrations/", $folder, "/", $name, ".sql")))),*])
+    };
+}
+pub(super) use include_migrations;
+
+/// Returns migrations from their names, such as `20261217000000_create_tables`, and their SQL. sqlx's own macro would
+/// compile sqlx with its databases once more.
+pub(super) fn migrator(files: &[(&str, &'static str)]) -> sqlx::migrate::Migrator {
+    use sqlx::{
+        SqlSafeStr,
+        migrate::{Migration, MigrationType, Migrator},
+    };
+    let migrations = files.iter().map(|(name, sql)| {
+        let (version, description) = name
+            .split_once('_')
+            .expect("a migration has a version and a description");
+        let version = version.parse().expect("the version of a migration is a number");
+        Migration::new(
+            version,
+            description.replace('_', " ").into(),
+            MigrationType::Simple,
+            sql.into_sql_str(),
+            false,
+        )
+    });
+    Migrator::with_migrations(migrations.collect())
+}
