@@ -11,7 +11,7 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 use tracing::{Dispatch, Instrument, dispatcher, instrument::WithSubscriber, subscriber::NoSubscriber};
 
-use crate::{clock::Moment, name::FenceName, retry::pauses};
+use crate::{clock::Moment, name::FenceName, retry::Backoff};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 /// Short, because after an outage the next holder waits for the release.
@@ -111,20 +111,20 @@ pub(crate) async fn retry<T, E: fmt::Display, F: Future<Output = Result<T, E>>>(
     give_up: Moment,
     release: impl Fn() -> F,
 ) -> Result<T, String> {
-    let mut pauses = pauses(FIRST_PAUSE, LONGEST_PAUSE);
-    loop {
-        let error = match tokio::time::timeout(ATTEMPT_TIMEOUT, release()).await {
-            Ok(Ok(response)) => return Ok(response),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs()),
-        };
+    let attempt = || async {
+        match tokio::time::timeout(ATTEMPT_TIMEOUT, release()).await {
+            Ok(result) => result.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())),
+        }
+    };
+    let retries = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).retry(attempt, |error, pause| {
         if give_up.has_passed() {
-            return Err(error);
+            return None;
         }
         tracing::debug!(%fence, error, "release failed, retrying");
-        let pause = pauses.next().unwrap_or(LONGEST_PAUSE);
-        tokio::time::sleep(pause.min(give_up.remaining())).await;
-    }
+        Some(pause.min(give_up.remaining()))
+    });
+    Box::pin(retries).await
 }
 
 /// Waits until every background release of this process has ended.

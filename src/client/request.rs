@@ -9,7 +9,7 @@ use reqwest::{Method, RequestBuilder, StatusCode, header};
 use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError, ProblemDetails, error::describe, redirect};
-use crate::{clock::Moment, retry::pauses, store::Condition, token::Token};
+use crate::{clock::Moment, retry::Backoff, store::Condition, token::Token};
 
 /// Timeout of a request, in addition to the time that an acquisition waits.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -101,24 +101,17 @@ impl Client {
 
     /// Calls `attempt` until it succeeds, its error is not temporary, or the retry timeout has passed since
     /// the first failure.
-    pub(super) async fn retry<T, F: Future<Output = Result<T, ClientError>>>(
+    pub(super) fn retry<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         attempt: impl Fn() -> F,
-    ) -> Result<T, ClientError> {
-        let (mut give_up, mut pauses) = (None, pauses(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE));
-        loop {
-            let error = match attempt().await {
-                Err(error) if error.is_temporary() => error,
-                result => return result,
-            };
+    ) -> impl Future<Output = Result<T, ClientError>> {
+        let mut give_up = None;
+        Backoff::new(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE).retry(attempt, move |error, pause| {
             let give_up = *give_up.get_or_insert_with(|| Moment::now() + self.retry_timeout);
             let retry_after = error.problem().and_then(|problem| problem.retry_after);
-            let pause = pauses.next().max(retry_after).unwrap_or_default();
-            if pause >= give_up.remaining() {
-                return Err(error);
-            }
-            tokio::time::sleep(pause).await;
-        }
+            let pause = pause.max(retry_after.unwrap_or_default());
+            (error.is_temporary() && pause < give_up.remaining()).then_some(pause)
+        })
     }
 
     /// Sends a request, follows redirects of lease requests, and reads the whole answer. All of it within the

@@ -225,7 +225,7 @@ impl Locks {
             // The pauses grow while the fence keeps its holder. Slots have no number that would show a change.
             let mut pause = match asked.kind.slots() {
                 Some(_) if !advised.is_zero() => advised,
-                _ => advised.max(pauses.next().unwrap_or_default()),
+                _ => advised.max(pauses.next_pause()),
             };
             if !keeps_place {
                 pause += random_part(MAX_CONNECTION_PAUSE);
@@ -330,7 +330,7 @@ impl Locks {
             }
             let mut pause = match found.reserved_for {
                 Some(reserved_for) => reserved_for.min(MAX_RESERVATION_PAUSE),
-                None => pauses.next().unwrap_or_default(),
+                None => pauses.next_pause(),
             };
             if self.fences.is_short_of_connections() {
                 pause += random_part(MAX_CONNECTION_PAUSE);

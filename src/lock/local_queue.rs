@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 
-use crate::{clock::Moment, name::FenceName, retry::pauses};
+use crate::{clock::Moment, name::FenceName, retry::Backoff};
 
 /// Pauses between two attempts, where the lock service does not notify the next waiter. They double from the first to the second.
 const FIRST_POLL_PAUSE: Duration = Duration::from_millis(5);
@@ -152,19 +152,18 @@ impl Poll {
             if remaining.is_zero() {
                 return Ok(None);
             }
-            self.pause(pauses.next().unwrap_or(LONGEST_POLL_PAUSE).min(remaining))
-                .await;
+            self.pause(pauses.next_pause().min(remaining)).await;
         }
     }
 
     /// Returns the pauses between attempts, with jitter, so that waiters of several processes do not poll at the same moment.
-    pub fn pauses() -> impl Iterator<Item = Duration> + Send {
-        pauses(FIRST_POLL_PAUSE, LONGEST_POLL_PAUSE)
+    pub fn pauses() -> Backoff {
+        Backoff::new(FIRST_POLL_PAUSE, LONGEST_POLL_PAUSE)
     }
 
     /// Like [`Poll::pauses`], for a waiter in the database's queue. Its turn may be a millisecond away.
-    pub(crate) fn queue_pauses() -> impl Iterator<Item = Duration> + Send {
-        pauses(Duration::from_millis(1), LONGEST_POLL_PAUSE)
+    pub(crate) fn queue_pauses() -> Backoff {
+        Backoff::new(Duration::from_millis(1), LONGEST_POLL_PAUSE)
     }
 
     /// Waits for the end of a pause, or for a release in this process.

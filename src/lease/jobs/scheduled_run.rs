@@ -15,7 +15,7 @@ use crate::{
     fence::{RunRequest, ScheduledTime, ScheduledTimeError},
     lease::{AcquireOptions, Lease, LeaseGrant, Locks, context, outages::is_outage},
     name::{FenceName, NameError},
-    retry::pauses,
+    retry::Backoff,
 };
 
 /// Pauses of a client that waits for a running job. It does not queue, because mostly that job succeeds.
@@ -107,7 +107,7 @@ impl Locks {
             ..options
         };
         options.check()?;
-        let (mut pauses, mut is_last) = (pauses(FIRST_PAUSE, LONGEST_PAUSE), false);
+        let (mut pauses, mut is_last) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), false);
         loop {
             if let Some(skip) = self.skip_unless_due(fence, run).await? {
                 return Ok(Err(skip));
@@ -119,7 +119,7 @@ impl Locks {
                 return Ok(Ok(grant));
             }
             is_last = give_up.has_passed();
-            let pause = pauses.next().unwrap_or(LONGEST_PAUSE);
+            let pause = pauses.next_pause();
             tokio::time::sleep(pause.min(give_up.remaining())).await;
         }
     }

@@ -26,7 +26,7 @@ use tokio::{sync::Mutex, time::timeout};
 use super::url::{EtcdUrl, url_error};
 use crate::{
     batches::Batches, clock::Moment, error::Error, lock::certificates::Certificates, name::FenceName,
-    retry::pauses, server_url::UrlSource,
+    retry::Backoff, server_url::UrlSource,
 };
 
 /// How long a request may take, including repetitions.
@@ -237,15 +237,11 @@ impl EtcdClient {
     where
         F: Future<Output = Result<T, EtcdError>>,
     {
-        let (give_up, mut pauses) = (Moment::now() + REQUEST_TIMEOUT, retry_pauses());
-        loop {
-            match attempt().await {
-                Err(error) if is_transient(&error) && !give_up.has_passed() => {
-                    tokio::time::sleep(pauses.next().unwrap_or(LONGEST_RETRY_PAUSE)).await
-                }
-                answer => return answer.map_err(|error| self.error(&error)),
-            }
-        }
+        let give_up = Moment::now() + REQUEST_TIMEOUT;
+        let retries = retry_pauses().retry(attempt, |error, pause| {
+            (is_transient(error) && !give_up.has_passed()).then_some(pause)
+        });
+        retries.await.map_err(|error| self.error(&error))
     }
 
     async fn send_once<T, F>(&self, request: impl Fn(Arc<Client>) -> F) -> Result<T, EtcdError>
@@ -326,8 +322,8 @@ impl fmt::Debug for EtcdClient {
 }
 
 /// Returns the pauses before each repetition of a request.
-pub(super) fn retry_pauses() -> impl Iterator<Item = Duration> + Send {
-    pauses(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE)
+pub(super) fn retry_pauses() -> Backoff {
+    Backoff::new(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE)
 }
 
 fn no_answer(limit: Duration) -> EtcdError {

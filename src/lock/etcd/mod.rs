@@ -85,7 +85,7 @@ impl LockService for EtcdLocks {
                     continue;
                 }
                 Err(error) if is_transient(&error) && !retry_until.has_passed() => {
-                    tokio::time::sleep(pauses.next().unwrap_or_default()).await;
+                    tokio::time::sleep(pauses.next_pause()).await;
                     continue;
                 }
                 Err(error) => return Err(self.client.error(&error)),

@@ -40,7 +40,7 @@ use super::{
     certificates::Certificates, keep_lock_of_other_database,
 };
 use crate::{
-    background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName, retry::pauses,
+    background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName, retry::Backoff,
     server_url::UrlSource, token::LockOwner,
 };
 
@@ -135,20 +135,19 @@ impl RedisLocks {
         request: &LockRequest,
         give_up: Moment,
     ) -> Result<LockAnswer, Error> {
-        let pauses = pauses(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE);
-        let mut pauses = std::iter::once(Duration::ZERO).chain(pauses);
+        let mut pauses = Backoff::new(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE);
+        let mut pause = Duration::ZERO;
         loop {
             let answer = self.send_request(request).await;
             let is_temporary = match &answer {
                 Ok(_) => false,
                 Err(error) => self.connection.is_temporary(error).await,
             };
-            match pauses.next() {
-                Some(pause) if is_temporary && (pause.is_zero() || !give_up.has_passed()) => {
-                    tokio::time::sleep(pause).await;
-                }
-                _ => return answer.map_err(|error| self.unavailable(&error)),
+            if !is_temporary || !pause.is_zero() && give_up.has_passed() {
+                return answer.map_err(|error| self.unavailable(&error));
             }
+            tokio::time::sleep(pause).await;
+            pause = pauses.next_pause();
         }
     }
 

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     database::{DatabaseError, postgres::PrimaryPool},
     name::FenceName,
-    retry::pauses,
+    retry::Backoff,
     store::{RowError, Served, StoreError},
 };
 
@@ -86,7 +86,7 @@ impl Runner {
         let _admitted = self.connections.admit()?;
         let deadline = Instant::now() + timeout;
         let served = request.served();
-        let mut pauses = pauses(FIRST_PAUSE, LONGEST_PAUSE);
+        let mut pauses = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
         let mut conflicts = 0;
         let mut has_raced = false;
         loop {
@@ -108,7 +108,7 @@ impl Runner {
                     if Box::pin(self.catalog.current(&served)).await? != definitions => {}
                 _ => return Err(error),
             }
-            let pause = pauses.next().unwrap_or(LONGEST_PAUSE);
+            let pause = pauses.next_pause();
             if Instant::now() + pause >= deadline {
                 return Err(error);
             }

@@ -10,7 +10,7 @@ use fencegate::{
     AcquireOptions, DatabaseError, FenceName, Lease, Outcome,
     internal::{
         lease::{LeaseGrant, LeaseKind},
-        retry::pauses,
+        retry::Backoff,
     },
 };
 
@@ -162,7 +162,7 @@ impl Acquisition<'_> {
             true => FIRST_OUTAGE_PAUSE,
             false => LONGEST_OUTAGE_PAUSE.min(max_outage / 6).max(FIRST_OUTAGE_PAUSE),
         };
-        let mut pauses = pauses(FIRST_OUTAGE_PAUSE, longest_pause);
+        let mut pauses = Backoff::new(FIRST_OUTAGE_PAUSE, longest_pause);
         let (mut silent_since, mut has_told) = (None, false);
         loop {
             let sent = Instant::now();
@@ -183,7 +183,7 @@ impl Acquisition<'_> {
                 note(&format!("still waiting for {}: {error}", self.fence));
                 has_told = true;
             }
-            let pause = pauses.next().unwrap_or(longest_pause);
+            let pause = pauses.next_pause();
             tokio::time::sleep(pause.min(self.remaining())).await;
         }
     }
