@@ -1,5 +1,6 @@
 //! Fences in Postgres: calls of the functions in `sql/`.
 
+pub(super) mod older_schema;
 pub(crate) mod pool;
 pub(crate) mod schedule;
 pub(crate) mod session;
@@ -244,10 +245,8 @@ impl Fences for PostgresFences {
                 .bind(request.ttl.map(database::whole_microseconds))
         };
         let row = match database::run_alone(&self.pool, with_ttl).await {
-            // An older schema notes no time.
             Err(DatabaseError::NotMigrated(_)) => {
-                let without_ttl = || take("select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9)");
-                database::run_alone(&self.pool, without_ttl).await
+                database::run_alone(&self.pool, || take(older_schema::TAKE)).await
             }
             row => row,
         };
@@ -268,10 +267,8 @@ impl Fences for PostgresFences {
                 .bind(token.expose())
         };
         let row = match database::run_alone(&self.pool, || renew("fencegate.lease_ttl($1)")).await {
-            // An older schema tells the TTL only in its view.
             Err(DatabaseError::NotMigrated(_)) => {
-                let from_view = || renew("(select f.ttl from fencegate.fences f where f.name = $1)");
-                database::run_alone(&self.pool, from_view).await?
+                database::run_alone(&self.pool, || renew(older_schema::LEASE_TTL)).await?
             }
             row => row?,
         };
@@ -416,7 +413,7 @@ impl FenceAdmin for PostgresFences {
         before: Option<i64>,
         limit: u32,
     ) -> Result<Vec<Holding>, Error> {
-        let history = schedule::with_scheduled_time(
+        let history = older_schema::with_scheduled_time(
             "history",
             "fence, number, service, label, granted_at, ended_at, outcome, exit_code, job, taken_over_at",
         );
@@ -437,11 +434,8 @@ impl FenceAdmin for PostgresFences {
             sqlx::query(AssertSqlSafe(query)).bind(fence.as_str())
         };
         let row = match database::one(&self.pool, || age_of("fencegate.last_success($1)")).await {
-            // An older schema has only the view.
             Err(DatabaseError::NotMigrated(_)) => {
-                let last =
-                    "(select max(ended_at) from fencegate.history where fence = $1 and outcome = 'released')";
-                database::one(&self.pool, || age_of(last)).await?
+                database::one(&self.pool, || age_of(older_schema::LAST_SUCCESS)).await?
             }
             row => row?,
         };
@@ -502,7 +496,7 @@ fn select_fences(condition: &str) -> String {
         "select name, number, held, service, label, granted_at, scheduled_for,
                 expires_at - clock_timestamp() as expires_in, reserved_until - clock_timestamp() as reserved_for
            from {} where {condition}",
-        schedule::with_scheduled_time("fences", columns)
+        older_schema::with_scheduled_time("fences", columns)
     )
 }
 

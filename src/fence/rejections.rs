@@ -253,9 +253,8 @@ pub(super) async fn read_from_postgres(
             .bind(i64::from(limit))
     };
     let rows = match database::rows(pool, || read("rejections")).await {
-        // An older schema has only the table, which only its owner may read.
         Err(crate::database::DatabaseError::NotMigrated(_)) => {
-            database::rows(pool, || read("rejection")).await
+            database::rows(pool, || read(super::postgres::older_schema::REJECTIONS)).await
         }
         rows => rows,
     };

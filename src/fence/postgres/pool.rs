@@ -6,7 +6,6 @@
 
 mod disconnects;
 mod login;
-mod older_schema;
 
 use std::sync::{Arc, Weak};
 
@@ -14,6 +13,7 @@ use futures::FutureExt;
 use sqlx::{Connection, Executor, PgConnection, PgPool};
 
 use self::{disconnects::Disconnects, login::Login};
+use super::older_schema;
 use super::{session, transaction::find_loss};
 use crate::{
     database::DatabaseError,

@@ -2,7 +2,7 @@
 
 use sqlx::{PgExecutor, PgTransaction, Row, postgres::PgRow};
 
-use super::{PostgresFences, read_time, unexpected};
+use super::{PostgresFences, older_schema, read_time, unexpected};
 use crate::{
     database::{
         DatabaseError, SqlState,
@@ -10,8 +10,7 @@ use crate::{
     },
     error::Error,
     fence::{
-        FencedTransaction, Fences, JobTransaction, Outcome, Release, RunEnd, RunRequest, RunState,
-        ScheduledTime, Verdict,
+        FencedTransaction, JobTransaction, Outcome, RunEnd, RunRequest, RunState, ScheduledTime, Verdict,
     },
     name::FenceName,
     token::Token,
@@ -36,12 +35,9 @@ pub(super) async fn run_state(
             .bind(run.backfill)
     });
     match row.await {
-        // An older schema has only the latest success.
-        Err(DatabaseError::NotMigrated(_)) if !run.backfill => Ok(match done_for(pool, fence).await? {
-            Some(latest) if latest == run.time => RunState::Done,
-            Some(latest) if latest > run.time => RunState::Unknown,
-            _ => RunState::Due,
-        }),
+        Err(DatabaseError::NotMigrated(_)) if !run.backfill => {
+            Ok(older_schema::run_state(done_for(pool, fence).await?, run.time))
+        }
         row => Ok(RunState::from_name(row?.try_get(0)?)?),
     }
 }
@@ -83,7 +79,7 @@ pub(super) async fn end_run(
     });
     let row = match row.await {
         Err(DatabaseError::NotMigrated(_)) => {
-            return end_run_in_older_schema(fences, fence, token, outcome).await;
+            return older_schema::end_run(fences, fence, token, outcome).await;
         }
         row => row?,
     };
@@ -93,29 +89,6 @@ pub(super) async fn end_run(
             .unwrap_or(Verdict::without_reason(has_succeeded, outcome)),
         was_held: row.try_get::<&str, _>("lease")? == "released",
     })
-}
-
-/// Schemas before 0.1.5 lack `end_run`, and those before 0.1.4 also lack `has_succeeded`.
-async fn end_run_in_older_schema(
-    fences: &PostgresFences,
-    fence: &FenceName,
-    token: &Token,
-    outcome: Outcome,
-) -> Result<RunEnd, Error> {
-    let was_held = fences.release(fence, token, Release::Job(outcome)).await?;
-    let row = database::one(&fences.pool, || {
-        sqlx::query("select fencegate.has_succeeded($1, $2)")
-            .bind(fence.as_str())
-            .bind(token.expose())
-    });
-    let has_succeeded = was_held && outcome == Outcome::Succeeded
-        || match row.await {
-            // Such a schema cannot tell a lost lease from a release that was repeated.
-            Err(DatabaseError::NotMigrated(_)) => outcome == Outcome::Succeeded,
-            row => row?.try_get(0)?,
-        };
-    let verdict = Verdict::without_reason(has_succeeded, outcome);
-    Ok(RunEnd { verdict, was_held })
 }
 
 pub(super) async fn reopen(
@@ -164,13 +137,4 @@ impl JobTransaction for FencedTransaction<PgTransaction<'_>> {
 pub(super) fn read_scheduled_time(row: &PgRow, column: &str) -> Result<Option<ScheduledTime>, Error> {
     let time = read_time(row, column)?.map(ScheduledTime::try_from);
     time.transpose().map_err(|_| unexpected("a scheduled time"))
-}
-
-/// Returns a view with these columns and `scheduled_for`, for a `from` clause. In an older schema the view lacks
-/// that column. The name then refers to the outer query, and is null.
-pub(super) fn with_scheduled_time(view: &str, columns: &str) -> String {
-    format!(
-        "(select v.* from (select null::timestamptz as scheduled_for) older_schema,
-                          lateral (select {columns}, scheduled_for from fencegate.{view}) v) {view}"
-    )
 }

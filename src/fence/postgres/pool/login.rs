@@ -2,13 +2,12 @@
 
 use sqlx::{Connection, Executor, PgConnection, PgPool, Row};
 
-use super::older_schema;
 use crate::{
     database::{DatabaseError, postgres::direct_session},
     error::Error,
     fence::{
         claim::Claims,
-        postgres::{session, transaction::try_enter},
+        postgres::{older_schema, session, transaction::try_enter},
     },
 };
 

@@ -1,0 +1,105 @@
+//! What the library does on the schema of an older release.
+//!
+//! A caller tries the current function first, and comes here after [`DatabaseError::NotMigrated`].
+//!
+//! | before | the schema lacks | replacement |
+//! | --- | --- | --- |
+//! | 0.1.2 | the `ttl` of `take` | [`TAKE`] |
+//! | 0.1.2 | the view `rejections` | [`REJECTIONS`] |
+//! | 0.1.2 | the history | a release without an outcome, and a skipped `once` without a reason |
+//! | 0.1.3 | `lease_ttl`, `last_success` | [`LEASE_TTL`], [`LAST_SUCCESS`] |
+//! | 0.1.3 | the column `scheduled_for` | [`with_scheduled_time`] |
+//! | 0.1.4 | `run_state`, `has_succeeded` | [`run_state`], [`end_run`] |
+//! | 0.1.4 | the `backfill` of `begin_run` | none: it is only sent if it is set |
+//! | 0.1.5 | the `exactly_once` of `begin_run` | none: it is only sent if it is set |
+//! | 0.1.5 | `end_run` | [`end_run`] |
+//! | 0.1.5 | the table `fenced_session` | [`mark`], [`check_each_checkout`] |
+
+use sqlx::{Executor, PgConnection, Row, postgres::PgPoolOptions};
+
+use super::PostgresFences;
+use crate::{
+    database::{DatabaseError, postgres as database},
+    error::Error,
+    fence::{Fences, Outcome, Release, RunEnd, RunState, ScheduledTime, Verdict},
+    name::FenceName,
+    token::Token,
+};
+
+/// Stores no expiry time.
+pub(super) const TAKE: &str = "select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9)";
+
+/// The table itself, which only its owner may read.
+pub(in crate::fence) const REJECTIONS: &str = "rejection";
+
+pub(super) const LEASE_TTL: &str = "(select f.ttl from fencegate.fences f where f.name = $1)";
+
+pub(super) const LAST_SUCCESS: &str =
+    "(select max(ended_at) from fencegate.history where fence = $1 and outcome = 'released')";
+
+/// Takes a lock that `discard all` and `pg_advisory_unlock_all()` release together with those of the tokens.
+const MARK: &str = "select pg_catalog.pg_advisory_lock_shared(1717923427, pg_catalog.pg_backend_pid())";
+
+/// Reading `pg_locks` would be far slower.
+const IS_MARKED: &str = "
+    select case when pg_catalog.pg_advisory_unlock_shared(1717923427, pg_catalog.pg_backend_pid())
+                then pg_catalog.pg_try_advisory_lock_shared(1717923427, pg_catalog.pg_backend_pid())
+                else false end";
+
+/// Decides from the latest success, which is the only one that the schema stores.
+pub(super) fn run_state(latest: Option<ScheduledTime>, time: ScheduledTime) -> RunState {
+    match latest {
+        Some(latest) if latest == time => RunState::Done,
+        Some(latest) if latest > time => RunState::Unknown,
+        _ => RunState::Due,
+    }
+}
+
+/// Releases the lease of a run, and works out its verdict.
+pub(super) async fn end_run(
+    fences: &PostgresFences,
+    fence: &FenceName,
+    token: &Token,
+    outcome: Outcome,
+) -> Result<RunEnd, Error> {
+    let was_held = fences.release(fence, token, Release::Job(outcome)).await?;
+    let row = database::one(&fences.pool, || {
+        sqlx::query("select fencegate.has_succeeded($1, $2)")
+            .bind(fence.as_str())
+            .bind(token.expose())
+    });
+    let has_succeeded = was_held && outcome == Outcome::Succeeded
+        || match row.await {
+            // Such a schema cannot tell a lost lease from a release that was repeated.
+            Err(DatabaseError::NotMigrated(_)) => outcome == Outcome::Succeeded,
+            row => row?.try_get(0)?,
+        };
+    let verdict = Verdict::without_reason(has_succeeded, outcome);
+    Ok(RunEnd { verdict, was_held })
+}
+
+/// Returns a view with these columns and `scheduled_for`, for a `from` clause. In an older schema the view lacks
+/// that column. The name then refers to the outer query, and is null.
+pub(super) fn with_scheduled_time(view: &str, columns: &str) -> String {
+    format!(
+        "(select v.* from (select null::timestamptz as scheduled_for) older_schema,
+                          lateral (select {columns}, scheduled_for from fencegate.{view}) v) {view}"
+    )
+}
+
+/// Marks a session of a fenced pool for [`check_each_checkout`].
+pub(super) async fn mark(connection: &mut PgConnection) -> Result<(), DatabaseError> {
+    connection.execute(MARK).await?;
+    Ok(())
+}
+
+/// Only advisory locks fence a session that is not registered, so each checkout checks that it still has them.
+pub(super) fn check_each_checkout(options: PgPoolOptions) -> PgPoolOptions {
+    tracing::warn!(
+        "fenced pool on an outdated schema: it skips your before_acquire, and `discard all` leaves a \
+         connection unfenced until its next checkout. Run `fencegate migrate`"
+    );
+    options
+        .test_before_acquire(false)
+        .before_acquire(|connection, _| Box::pin(async { connection.fetch_one(IS_MARKED).await?.try_get(0) }))
+}
