@@ -13,8 +13,7 @@ use futures::FutureExt;
 use sqlx::{Connection, Executor, PgConnection, PgPool};
 
 use self::{disconnects::Disconnects, login::Login};
-use super::older_schema;
-use super::{session, transaction::find_loss};
+use super::{older_schema, session, transaction::find_loss};
 use crate::{
     database::DatabaseError,
     error::{Error, LEASE_IS_OVER_PARAMETER},

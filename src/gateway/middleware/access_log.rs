@@ -19,7 +19,6 @@ use axum::{
 };
 use uuid::Uuid;
 
-use super::trace_context::trace_id;
 use crate::{
     gateway::{api::is_probe, auth::Principal, extract::path, metrics::Metrics, problem::ApiError},
     name::FenceName,
@@ -44,7 +43,7 @@ impl AccessLog {
         })
     }
 
-    pub(super) fn begin(self: &Arc<Self>, request: &Request) -> AccessLogEntry {
+    pub(super) fn begin(self: &Arc<Self>, request: &Request, trace_id: Option<String>) -> AccessLogEntry {
         let fence = path::fence(request.uri().path()).and_then(Result::ok);
         AccessLogEntry {
             log: self.clone(),
@@ -52,7 +51,7 @@ impl AccessLog {
             method: request.method().clone(),
             route: request.extensions().get::<MatchedPath>().cloned(),
             request_id: request_id(request.headers()),
-            trace_id: trace_id(request.headers()),
+            trace_id,
             fence,
             client: None,
             has_ended: false,

@@ -25,7 +25,8 @@ use authentication::authenticate;
 /// Runs a request. All of this is one middleware, because each further one costs every request a dozen allocations.
 pub(super) async fn handle(State(gateway): State<Arc<Gateway>>, request: Request, next: Next) -> Response {
     let connection = write_timeout::http2_connection(&request);
-    let mut entry = gateway.access_log.begin(&request);
+    let trace_id = trace_context::trace_id(request.headers());
+    let mut entry = gateway.access_log.begin(&request, trace_id);
     let span = trace_context::request_span(&entry, request.headers());
     let is_http1 = request.version() < Version::HTTP_2;
     let request = unread_body::read_rest(request);

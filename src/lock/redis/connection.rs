@@ -12,15 +12,13 @@ use std::{
     time::Duration,
 };
 
-use redis::{
-    Cmd, ErrorKind, FromRedisValue, Pipeline, RedisError, RedisFuture, RedisResult, ScriptInvocation,
-    ServerErrorKind, Value,
-    aio::{ConnectionLike, MultiplexedConnection},
-    cluster_async::ClusterConnection,
-};
+use redis::{ErrorKind, FromRedisValue, RedisError, RedisResult, ScriptInvocation, ServerErrorKind};
 use tokio::sync::Mutex;
 
-use super::{connector::Connector, release_subscription::ReleaseWaiters, url::RedisServer};
+use super::{
+    connector::Connector, release_waiters::ReleaseWaiters, server_connection::ServerConnection,
+    url::RedisServer,
+};
 use crate::{lock::certificates::Certificates, server_url::UrlSource};
 
 /// How long connecting may take, which with sentinels needs several answers.
@@ -44,13 +42,6 @@ struct ConnectionState {
 pub(super) struct OpenConnection {
     pub(super) redis: ServerConnection,
     is_broken: AtomicBool,
-}
-
-/// A connection of the client library.
-#[derive(Clone)]
-pub(super) enum ServerConnection {
-    Single(MultiplexedConnection),
-    Cluster(ClusterConnection),
 }
 
 impl RedisConnection {
@@ -157,51 +148,6 @@ fn is_of_replica(error: &RedisError) -> bool {
     error.kind() == ErrorKind::Server(ServerErrorKind::ReadOnly) || text.contains("-READONLY ")
 }
 
-impl ServerConnection {
-    pub(super) async fn subscribe(&mut self, channel: String) -> RedisResult<()> {
-        match self {
-            Self::Single(connection) => connection.subscribe(channel).await,
-            Self::Cluster(connection) => connection.subscribe(channel).await,
-        }
-    }
-
-    pub(super) async fn unsubscribe(&mut self, channel: String) -> RedisResult<()> {
-        match self {
-            Self::Single(connection) => connection.unsubscribe(channel).await,
-            Self::Cluster(connection) => connection.unsubscribe(channel).await,
-        }
-    }
-
-    fn inner(&mut self) -> &mut (dyn ConnectionLike + Send) {
-        match self {
-            Self::Single(connection) => connection,
-            Self::Cluster(connection) => connection,
-        }
-    }
-}
-
-impl ConnectionLike for ServerConnection {
-    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
-        self.inner().req_packed_command(command)
-    }
-
-    fn req_packed_commands<'a>(
-        &'a mut self,
-        pipeline: &'a Pipeline,
-        offset: usize,
-        count: usize,
-    ) -> RedisFuture<'a, Vec<Value>> {
-        self.inner().req_packed_commands(pipeline, offset, count)
-    }
-
-    fn get_db(&self) -> i64 {
-        match self {
-            Self::Single(connection) => connection.get_db(),
-            Self::Cluster(connection) => connection.get_db(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -224,7 +170,7 @@ mod tests {
             ),
         ] {
             let answer = redis::parse_redis_value(format!("{answer}\r\n").as_bytes());
-            let error = answer.and_then(Value::extract_error).unwrap_err();
+            let error = answer.and_then(redis::Value::extract_error).unwrap_err();
             assert_eq!(is_of_replica(&error), is_replica, "{error}");
         }
     }

@@ -15,8 +15,8 @@ use redis::{
 };
 
 use super::{
-    connection::ServerConnection,
-    release_subscription::ReleaseWaiters,
+    release_waiters::ReleaseWaiters,
+    server_connection::ServerConnection,
     url::{RedisServer, RedisTarget},
 };
 use crate::{

@@ -17,6 +17,8 @@ mod connection;
 mod connector;
 mod facts;
 mod release_subscription;
+mod release_waiters;
+mod server_connection;
 mod url;
 
 use std::{

@@ -8,7 +8,7 @@ use sqlx::{
     query::Query,
 };
 
-use super::group_commit::{Obstacle, QueuedWrite};
+use super::queued_write::{Obstacle, QueuedWrite};
 use crate::{
     database::{DatabaseError, postgres::column},
     error::{Refusal, RefusalReason},

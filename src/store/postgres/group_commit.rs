@@ -20,15 +20,17 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use super::batch::{Batch, BatchAnswer};
+use super::{
+    batch::{Batch, BatchAnswer},
+    queued_write::{Obstacle, QueuedWrite},
+};
 use crate::{
     SPAN_TARGET,
     database::{
         DatabaseError,
         postgres::{PrimaryPool, Session, WRITE_MAX_IDLE_WITHOUT_PING},
     },
-    name::{FenceName, RecordKey},
-    store::{BatchObserver, BatchStats, Change, StoreError, Write, WriteResult},
+    store::{BatchObserver, BatchStats, StoreError, Write, WriteResult},
 };
 
 /// The most writes in a batch.
@@ -43,52 +45,11 @@ const MAX_QUEUED_WRITES: usize = 8192;
 /// The shortest pause before another attempt at writes that cannot go on.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
-const BUSY: &str = "the token was being replaced, or other writers had locked the record";
-
 /// A batch that takes longer goes on by itself, and the next one is written.
 const SLOW_BATCH: Duration = Duration::from_secs(1);
 
 /// The most slow batches, each on a separate connection. Further ones hold up the next batch.
 const MAX_SLOW_BATCHES: usize = 6;
-
-/// A write that waits for its answer.
-pub(super) struct QueuedWrite {
-    pub(super) write: Write,
-    answer: oneshot::Sender<Result<WriteResult, StoreError>>,
-    give_up: Instant,
-}
-
-impl QueuedWrite {
-    fn bytes(&self) -> usize {
-        match &self.write.change {
-            Change::Put(value) => value.bytes.len(),
-            Change::Delete | Change::Merge(_) => 0,
-        }
-    }
-
-    /// Returns the write with its record as the obstacle, because others have locked it.
-    pub(super) fn behind_lock(self) -> (Obstacle, Self) {
-        let record = (self.write.fence.clone(), Some(self.write.key.clone()));
-        (record, self)
-    }
-
-    pub(super) fn answer(self, result: Result<WriteResult, StoreError>) {
-        // The caller may have dropped its future.
-        let _ = self.answer.send(result);
-    }
-
-    /// Returns the write if there is time for a retry, or else answers it.
-    fn unless_late(self) -> Option<Self> {
-        if self.give_up > Instant::now() {
-            return Some(self);
-        }
-        self.answer(Err(DatabaseError::Conflict(BUSY.into()).into()));
-        None
-    }
-}
-
-/// What a write waits for: the token of a fence is being replaced, or others have locked one of its records.
-pub(super) type Obstacle = (FenceName, Option<RecordKey>);
 
 /// Sends writes to the worker. It ends after this is dropped, when its queue is empty.
 pub(super) struct GroupCommit {

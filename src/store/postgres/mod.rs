@@ -5,6 +5,7 @@ pub mod citus;
 mod connection_share;
 mod group_commit;
 mod idempotency;
+mod queued_write;
 mod records;
 mod rows;
 mod runner;

@@ -20,9 +20,8 @@ use super::{
     error_messages::explain,
     exit_status::{ExitStatus, database_error},
     outer_leases::OuterLeases,
-    output::note,
+    output::{describe_holder, format_milliseconds, note},
     settings::Settings,
-    verbs::{describe_holder, format_milliseconds},
 };
 
 /// How long no server may answer, unless the user says how long to wait.

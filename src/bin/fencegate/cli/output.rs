@@ -1,11 +1,14 @@
 //! Output: tables for people, JSON for programs, notes on standard error.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use comfy_table::Table;
-use fencegate::internal::text::for_terminal;
+use fencegate::{client::HolderInfo, internal::text::for_terminal};
 use serde::Serialize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -130,4 +133,19 @@ fn format_table(mut table: Table) -> String {
         column.set_padding((0, 2));
     }
     table.trim_fmt()
+}
+
+/// Returns the holder's label, or what else is known of it.
+pub fn describe_holder(holder: &HolderInfo) -> String {
+    match (holder.label.as_str(), holder.external) {
+        ("", true) => "a program that does not use fencegate".into(),
+        ("", false) => "a client without a label".into(),
+        (label, _) => label.into(),
+    }
+}
+
+/// Formats whole seconds, or milliseconds below one second.
+pub fn format_milliseconds(ms: u64) -> String {
+    let ms = if ms < 1000 { ms } else { ms / 1000 * 1000 };
+    humantime::format_duration(Duration::from_millis(ms)).to_string()
 }

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use fencegate::{
-    AcquireOptions, DEFAULT_TTL, FenceName, Token,
-    client::{FenceStatus, HolderInfo},
-    internal::lease::LeaseKind,
+    AcquireOptions, DEFAULT_TTL, FenceName, Token, client::FenceStatus, internal::lease::LeaseKind,
 };
 use serde_json::{Value, json};
 
@@ -14,7 +12,7 @@ use super::status::format_fences;
 use crate::cli::{
     args::{BackendArgs, NO_TOKEN, TokenArgs, values},
     exit_status::{ExitStatus, Failure},
-    output::{OutputArgs, fields, format_time, note, write_stdout},
+    output::{OutputArgs, describe_holder, fields, format_milliseconds, format_time, note, write_stdout},
     usage_error, user_and_host,
 };
 
@@ -284,19 +282,4 @@ fn format_status(status: &FenceStatus) -> String {
         ("waiting", status.info.waiting.map(|waiting| waiting.to_string())),
         ("lock service", Some(status.info.lock_service.clone())),
     ])
-}
-
-/// Returns the holder's label, or what else is known of it.
-pub fn describe_holder(holder: &HolderInfo) -> String {
-    match (holder.label.as_str(), holder.external) {
-        ("", true) => "a program that does not use fencegate".into(),
-        ("", false) => "a client without a label".into(),
-        (label, _) => label.into(),
-    }
-}
-
-/// Formats whole seconds, or milliseconds below one second.
-pub fn format_milliseconds(ms: u64) -> String {
-    let ms = if ms < 1000 { ms } else { ms / 1000 * 1000 };
-    humantime::format_duration(Duration::from_millis(ms)).to_string()
 }

@@ -28,7 +28,6 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-pub use self::lease::{describe_holder, format_milliseconds};
 use super::{logging, settings::Settings};
 use crate::demo::WriterTask;
 

@@ -10,16 +10,16 @@ use fencegate::{
 };
 use serde_json::json;
 
-use super::{
-    lease::format_milliseconds,
-    rejections::{PROTECTED_TABLES_NOTE, format_rejections},
-};
+use super::rejections::{PROTECTED_TABLES_NOTE, format_rejections};
 use crate::cli::{
     args::{BackendArgs, values},
     backend::Backend,
     error_messages::{describe, is_not_permitted},
     exit_status::ExitStatus,
-    output::{OutputArgs, format_time, note, print_bytes, print_line, table, table_without_empty},
+    output::{
+        OutputArgs, format_milliseconds, format_time, note, print_bytes, print_line, table,
+        table_without_empty,
+    },
     usage_error,
 };
 
