@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::{
     batches::Batches,
-    database::postgres::{POOL_MAX_IDLE_WITHOUT_PING, PrimaryPool, Session, column, whole_microseconds},
+    database::postgres::{POOL_MAX_IDLE_WITHOUT_PING, PgSession, PrimaryPool, column, whole_microseconds},
 };
 
 /// After this time the callers replace their tokens by themselves, perhaps on connections that answer.
@@ -39,7 +39,7 @@ pub(super) struct TokenBatches {
     batches: Batches<Replacement, bool>,
     /// The connection that batches keep would be missing in a pool of one.
     is_used: bool,
-    connection: Arc<Mutex<Session>>,
+    connection: Arc<Mutex<PgSession>>,
 }
 
 impl TokenBatches {
@@ -48,7 +48,7 @@ impl TokenBatches {
             batches: Batches::new(1),
             is_used: pool.options().get_max_connections() > 1,
             // On a dead connection nothing is lost: the callers replace their tokens by themselves.
-            connection: Arc::new(Mutex::new(Session::new(pool, POOL_MAX_IDLE_WITHOUT_PING))),
+            connection: Arc::new(Mutex::new(PgSession::new(pool, POOL_MAX_IDLE_WITHOUT_PING))),
         }
     }
 
@@ -78,7 +78,7 @@ impl TokenBatches {
 }
 
 /// Returns the places, from 1, of the tokens that were replaced. After an error there are none: the callers meet the same error, or succeed.
-async fn replace_tokens(connection: &mut Session, replacements: &[Replacement]) -> Vec<i32> {
+async fn replace_tokens(connection: &mut PgSession, replacements: &[Replacement]) -> Vec<i32> {
     let replaced = connection.run(|| {
         sqlx::query("select fencegate.replace_tokens($1, $2, $3, $4, $5, $6, $7, $8, $9)")
             .bind(column(replacements, |next| next.fence.as_str()))

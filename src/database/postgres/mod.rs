@@ -1,6 +1,6 @@
 //! The layer that talks to Postgres. Other modules use only what this file exports.
 //!
-//! A statement runs either on the [`PrimaryPool`], or on a `Session`, which keeps one of the pool's
+//! A statement runs either on the [`PrimaryPool`], or on a `PgSession`, which keeps one of the pool's
 //! connections. A connection that does not answer within `STATEMENT_TIMEOUT` is closed, and if it was
 //! committing, the outcome is unknown. Connections that died while idle are replaced without an error.
 
@@ -23,7 +23,7 @@ pub(crate) use self::{
     commit::{commit, commit_within_deadline},
     connection_errors::{is_dead_connection, is_from_read_only_server, is_usable_after},
     primary_pool::connect_with,
-    session::Session,
+    session::PgSession,
     sqlx_gaps::{
         dropped_begin::begin_on,
         replication_warning::replicated,

@@ -15,7 +15,7 @@ use super::{
 use crate::database::DatabaseError;
 
 /// Runs one statement after the other, on one connection as long as it answers.
-pub(crate) struct Session {
+pub(crate) struct PgSession {
     pool: PrimaryPool,
     /// A connection that was idle for longer is pinged before it is used.
     max_idle_without_ping: Duration,
@@ -25,7 +25,7 @@ pub(crate) struct Session {
     used: Instant,
 }
 
-impl Session {
+impl PgSession {
     /// Returns a session that takes a connection from the pool whenever [`Self::run`] needs one.
     pub(crate) fn new(pool: PrimaryPool, max_idle_without_ping: Duration) -> Self {
         let now = Instant::now();
@@ -144,7 +144,7 @@ impl Session {
 }
 
 /// sqlx returns connections to their pool in a task, so outside a Tokio runtime it would panic.
-impl Drop for Session {
+impl Drop for PgSession {
     fn drop(&mut self) {
         if let Some(connection) = self.connection.take()
             && Handle::try_current().is_err()

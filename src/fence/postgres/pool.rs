@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use futures::FutureExt;
 use sqlx::{Connection, Executor, PgConnection, PgPool};
 
-use self::{disconnects::Disconnects, login::Login};
+use self::{disconnects::Disconnects, login::FencedLogin};
 use super::{older_schema, session, transaction::find_loss};
 use crate::{
     database::DatabaseError,
@@ -27,14 +27,14 @@ const GIVE_WAY: &str = "set idle_session_timeout = '500ms'";
 /// A fenced pool, and what keeps it fenced. Once this is dropped, the pool opens no more connections.
 pub(crate) struct FencedPool {
     pub(crate) pool: PgPool,
-    login: Login,
+    login: FencedLogin,
     disconnects: Disconnects,
 }
 
 impl FencedPool {
     /// Creates a pool with the settings of `source`. Fails if no session can enter the fences.
     pub(crate) async fn open(source: &PgPool, claims: Claims) -> Result<Arc<Self>, Error> {
-        let (login, mut first) = Login::first(source, claims).await?;
+        let (login, mut first) = FencedLogin::first(source, claims).await?;
         let disconnects = Disconnects::new(&mut first).await.map_err(DatabaseError::from)?;
         // Or its row would stay, and name a process id that another session may get.
         let _ = session::leave(&mut first, &login.claims).await;
@@ -55,7 +55,7 @@ impl FencedPool {
 
     /// Tells the leases of a takeover. The errors of the application's statements do not reach them.
     pub(crate) async fn diagnose(&self) {
-        let Login { source, claims, .. } = &self.login;
+        let FencedLogin { source, claims, .. } = &self.login;
         if let Some(loss) = find_loss(claims, &source.connect_options()).await {
             claims.note_loss(&loss);
         }
@@ -109,7 +109,7 @@ impl std::fmt::Debug for FencedPool {
     }
 }
 
-fn pool_with_hooks(login: &Login, fenced: Weak<FencedPool>) -> PgPool {
+fn pool_with_hooks(login: &FencedLogin, fenced: Weak<FencedPool>) -> PgPool {
     let mut options = login.source.options().clone();
     if login.has_older_schema {
         options = older_schema::check_each_checkout(options);

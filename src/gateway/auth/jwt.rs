@@ -181,7 +181,7 @@ pub(super) struct JwtVerifier {
     rights_claim: String,
 }
 
-type Claims = Map<String, Value>;
+type JwtClaims = Map<String, Value>;
 
 impl JwtVerifier {
     pub(super) fn load(jwt: &Jwt) -> Result<Self, AuthError> {
@@ -243,9 +243,9 @@ impl JwtVerifier {
         Ok((client, expires_at))
     }
 
-    fn decode(&self, token: &str) -> Result<Claims, ApiError> {
+    fn decode(&self, token: &str) -> Result<JwtClaims, ApiError> {
         for key in &self.keys {
-            match jsonwebtoken::decode::<Claims>(token, key, &self.validation) {
+            match jsonwebtoken::decode::<JwtClaims>(token, key, &self.validation) {
                 // The header names extensions that a verifier has to understand.
                 Ok(data) if data.header.crit.is_some() => {
                     let detail = "the JWT has a crit header, which the gateway does not support";
@@ -260,7 +260,7 @@ impl JwtVerifier {
     }
 
     /// Returns the client of the clients file that lists the subject, or else one with the rights in the token.
-    fn client(&self, claims: &Claims, clients: &ClientsFile) -> Result<Principal, ApiError> {
+    fn client(&self, claims: &JwtClaims, clients: &ClientsFile) -> Result<Principal, ApiError> {
         let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
         if let Some(client) = clients.by_subject(subject) {
             return Ok(client.clone());

@@ -28,7 +28,7 @@ use crate::{
     SPAN_TARGET,
     database::{
         DatabaseError,
-        postgres::{PrimaryPool, Session, WRITE_MAX_IDLE_WITHOUT_PING},
+        postgres::{PgSession, PrimaryPool, WRITE_MAX_IDLE_WITHOUT_PING},
     },
     store::{BatchObserver, BatchStats, StoreError, Write, WriteResult},
 };
@@ -115,7 +115,7 @@ struct Worker {
 
 /// Writes one batch after the other.
 struct BatchWriter {
-    connection: Session,
+    connection: PgSession,
     observer: Arc<OnceLock<BatchObserver>>,
 }
 
@@ -124,7 +124,7 @@ impl Worker {
         let (sender, queue) = mpsc::channel(MAX_QUEUED_WRITES);
         let worker = Self {
             writer: BatchWriter {
-                connection: Session::new(group_commit.pool.clone(), WRITE_MAX_IDLE_WITHOUT_PING),
+                connection: PgSession::new(group_commit.pool.clone(), WRITE_MAX_IDLE_WITHOUT_PING),
                 observer: group_commit.observer.clone(),
             },
             slow_batches: Arc::new(Semaphore::new(MAX_SLOW_BATCHES)),

@@ -1,4 +1,4 @@
-//! The settings and the transaction of a request on a [`Session`], and whether it may have committed.
+//! The settings and the transaction of a request on a [`PgSession`], and whether it may have committed.
 //!
 //! Connected to Postgres itself, the session gets its settings once, and a request of one statement needs no
 //! `begin` and `commit`. Behind a pooler, every request is a transaction that begins with the same settings.
@@ -9,7 +9,7 @@ use super::session_marker::SessionMarker;
 use crate::database::{
     DatabaseError,
     postgres::{
-        self as database, PgQuery, PrimaryPool, STATEMENT_TIMEOUT, Session, WRITE_MAX_IDLE_WITHOUT_PING,
+        self as database, PgQuery, PgSession, PrimaryPool, STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING,
         commit::{self, CommitOutcome},
     },
 };
@@ -31,7 +31,7 @@ pub(super) struct TimeSettings {
 }
 
 pub(super) struct RequestSession {
-    session: Session,
+    session: PgSession,
     marker: SessionMarker,
     is_pooled: bool,
     time_settings: Option<TimeSettings>,
@@ -60,7 +60,7 @@ enum ConnectionFailure {
 impl RequestSession {
     /// Takes a connection out of the pool. It is closed afterwards, because its settings are not the pool's.
     pub(super) async fn open(pool: &PrimaryPool) -> Result<Self, DatabaseError> {
-        let mut session = Session::dedicated(pool.clone(), WRITE_MAX_IDLE_WITHOUT_PING).await?;
+        let mut session = PgSession::dedicated(pool.clone(), WRITE_MAX_IDLE_WITHOUT_PING).await?;
         let is_pooled = pool.is_pooled();
         let marker = match is_pooled {
             true => SessionMarker::random_lock(),

@@ -56,7 +56,7 @@ pub enum Acquired {
     Outer(FenceName),
 }
 
-pub struct Acquisition<'a> {
+pub struct RunAcquisition<'a> {
     pub backend: &'a Backend,
     pub fence: &'a FenceName,
     /// Its nonce is that of all attempts, so that a repeated one returns the lease of a lost answer.
@@ -72,7 +72,7 @@ pub struct Acquisition<'a> {
     pub settings: &'a Settings,
 }
 
-impl Acquisition<'_> {
+impl RunAcquisition<'_> {
     /// Acquires the fence or one of its slots, unless a run around this one holds it.
     pub async fn acquire(&self) -> anyhow::Result<Acquired> {
         let fences = match self.kind {

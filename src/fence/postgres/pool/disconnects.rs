@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use sqlx::{ConnectOptions, Connection, Executor, PgConnection, PgPool, Row};
 use tokio::time::{sleep, timeout};
 
-use super::login::Login;
+use super::login::FencedLogin;
 use crate::database::postgres::direct_session::is_out_of_connections;
 
 /// A disconnect counts as recent for one to two of these periods.
@@ -72,7 +72,7 @@ impl Disconnects {
     }
 
     /// Returns whether a connection has broken recently, or the server cannot be reached.
-    pub(super) async fn has_broken(&self, pool: &PgPool, login: &Login) -> bool {
+    pub(super) async fn has_broken(&self, pool: &PgPool, login: &FencedLogin) -> bool {
         let earlier = self.samples.lock()[0];
         // sqlx tests a returned connection in the background.
         let all_returned = async {
@@ -99,7 +99,7 @@ impl Disconnects {
         &self,
         connection: &mut PgConnection,
         pool: &PgPool,
-        login: &Login,
+        login: &FencedLogin,
     ) -> sqlx::Result<bool> {
         let (_, token) = login.claims.tokens()[0];
         let sessions = || sqlx::query_scalar::<_, i64>(COUNT_SESSIONS).bind(token.digest().hash);

@@ -37,7 +37,7 @@ const BEHIND_POOLER: &str = "a fenced pool needs a direct connection, and there 
     between. fencegate cannot tell a pooler's mode, so that includes session mode: connect to Postgres \
     itself, or use `guard` in place of `pool`";
 
-pub(super) struct Login {
+pub(super) struct FencedLogin {
     /// The application's pool, whose settings the sessions have.
     pub(super) source: PgPool,
     pub(super) claims: Claims,
@@ -46,7 +46,7 @@ pub(super) struct Login {
     defaults: Vec<(&'static str, String)>,
 }
 
-impl Login {
+impl FencedLogin {
     /// Opens a first session, which shows what the later ones need. Its startup message has no token, because
     /// a pooler would write that into its log.
     pub(super) async fn first(source: &PgPool, claims: Claims) -> Result<(Self, PgConnection), Error> {

@@ -18,7 +18,7 @@ use signal_hook::low_level::signal_name;
 use tokio::process::Command;
 
 use crate::cli::{
-    acquisition::{Acquired, Acquisition},
+    acquisition::{Acquired, RunAcquisition},
     args::{BackendArgs, WrittenTime, unread_database_hint, values},
     backend::Backend,
     exit_status::{ExitStatus, Failure},
@@ -144,7 +144,7 @@ impl RunCommand {
     ) -> anyhow::Result<Option<ExitCode>> {
         let (fence, mut leases) = (self.fence(), OuterLeases::from_environment());
         let program = self.command.first().map(|program| program.to_string_lossy());
-        let acquisition = Acquisition {
+        let acquisition = RunAcquisition {
             backend,
             fence,
             options: AcquireOptions {
