@@ -11,8 +11,16 @@ declare
     hash bytea := fencegate.token_hash(token);
     keeps_lease boolean := left_open is not null and end_writers is false;
     unbroken fencegate.current_token;
+    has_left_write boolean;
     first_reason text;
 begin
+    -- A rollback of this call does not undo the termination of a writer. So it must not undo the finding,
+    -- or a retry would see no open transaction, and store a success.
+    if left_open = 'write' and not keeps_lease then
+        perform setval('fencegate.last_open_write', fencegate.token_lock(hash));
+    end if;
+    select w.last_value = fencegate.token_lock(hash) or left_open = 'write' into has_left_write
+      from fencegate.last_open_write w;
     if keeps_lease then
         if left_open = 'write' and not fencegate.has_succeeded(fence, token) then
             perform fencegate.refuse_release(fence);
@@ -31,7 +39,7 @@ begin
                    when keeps_lease and unbroken.holder is null then 'lease-lost'
                    when called_complete then 'not-completed'
                    else coalesce(fencegate.known_failure(fence, hash),
-                                 case left_open when 'write' then 'open-transaction' else 'returned' end) end;
+                                 case when has_left_write then 'open-transaction' else 'returned' end) end;
     if keeps_lease then
         if reason = 'returned' then
             perform fencegate.store_success(unbroken);
