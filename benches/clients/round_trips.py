@@ -20,8 +20,8 @@ from typing import IO, cast
 
 import psycopg
 
+from behaviour.network import Network
 from servers import ROOT, fencegate
-from trip_counter import TripCounter
 
 COLUMNS = [
     "further round trips under a lock",
@@ -47,8 +47,8 @@ WARM_UP, TIMES = 10, 21
 
 def further_trips(command: list[str], url: str, *, is_pooled: bool) -> list[int]:
     """Returns them for each of ORDERS."""
-    with TripCounter(url) as counter:
-        variables = {"DATABASE_URL": counter.url, "PYTHONPATH": str(ROOT / "clients/python")}
+    with Network(counts_trips=True) as counter:
+        variables = {"DATABASE_URL": counter.proxy(url), "PYTHONPATH": str(ROOT / "clients/python")}
         environment = os.environ | variables | ({"POOLED": "1"} if is_pooled else {})
         with Popen(command, cwd=ROOT, env=environment, stdin=PIPE, stdout=PIPE, text=True) as worker:
 

@@ -269,7 +269,9 @@ for line in sys.stdin:
     name, *words = line.split()
     try:
         answer = next(command for command in COMMANDS if command.__name__.rstrip("_") == name)(*words)
-    except (fencegate.LeaseLost, fencegate.LockHeld) as error:
+    except fencegate.LeaseLost as error:
+        answer, last_error = "LeaseLost", str(error)
+    except fencegate.LockHeld as error:
         answer, last_error = type(error).__name__, str(error)
     except Interrupted:
         answer = "interrupted"

@@ -1,4 +1,4 @@
-"""The network between one process and its servers: proxies that fail on command."""
+"""The network between one process and its servers: proxies that count round trips, and fail on command."""
 
 from __future__ import annotations
 
@@ -7,9 +7,12 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from urllib.parse import urlsplit
+
+# A request is complete if nothing follows it within this time: drivers write a pipeline piece by piece.
+REQUEST_GAP = 0.005
 
 
 def fatal_error(sqlstate: str) -> bytes:
@@ -19,7 +22,11 @@ def fatal_error(sqlstate: str) -> bytes:
 
 
 class Network:
-    def __init__(self) -> None:
+    def __init__(self, *, counts_trips: bool = False) -> None:
+        self.counts_trips = counts_trips
+        # The requests after which a client has waited for its server.
+        self.trips = 0
+        self.accepted = 0
         self.listeners: list[socket.socket] = []
         # The client's end of each open connection, and the port of its server.
         self.connections: dict[socket.socket, int] = {}
@@ -29,8 +36,16 @@ class Network:
         self.down_until = 0.0
         # Called before an answer of a server is passed on. True closes its connection instead.
         self.loses_answer: Callable[[], bool] = lambda: False
+        # The same for the answer to the next request with this text.
+        self.loses_answer_to: bytes | None = None
         # What the client gets in place of that answer.
         self.replacement = b""
+
+    def __enter__(self) -> Network:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     def proxy(self, url: str) -> str:
         """Returns the URL that leads to the same server through this network."""
@@ -44,6 +59,7 @@ class Network:
         with suppress(OSError):
             while True:
                 client, _ = listener.accept()
+                self.accepted += 1
                 threading.Thread(target=self.serve, args=[client, port], daemon=True).start()
 
     def serve(self, client: socket.socket, port: int) -> None:
@@ -58,21 +74,46 @@ class Network:
     def forward(self, client: socket.socket, server: socket.socket) -> None:
         for end in (client, server):
             end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        is_waiting = loses_answer = False
         while True:
-            for source in select.select([client, server], [], [])[0]:
-                data = source.recv(65536)
-                if not data or client in self.silent:
-                    return
-                if source is server and self.loses_answer():
-                    client.sendall(self.replacement)
-                    return
-                (client if source is server else server).sendall(data)
+            # As over a slow network, the client has sent all that it can before a response arrives.
+            is_request = client in select.select([client, server], [], [])[0]
+            data = (client if is_request else server).recv(65536)
+            if not data or client in self.silent:
+                return
+            if is_request:
+                if self.loses_answer_to and self.loses_answer_to in data:
+                    loses_answer, self.loses_answer_to = True, None
+                server.sendall(data)
+                if self.counts_trips:
+                    select.select([client], [], [], REQUEST_GAP)
+            elif loses_answer or self.loses_answer():
+                client.sendall(self.replacement)
+                return
+            else:
+                self.trips += is_waiting
+                client.sendall(data)
+            is_waiting = is_request
 
     def go_down(self, seconds: float = math.inf) -> None:
         self.down_until = time.monotonic() + seconds
         for client in list(self.connections):
             with suppress(OSError):
                 client.shutdown(socket.SHUT_RDWR)
+
+    def come_back(self) -> None:
+        self.down_until = 0
+
+    def silence(self) -> None:
+        self.silent.update(list(self.connections))
+
+    @contextmanager
+    def cut_off(self) -> Iterator[None]:
+        """The open connections go silent for good, and new ones fail until the end of the block."""
+        self.down_until = math.inf
+        self.silence()
+        yield
+        self.come_back()
 
     def close(self) -> None:
         for listener in self.listeners:

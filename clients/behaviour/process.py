@@ -37,6 +37,10 @@ class Process:
         self.fence = ""
 
     def send(self, command: str) -> None:
+        if command == "returns":
+            self.go_file.touch()
+            return
+        self.go_file.unlink(missing_ok=True)
         with suppress(BrokenPipeError):
             print(command, file=self.child.stdin, flush=True)
 
@@ -51,11 +55,7 @@ class Process:
         return line.decode().strip() or "the process has ended"
 
     def ask(self, command: str) -> str:
-        if command == "returns":
-            self.go_file.touch()
-        else:
-            self.go_file.unlink(missing_ok=True)
-            self.send(command)
+        self.send(command)
         return self.answer()
 
     def exit(self) -> None:

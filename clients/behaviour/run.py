@@ -97,6 +97,9 @@ OUTCOMES = FOLDER / "outcomes.txt"
 SIDE_BY_SIDE = 6
 # Begins a line that names the clients to which a situation does not apply, and the reason.
 EXCEPTION = "except "
+# Ends the title of a situation in which the client only waits for its own timeout.
+IDLE = "(idle)"
+DISTURBING_STEPS = ("operator restarts Postgres", "operator requires a standby")
 
 
 class Test(NamedTuple):
@@ -105,8 +108,8 @@ class Test(NamedTuple):
     title: str
     steps: list[str]
 
-    def restarts_postgres(self) -> bool:
-        return "operator restarts Postgres" in self.steps
+    def disturbs_others(self) -> bool:
+        return any(step in self.steps for step in DISTURBING_STEPS)
 
     def run(self) -> bool:
         with closing(Situation(self.client, self.adapter)) as situation:
@@ -149,6 +152,13 @@ def start_rows_gateway(stack: ExitStack) -> None:
     )
 
 
+def run_side_by_side(tests: list[Test]) -> list[bool]:
+    """The idle situations of all clients begin at once, and take no turn from the others."""
+    with ThreadPoolExecutor(SIDE_BY_SIDE) as busy, ThreadPoolExecutor(len(CLIENTS | JOB_ADAPTERS)) as idle:
+        runs = [(idle if test.title.endswith(IDLE) else busy).submit(test.run) for test in tests]
+    return [run.result() for run in runs]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--table", type=Path, help="another table")
@@ -175,11 +185,11 @@ def main() -> int:
     with closing(Psql()) as sql:
         sql("create table if not exists behaviour (fence text primary key, value int not null)")
         sql("select fencegate.protect('behaviour', fence_column => 'fence', operations => 'update, delete')")
-    with ExitStack() as servers, ThreadPoolExecutor(SIDE_BY_SIDE) as pool:
+    with ExitStack() as servers:
         if "http" in adapters:
             start_rows_gateway(servers)
-        results = list(pool.map(Test.run, [test for test in tests if not test.restarts_postgres()]))
-    results += [test.run() for test in tests if test.restarts_postgres()]
+        results = run_side_by_side([test for test in tests if not test.disturbs_others()])
+        results += [test.run() for test in tests if test.disturbs_others()]
     print(f"{results.count(True)} passed, {results.count(False)} failed")
     return 0 if all(results) else 1
 

@@ -54,6 +54,9 @@ class Situation:
         self.prefix = f"s{secrets.token_hex(6)}-"
         self.database = os.environ["DATABASE_URL"]
         self.sql = Psql()
+        self.standby = ""
+        # When the last statement began whose wait for that standby was cancelled.
+        self.last_cancelled = "-infinity"
         fences = ["billing", "account", "report", "billing.slot-1", "billing.slot-2"]
         self.sql("insert into behaviour values " + ", ".join(f"({self.name(f)}, 0)" for f in fences))
 
@@ -163,6 +166,10 @@ class Situation:
                 self.sql.close()
                 subprocess.run(os.environ["RESTART_POSTGRES"], shell=True, check=True, cwd="/")
                 self.sql = Psql()
+            case ["operator", "requires", "a" | "no" as which, "standby"]:
+                self.require_standby("missing" if which == "a" else "")
+            case ["operator", "cancels", "the", "wait", "for", "the", "standby"]:
+                eventually(self.cancel_standby_wait)
             case ["operator", "steals", fence]:
                 self.sql(f"select fencegate.force_release({self.name(fence)})")
                 self.sql(f"select fencegate.acquire({self.name(fence)})")
@@ -187,8 +194,7 @@ class Situation:
             case [who, "exit"]:
                 self.process(who).exit()
             case [who, "connections", "go", "silent"]:
-                network = self.process(who).network
-                network.silent = set(network.connections)
+                self.process(who).network.silence()
             case [who, "gets", "FATAL", sqlstate, "for", "a", "lost", "answer"]:
                 self.process(who).network.replacement = fatal_error(sqlstate)
             case [who, "is", "cut", "off"]:
@@ -196,7 +202,7 @@ class Situation:
             case [who, "is", "cut", "off", "for", seconds, "s"]:
                 self.process(who).network.go_down(float(seconds))
             case [who, "is", "connected", "again"]:
-                self.process(who).network.down_until = 0
+                self.process(who).network.come_back()
             case [fence, "history", "tells", "the", "truth"]:
                 return self.compare_history(fence)
             case [fence, "state"]:
@@ -217,6 +223,8 @@ class Situation:
                 return self.write(self.process(who), value)
             case [who, *command, "&"]:
                 self.process(who).send(self.command(self.process(who), command))
+            case [who, "commit", value, "answer", "lost", "in", "a", "takeover"]:
+                return self.commit_during_takeover(self.process(who), value)
             case [who, "answers"]:
                 return self.process(who).answer()
             case [who, *command, "answer", "lost" | "late" as fault]:
@@ -274,6 +282,34 @@ class Situation:
         process.network.loses_answer = lambda: False
         return answer if has_happened else f"{answer}, before any answer was {fault}"
 
+    def commit_during_takeover(self, process: Process, value: str) -> str:
+        """The commit of the value succeeds. Then the lease is lost, and so is the commit's answer."""
+
+        def loses_answer() -> bool:
+            if not self.is_written(value):
+                return False
+            process.network.loses_answer = lambda: False
+            self.act(["operator", "steals", process.fence])
+            return True
+
+        process.network.loses_answer = loses_answer
+        return process.ask("commit")
+
+    def require_standby(self, name: str) -> None:
+        self.standby = name
+        self.sql(f"alter system set synchronous_standby_names = '{name}'; select pg_reload_conf()")
+        eventually(lambda: self.sql("show synchronous_standby_names"), name)
+        self.sql("checkpoint")  # It is the checkpointer that turns the waits on and off.
+
+    def cancel_standby_wait(self) -> str:
+        is_waiting = "wait_event = 'SyncRep' and backend_type = 'client backend'"
+        waits = f"pg_stat_activity where {is_waiting} and query_start > '{self.last_cancelled}'"
+        cancelled = self.sql(f"select query_start, pg_cancel_backend(pid) from {waits} limit 1")
+        if not cancelled:
+            return "f"
+        self.last_cancelled = cancelled.partition("|")[0]
+        return "t"
+
     def write(self, process: Process, value: str) -> str:
         # A program repeats a transaction that failed for another reason, such as a closed connection.
         give_up = time.monotonic() + TIMEOUT
@@ -310,4 +346,6 @@ class Situation:
     def close(self) -> None:
         for process in self.processes.values():
             process.close()
+        if self.standby:
+            self.require_standby("")
         self.sql.close()

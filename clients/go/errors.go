@@ -18,7 +18,7 @@ var (
 	// ErrAlreadyCompleted means that an earlier transaction of this run has committed [Lease.Complete], so the
 	// job has succeeded. Roll the present transaction back, and do not retry it.
 	ErrAlreadyCompleted = lease.ErrAlreadyCompleted
-	// ErrOutcomeUnknown means that a statement in autocommit may have been committed or not, or that
+	// ErrOutcomeUnknown means that a statement or a transaction may have been committed or not, or that
 	// [Client.OnceFor] got no verdict on its run.
 	ErrOutcomeUnknown = lease.ErrOutcomeUnknown
 	// ErrNoAnswer means that the database did not answer a request of the client itself.

@@ -1,8 +1,10 @@
 package tests
 
 import (
+	"cmp"
 	"context"
 	"database/sql/driver"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -17,6 +19,8 @@ import (
 // network is a dialer for both drivers. It counts round trips, and can have an outage.
 type network struct {
 	roundTrips atomic.Int32
+	// The connection of the next response is closed in its place.
+	losesResponse atomic.Bool
 
 	mu     sync.Mutex
 	conns  []net.Conn
@@ -83,6 +87,9 @@ func (c *countingConn) Write(data []byte) (int, error) {
 
 func (c *countingConn) Read(buffer []byte) (int, error) {
 	count, err := c.Conn.Read(buffer)
+	if count > 0 && c.network.losesResponse.Swap(false) {
+		return 0, cmp.Or(c.Close(), io.EOF)
+	}
 	if count > 0 {
 		c.isWaiting.Store(false)
 	}

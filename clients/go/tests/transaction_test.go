@@ -91,3 +91,19 @@ func TestConnectionOfAnOlderTransactionCommitsOnlyUnderTheLease(t *testing.T) {
 		j.expect(way, "lost", j.locked(true, write), fencegate.ErrLeaseLost)
 	}
 }
+
+func TestLossDoesNotHideACommitWithoutAResponse(t *testing.T) {
+	f := parallel(t)
+	var n network
+	db := sql.OpenDB(f.locks.Guard(n.pgx(directURL)))
+	defer db.Close()
+	err := f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		defer f.lose()
+		tx := must(db.BeginTx(ctx, nil))
+		must(tx.ExecContext(ctx, f.sql(insert)))
+		n.losesResponse.Store(true)
+		return tx.Commit()
+	})
+	expect(t, err, fencegate.ErrOutcomeUnknown)
+	equal(t, f.written(), 1)
+}

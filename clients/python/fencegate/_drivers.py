@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import selectors
 import sys
 from collections.abc import Iterable
 from typing import Any
+
+_IDLE_IN_TRANSACTION = 2  # libpq's PQTRANS_INTRANS
 
 
 class Secret(str):
@@ -64,3 +67,18 @@ def is_in_transaction(connection: Any) -> bool:
     if hasattr(connection, "is_in_transaction"):  # asyncpg
         return not connection.is_closed() and bool(connection.is_in_transaction())
     return not connection.closed and bool(connection.info.transaction_status)  # libpq's: 0 is idle
+
+
+def was_disconnected(connection: Any) -> bool:
+    """Whether the server has ended the session. It sends nothing else to a transaction that is idle."""
+    if hasattr(connection, "is_closed"):  # asyncpg
+        if not is_in_transaction(connection):
+            return bool(connection.is_closed())
+        descriptor = connection._transport.get_extra_info("socket").fileno()
+    elif connection.closed or connection.info.transaction_status != _IDLE_IN_TRANSACTION:
+        return bool(connection.closed)
+    else:
+        descriptor = connection.fileno()
+    with selectors.DefaultSelector() as selector:
+        selector.register(descriptor, selectors.EVENT_READ)
+        return bool(selector.select(0))

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
 from ._client.blocks import Adopted
-from ._lease.errors import Error, LeaseLost
+from ._lease.errors import Error, LeaseLost, OutcomeUnknown
 from ._lease.lease import Lease
 from ._lease.refusal_reasons import REASONS, STALE, refusal_reason
 from ._lease.token import Token, is_token
@@ -87,6 +87,8 @@ class Route:
 def _answering(block: Adopted) -> Iterator[None]:
     try:
         yield
+    except OutcomeUnknown:  # A refusal would tell the caller that nothing was written.
+        raise
     except LeaseLost as error:
         if block.name not in error.fences:  # The handler has lost a lock of its own.
             raise

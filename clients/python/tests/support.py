@@ -1,15 +1,10 @@
 """What several files of tests share."""
 
-import contextlib
 import os
-import select
-import socket
 import subprocess
 import sys
-import threading
-import urllib.parse
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +15,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 ROOT = Path(__file__).parents[3]
 sys.path.append(str(ROOT / "clients"))
+from behaviour import network  # noqa: E402
 
 # The fixtures `sql` and `steal`.
 Sql = Callable[..., Any]
@@ -76,53 +72,9 @@ def new_database() -> str:
     return f"{URL.rpartition('/')[0]}/{name}"
 
 
-class Network:
-    """A proxy to a server of the tests. Its connections can go silent, as behind a forgetful NAT."""
+class Network(network.Network):
+    """The network to one server of the tests."""
 
-    def __init__(self, url: str = URL) -> None:
-        address = urllib.parse.urlsplit(url)
-        self._server = address.hostname, address.port
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.url = url.replace(f":{address.port}", f":{self._listener.getsockname()[1]}")
-        self.connections: list[socket.socket] = []
-        self._silent: set[socket.socket] = set()
-        self.is_down = False
-        # The connection is closed in place of the answer to the next request with this text.
-        self.loses_answer_to: bytes | None = None
-        # What the client gets in place of that answer.
-        self.replacement = b""
-        threading.Thread(target=self._serve, daemon=True).start()
-
-    def silence(self) -> None:
-        self._silent.update(self.connections)
-
-    def refuse(self) -> None:
-        """Closes all connections, and new ones for as long as `is_down` is true."""
-        self.is_down = True
-        for connection in self.connections:
-            with contextlib.suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
-
-    @contextlib.contextmanager
-    def cut_off(self) -> Iterator[None]:
-        self.is_down = True
-        self.silence()
-        yield
-        self.is_down = False
-
-    def _serve(self) -> None:
-        near, _ = self._listener.accept()
-        threading.Thread(target=self._serve, daemon=True).start()
-        self.connections.append(near)
-        loses_answer = False
-        with contextlib.suppress(OSError), near, socket.create_connection(self._server) as far:
-            while not (self.is_down and near not in self._silent):
-                source = select.select([near, far], [], [])[0][0]
-                data = source.recv(65536)
-                if not data or (loses_answer and source is far):
-                    near.sendall(self.replacement)
-                    return
-                if self.loses_answer_to and self.loses_answer_to in data:
-                    loses_answer, self.loses_answer_to = True, None
-                if near not in self._silent:
-                    (far if source is near else near).sendall(data)
+    def __init__(self, url: str = URL, *, counts_trips: bool = False) -> None:
+        super().__init__(counts_trips=counts_trips)
+        self.url = self.proxy(url)

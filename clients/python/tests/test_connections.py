@@ -20,7 +20,8 @@ from conftest import URL, eventually
 from support import Network, Sql, make_engine, python
 
 import fencegate
-from fencegate import Client, LeaseLost, LockHeld
+from behaviour.network import fatal_error
+from fencegate import Client, LockHeld
 from fencegate._connection.connection import Connection
 from fencegate._service import acquisition
 
@@ -39,7 +40,7 @@ def test_many_locks_share_a_few_connections_and_one_thread(fence: str, sql: Sql)
         slow.execute("select from fencegate.current_token where name = %s for update", [f"{fence}:0"])
         eventually(lambda: all(a._grant.deadline > b for a, b in zip(leases[1:], deadlines[1:], strict=True)))
     assert not any(lease.lost for lease in leases[1:])
-    assert len(network.connections) <= 6  # The request for the locked row may have been cut.
+    assert network.accepted <= 6  # The request for the locked row may have been cut.
     assert len(os.listdir("/proc/self/task")) < threads + 12
     assert all(lease.release() for lease in leases)
     assert sql(HELD, fence) == 0
@@ -114,7 +115,7 @@ def test_fork_that_calls_no_hooks(fence: str, request: pytest.FixtureRequest) ->
         os._exit(0 if locks._service.database._requests.get()._idle == [] else 1)
     assert os.waitpid(child, 0)[1] == 0
     locks.lock(fence).acquire().release()
-    assert len(network.connections) == 1
+    assert network.accepted == 1
 
 
 @pytest.mark.parametrize("is_pooled", [False, True], ids=["direct", "PgBouncer"])
@@ -319,30 +320,14 @@ except fencegate.LeaseLost:
     assert sql("select sum(count) from fencegate.rejections where fence = %s", fence) == 1
 
 
-FATAL = b"E\0\0\0\x20SFATAL\0VFATAL\0C%s\0Mgone\0\0"
-
-
 # Without the severity, 42883 would mean that the schema is old.
-@pytest.mark.parametrize("state", [b"XX000", b"42883"])
+@pytest.mark.parametrize("state", ["XX000", "42883"])
 @pytest.mark.parametrize("driver", DRIVERS)
-def test_fatal_error_of_a_pooler_is_a_lost_answer(driver: str, state: bytes, fence: str, sql: Sql) -> None:
+def test_fatal_error_of_a_pooler_is_a_lost_answer(driver: str, state: str, fence: str, sql: Sql) -> None:
     network = Network()
-    network.replacement, network.loses_answer_to = FATAL % state, fence.encode()
+    network.replacement, network.loses_answer_to = fatal_error(state), fence.encode()
     lease = Client(make_engine(driver, url=network.url)).lock(fence, wait=0).acquire()
     assert network.loses_answer_to is None
     network.loses_answer_to = fence.encode()
     assert lease.release()
     assert (network.loses_answer_to, sql(HELD, fence)) == (None, 0)
-
-
-def test_loss_does_not_hide_a_commit_without_an_answer(fence: str, sql: Sql, unpaid: None) -> None:
-    network = Network()
-    network.replacement, network.loses_answer_to = FATAL % b"XX000", b"COMMIT"
-    with pytest.raises(LeaseLost, match="may have succeeded"), Client(URL).lock(fence) as lease:
-        try:
-            with psycopg.connect(network.url) as connection:
-                lease.enter(connection)
-                connection.execute("update invoice set paid = true where id = 7")
-        finally:
-            sql("select fencegate.force_release(%s)", fence)
-    assert sql("select paid from invoice where id = 7")

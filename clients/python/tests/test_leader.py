@@ -158,10 +158,10 @@ def test_network_error_of_the_work_is_an_outage_if_the_client_is_cut_off_too(fen
 
     def end_the_outage():
         eventually(lambda: "campaigning again" in caplog.text)
-        network.is_down = False
+        network.come_back()
 
     def fail(_):
-        network.refuse()
+        network.go_down()
         threading.Thread(target=end_the_outage, daemon=True).start()
         raise ConnectionResetError
 

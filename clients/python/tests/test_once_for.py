@@ -136,7 +136,7 @@ def test_refused_write_fails_a_job_whose_lock_service_is_out_of_reach(fence: str
     network = Network()
 
     def work(lease: Lease) -> None:
-        network.refuse()
+        network.go_down()
         sql("select fencegate.force_release(%s)", fence)
         with pytest.raises(LeaseLost), psycopg.connect(URL) as connection:
             lease.enter(connection)
@@ -145,7 +145,7 @@ def test_refused_write_fails_a_job_whose_lock_service_is_out_of_reach(fence: str
     marks: list[bool] = []
     with pytest.raises(LeaseLost):
         Client(network.url).once(fence, 600, work)
-    network.is_down = False
+    network.come_back()
     assert marks == [True]
 
 
@@ -239,7 +239,7 @@ def test_completion_that_no_server_confirms_is_an_error(fence: str, monkeypatch:
         with psycopg.connect(URL) as connection:
             lease.complete(connection)
             connection.rollback()
-        network.refuse()
+        network.go_down()
 
     with pytest.raises(fencegate.OutcomeUnknown, match=r"outcome .* is unknown"):
         Client(network.url).once_for(fence, DAY, work, ttl=3)
@@ -264,18 +264,18 @@ def test_thread_with_a_time_that_is_done_keeps_no_other_out(fence, caplog):
     network = Network()
     locks = Client(network.url)
     locks.once_for(fence, DAY, lambda: None)
-    network.refuse()
+    network.go_down()
     with ThreadPoolExecutor() as pool:
         late = pool.submit(locks.once_for, fence, DAY, pytest.fail)
         eventually(lambda: "retrying" in caplog.text)
-        threading.Timer(0.3, setattr, [network, "is_down", False]).start()
+        threading.Timer(0.3, network.come_back).start()
         assert locks.once_for(fence, "2026-12-27", lambda: None)
         assert late.result().reason == "done"
 
 
 def test_outage_that_lasts_for_the_period_is_an_error(fence):
     network = Network()
-    network.refuse()
+    network.go_down()
     with pytest.raises(Exception, match="connection"):
         Client(network.url).once(fence, 0.3, pytest.fail)
 

@@ -6,10 +6,9 @@ import os
 import pytest
 from conftest import URL
 from sqlalchemy.util import greenlet_spawn
-from support import make_engine, make_pooled_engine
+from support import Network, make_engine, make_pooled_engine
 
 from fencegate import Client, LeaseLost
-from trip_counter import TripCounter
 
 UPDATE = "update invoice set paid = true where id = 7"
 
@@ -65,6 +64,6 @@ def test_further_round_trips(
         await greenlet_spawn(blocking.dispose)
         return held - plain
 
-    with TripCounter(os.environ["PGBOUNCER_URL"] if is_pooled else URL) as counter:
+    with Network(os.environ["PGBOUNCER_URL"] if is_pooled else URL, counts_trips=True) as counter:
         assert asyncio.run(main(counter)) == (in_autocommit if autocommit else in_a_transaction)
     assert not sql("select paid from invoice where id = 7")

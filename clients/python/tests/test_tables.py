@@ -286,7 +286,7 @@ def test_lost_response_is_retried_at_the_next_gateway(servers: Variables, sql: S
     with Client(gateway=[network.url, servers["plain"]]).lock("billing", ttl=600) as lease:
         network.loses_answer_to = b"/tables/"
         assert lease.table("invoice").insert({}).key == "1"
-        assert (network.loses_answer_to, len(network.connections), sql(COUNT)) == (None, 1, 1)
+        assert (network.loses_answer_to, network.accepted, sql(COUNT)) == (None, 1, 1)
 
 
 @pytest.mark.parametrize("has_committed", [True, False])

@@ -276,8 +276,8 @@ class Judge:
         except Exception as raised:
             error = raised
         (changes,) = self.admin.execute(CHANGES).fetchone()
-        is_right = (changes, type(error)) == ((0, LeaseLost) if mode == "lost" else (1, type(None)))
-        if not is_right:
+        expected_changes, expected_error = (0, LeaseLost) if mode == "lost" else (1, type(None))
+        if changes != expected_changes or not isinstance(error, expected_error):
             self.faults.append(f"{way}, {mode}: {changes} changes, {error!r}")
 
     def run(self, locks: Client, way: str, write: Callable[[], object]) -> None:

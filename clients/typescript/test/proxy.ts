@@ -9,6 +9,8 @@ export interface Proxy {
   url: string
   /** Drops all data of the open connections from now on, as a firewall that has forgotten them. */
   silence(): void
+  /** The same for later connections, too. */
+  swallowAll(): void
   /** Closes all connections, and new ones until `isCut` is false. */
   cut(isCut: boolean): void
   /** Lets the next request with this text through, and cuts in place of its response. */
@@ -27,6 +29,7 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
   const [port, host] = [Number(address.port), address.hostname]
   const sockets = new Set<Socket>()
   let refuses = false
+  let swallows = false
   let refused = 0
   let delay = 0
   let lastRequest: string | undefined
@@ -48,6 +51,7 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
       },
     })
     client.pipe(server).pipe(responses).pipe(client)
+    if (swallows) silence()
     client.on('data', (data) => {
       if (lastRequest === undefined || !data.includes(lastRequest)) return
       lastRequest = undefined
@@ -58,6 +62,7 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
     })
   })
   await once(proxy.listen(0, '127.0.0.1'), 'listening')
+  const silence = () => sockets.forEach((socket) => socket.unpipe().resume())
   const cut = (isCut: boolean) => {
     refuses = isCut
     if (isCut) for (const socket of sockets) socket.destroy()
@@ -66,7 +71,11 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
   address.port = String((proxy.address() as AddressInfo).port)
   return {
     url: address.href,
-    silence: () => sockets.forEach((socket) => socket.unpipe().resume()),
+    silence,
+    swallowAll: () => {
+      swallows = true
+      silence()
+    },
     cut,
     delay: (milliseconds) => (delay = milliseconds),
     refused: () => refused,

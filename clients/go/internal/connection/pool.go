@@ -56,9 +56,9 @@ func (p *Pool) Query(
 func (p *Pool) QueryTimed(
 	ctx context.Context, timeout time.Duration, sql string, args ...string,
 ) ([]string, time.Time, error) {
-	row, sent, err := p.send(ctx, timeout, sql, args)
+	row, sent, err := p.send(ctx, timeout, (*Conn).request, sql, args)
 	if lease.IsOutage(err) && ctx.Err() == nil {
-		return p.send(ctx, timeout, sql, args)
+		return p.send(ctx, timeout, (*Conn).request, sql, args)
 	}
 	return row, sent, err
 }
@@ -67,12 +67,22 @@ func (p *Pool) QueryTimed(
 func (p *Pool) QueryOnce(
 	ctx context.Context, timeout time.Duration, sql string, args ...string,
 ) ([]string, error) {
-	row, _, err := p.send(ctx, timeout, sql, args)
+	row, _, err := p.send(ctx, timeout, (*Conn).request, sql, args)
 	return row, err
 }
 
+// QueryDurably is QueryOnce. With pgx, it fails if the wait for a synchronous standby was cancelled.
+func (p *Pool) QueryDurably(
+	ctx context.Context, timeout time.Duration, sql string, args ...string,
+) ([]string, error) {
+	row, _, err := p.send(ctx, timeout, (*Conn).requestDurably, sql, args)
+	return row, err
+}
+
+type requestFunc func(c *Conn, ctx context.Context, sql string, args []string) ([]string, error)
+
 func (p *Pool) send(
-	ctx context.Context, timeout time.Duration, sql string, args []string,
+	ctx context.Context, timeout time.Duration, request requestFunc, sql string, args []string,
 ) (_ []string, sent time.Time, _ error) {
 	if err := p.awaitSlot(ctx, timeout); err != nil {
 		return nil, sent, err
@@ -84,7 +94,7 @@ func (p *Pool) send(
 	}
 	sent = time.Now()
 	row, hasReturned, err := Within(ctx, timeout,
-		func(ctx context.Context) ([]string, error) { return conn.request(ctx, sql, args) },
+		func(ctx context.Context) ([]string, error) { return request(conn, ctx, sql, args) },
 		func([]string) { conn.Discard() })
 	if lease.IsFatal(err) && !lease.IsDisconnection(err) {
 		// Not wrapped, so that no caller acts on the SQLSTATE.
@@ -198,14 +208,29 @@ func (c *Conn) request(ctx context.Context, sql string, args []string) ([]string
 	if !c.needsBegin {
 		return c.Query(ctx, sql, args...)
 	}
-	if err := c.Exec(ctx, "begin isolation level read committed, read write"); err != nil {
-		return nil, err
-	}
-	row, err := c.Query(ctx, sql, args...)
+	row, err := c.beginWith(ctx, sql, args)
 	if err != nil {
 		return nil, err
 	}
 	return row, c.Exec(ctx, "commit")
+}
+
+func (c *Conn) requestDurably(ctx context.Context, sql string, args []string) ([]string, error) {
+	if c.Pgx == nil {
+		return c.request(ctx, sql, args)
+	}
+	row, err := c.beginWith(ctx, sql, args)
+	if err != nil {
+		return nil, err
+	}
+	return row, c.Pgx.CommitDurably(ctx)
+}
+
+func (c *Conn) beginWith(ctx context.Context, sql string, args []string) ([]string, error) {
+	if err := c.Exec(ctx, "begin isolation level read committed, read write"); err != nil {
+		return nil, err
+	}
+	return c.Query(ctx, sql, args...)
 }
 
 // Within stops waiting for a call after the timeout. It then passes the call's late result to `abandon`.

@@ -2,6 +2,8 @@ package drivers
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"reflect"
 	"strconv"
 	"strings"
@@ -119,6 +121,38 @@ func finish(p pipeline, sql string, args []string) (row []string, err error) {
 		err = closeErr
 	}
 	return row, err
+}
+
+// CommitDurably commits, and fails if the wait for a synchronous standby was cancelled. Postgres only warns
+// of that, and pgx passes warnings only to the application. So this reads the server's messages itself.
+// After an error, the caller has to discard the connection.
+func (c *Pgx) CommitDurably(ctx context.Context) error {
+	conn := reflect.ValueOf(c.pgConn)
+	frontend := get(conn.MethodByName("Frontend")).(interface{ Flush() error })
+	send := reflect.ValueOf(frontend).MethodByName("SendQuery")
+	query := reflect.New(send.Type().In(0).Elem())
+	query.Elem().FieldByName("String").SetString("commit")
+	call(send, query.Interface())
+	if err := frontend.Flush(); err != nil {
+		return err
+	}
+	for {
+		results := call(conn.MethodByName("ReceiveMessage"), ctx)
+		if err, _ := results[1].Interface().(error); err != nil {
+			return err
+		}
+		switch message := results[0].Elem().Elem(); message.Type().Name() {
+		case "ReadyForQuery":
+			return nil
+		case "ErrorResponse":
+			return fmt.Errorf("the commit failed: %s", message.FieldByName("Message"))
+		case "NoticeResponse":
+			// The text may be translated.
+			if message.FieldByName("Routine").String() == "SyncRepWaitForLSN" {
+				return errors.New("the wait for a synchronous standby was cancelled")
+			}
+		}
+	}
 }
 
 // Discard ends the session.

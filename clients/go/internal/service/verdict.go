@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	selectVerdict = `select verdict, reason, detail, lease from fencegate.end_run($1::text, $2::text,
+	selectVerdict = `select verdict, reason, detail, lease, current_setting('synchronous_standby_names')
+		from fencegate.end_run($1::text, $2::text,
 		failed => $3::text::boolean, called_complete => $4::text::boolean, end_writers => $5::text::boolean)`
 
 	undefinedFunction = "42883"
@@ -85,6 +86,10 @@ func (s *Service) requestVerdict(ctx context.Context, l *lease.Lease, report *ru
 	args := append(l.Tokens().Lists(), strconv.FormatBool(report.failed),
 		strconv.FormatBool(report.calledComplete), strconv.FormatBool(!report.hasReaders))
 	row, err := s.pool.Query(ctx, connection.RequestTimeout, selectVerdict, args...)
+	if err == nil && row[4] != "" {
+		// The wait for a standby may have been cancelled. A repeated call waits again.
+		row, err = s.pool.QueryDurably(ctx, connection.RequestTimeout, selectVerdict, args...)
+	}
 	if lease.SQLState(err) == undefinedFunction {
 		return s.endRunOnOldSchema(ctx, l, report)
 	} else if err != nil {

@@ -13,17 +13,9 @@ from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from .._connection.connection import REQUEST_TIMEOUT, Parameters
+from .._lease.commits import explain_loss
 from .._lease.context import begin_block, current, end_block
-from .._lease.errors import (
-    LeaseLost,
-    NoAnswer,
-    OpenTransaction,
-    is_database_error,
-    is_fatal,
-    logger,
-    lost_answer,
-    message,
-)
+from .._lease.errors import LeaseLost, NoAnswer, OpenTransaction, is_database_error, logger, message
 from .._lease.lease import Lease
 from .._lease.token import Token, is_token
 from .._service.acquisition import Acquisition
@@ -108,7 +100,7 @@ class Block:
             return
         # The server ends the transaction of a former holder: a broken connection has the same cause.
         if is_lost and (error is None or is_database_error(error)):
-            raise _loss_after(lease._loss(), error) from error
+            raise explain_loss(lease._loss(), error) from error
         if error is not None and is_database_error(error):
             _raise_if_taken_over(lease, error)
 
@@ -119,19 +111,12 @@ class Block:
         return isinstance(error, Exception)
 
 
-def _loss_after(loss: LeaseLost, error: Raised) -> LeaseLost:
-    if error is None or not (lost_answer(error) or is_fatal(error)):
-        return loss
-    text = f"{loss}. A connection broke, so a commit that was under way may have succeeded"
-    return LeaseLost(text, fences=loss.fences)
-
-
 def _raise_if_taken_over(lease: Lease, error: BaseException) -> None:
     """For a lease that another process holds. No release tells whether it is over."""
     try:
         lease._verify_shared_fences()
     except LeaseLost as loss:
-        raise _loss_after(loss, error) from loss.__cause__
+        raise explain_loss(loss, error) from loss.__cause__
     except Exception:
         return
 

@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 
+from .._lease.commits import CommitOutcomeUnknown
 from .._lease.errors import LeaseLost, is_database_error, is_from_driver, logger, lost_answer, message
 from .._lease.leaders import Leader
 from .._lease.lease import Lease
@@ -76,7 +77,7 @@ def _require_unbroken(lease: Lease) -> None:
 
 def _campaigns_again(lock: Lock, elected: float | None, error: Exception) -> bool:
     """After a loss, and after an outage. Other errors are the application's."""
-    if isinstance(error, LeaseLost) or _is_outage(lock._service, elected, error):
+    if isinstance(error, LeaseLost | CommitOutcomeUnknown) or _is_outage(lock._service, elected, error):
         logger.warning("campaigning again for %r: %s", lock.name, message(error))
         return True
     return False

@@ -49,6 +49,9 @@ _USUAL_SETTINGS = """
     set statement_timeout = '15s'"""
 _BEGIN = "begin isolation level read committed, read write; set local statement_timeout = '15s'"
 
+# The function of Postgres that warns if the wait for a standby was cancelled. Its text may be translated.
+_STANDBY_WAIT = "SyncRepWaitForLSN"
+
 # Returns the values of a row in their order. Columns may share a name.
 _row_decoder = json.JSONDecoder(object_pairs_hook=lambda columns: [value for _, value in columns])
 
@@ -67,6 +70,8 @@ class Connection(ABC):
         self._socket.setblocking(False)
         self._process_id = process_id
         self._is_cut = False
+        # The functions of Postgres that have sent a notice or a warning.
+        self._notice_sources: set[str | None] = set()
 
     @abstractmethod
     def _execute(self, sql: str, parameters: Parameters | None) -> Sequence[str]:
@@ -113,6 +118,19 @@ class Connection(ABC):
             raise
         finally:
             watchdog.forget(self)
+
+    def ask_durably(self, sql: str, parameters: Parameters, timeout: float) -> Sequence[Row]:
+        """As `ask`, but fails if a failover may lose the commit. Postgres reports that only as a warning."""
+        self._take_standby_warning()
+        rows = self.ask(sql, parameters, timeout)
+        if self._take_standby_warning():
+            raise NoAnswer("the wait for a synchronous standby was cancelled")
+        return rows
+
+    def _take_standby_warning(self) -> bool:
+        has_warning = _STANDBY_WAIT in self._notice_sources
+        self._notice_sources.clear()
+        return has_warning
 
     def _query(self, sql: str, parameters: Parameters | None) -> Sequence[Row]:
         """Rows travel as JSON, because the application may have taught its driver to read types otherwise."""
@@ -178,7 +196,10 @@ class BlockingConnection(Connection):
         super().__init__(driver.fileno(), driver.info.backend_pid)
         driver.autocommit = True
         self._driver, self._cursor = driver, plain_cursor(driver)
-        if not hasattr(driver, "pgconn"):
+        if hasattr(driver, "pgconn"):
+            _collect_notice_sources(driver, self._notice_sources)
+        else:
+            driver.notices = []  # The application may have replaced the list.
             psycopg2 = sys.modules["psycopg2.extensions"]
             psycopg2.register_type(psycopg2.UNICODE, self._cursor)
         self._prepare_statements(False)
@@ -186,6 +207,13 @@ class BlockingConnection(Connection):
     def configure(self, timeout: float) -> None:
         super().configure(timeout)
         self._prepare_statements(self.is_direct)
+
+    def _take_standby_warning(self) -> bool:
+        if hasattr(self._driver, "pgconn"):
+            return super()._take_standby_warning()
+        # psycopg2 has only the translated text, so anything that may be a warning counts.
+        notices, self._driver.notices = self._driver.notices, []
+        return not all(notice.startswith(("DEBUG", "LOG", "INFO", "NOTICE")) for notice in notices)
 
     def _prepare_statements(self, is_wanted: bool) -> None:
         """Poolers in transaction mode know no prepared statements."""
@@ -216,6 +244,7 @@ class AsyncPsycopgConnection(Connection):
         driver = unwrap(driver)
         super().__init__(driver.fileno(), driver.info.backend_pid)
         in_loop(driver.set_autocommit(True))
+        _collect_notice_sources(driver, self._notice_sources)
         self._driver = driver
 
     def _execute(self, sql: str, parameters: Parameters | None) -> Sequence[str]:
@@ -244,6 +273,8 @@ class AsyncpgConnection(Connection):
     def __init__(self, driver: Any) -> None:
         driver = unwrap(driver)
         super().__init__(driver._transport.get_extra_info("socket").fileno(), driver.get_server_pid())
+        sources = self._notice_sources
+        driver.add_log_listener(lambda _, notice: sources.add(notice.server_source_function))
         self._driver = driver
 
     def _execute(self, sql: str, parameters: Parameters | None) -> Sequence[str]:
@@ -272,6 +303,10 @@ class AsyncpgConnection(Connection):
 
     def _close(self) -> None:
         _loop.get().call_soon_threadsafe(self._driver.terminate)
+
+
+def _collect_notice_sources(driver: Any, sources: set[str | None]) -> None:
+    driver.add_notice_handler(lambda notice: sources.add(notice.source_function))
 
 
 def _libpq_column(cursor: Any) -> list[str]:

@@ -28,7 +28,9 @@ class Pool:
         self._closers: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
         weakref.finalize(self, _close_all, self._idle, os.getpid()).atexit = False
 
-    def ask(self, sql: str, parameters: Parameters, timeout: float) -> Sequence[Row]:
+    def ask(
+        self, sql: str, parameters: Parameters, timeout: float, *, durably: bool = False
+    ) -> Sequence[Row]:
         """Waits for a connection as long as the requests ahead get answers."""
         while not self._slots.acquire(timeout=timeout):
             if clock() > self._answered + timeout:
@@ -36,7 +38,7 @@ class Pool:
         connection, is_intact = None, False
         try:
             connection = self._reuse() or open_connection(self._connect, timeout)
-            rows = connection.ask(sql, parameters, timeout)
+            rows = (connection.ask_durably if durably else connection.ask)(sql, parameters, timeout)
             is_intact = True
             return rows
         except BaseException as error:

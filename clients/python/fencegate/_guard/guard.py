@@ -15,11 +15,12 @@ from __future__ import annotations
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
-from .._drivers import Secret, array
+from .._drivers import Secret, array, was_disconnected
+from .._lease.commits import sending
 from .._lease.context import held, is_subject_to_leaders
 from .._lease.enter import for_each
 from .._lease.errors import LeaseLost, logger, sqlstate
@@ -28,7 +29,7 @@ from .._lease.leaders import warn_of_missing_lease
 from .._lease.lease import Lease
 from .._threads import wait_in_thread
 from .methods import complete
-from .statement import Kind, Statement, classify
+from .statement import Kind, Statement, classify, has_commit
 
 Result = TypeVar("Result")
 Text = str | bytes | None
@@ -75,6 +76,11 @@ class Session:
 
 
 sessions: weakref.WeakKeyDictionary[Any, Session] = weakref.WeakKeyDictionary()
+
+
+def committing(connection: Any) -> AbstractContextManager[None]:
+    """For the block that sends a commit. After a pause, the next holder has usually ended the session."""
+    return sending(commits=not was_disconnected(connection)) if held() else nullcontext()
 
 
 class Guard(ABC):
@@ -137,7 +143,10 @@ class Guard(ABC):
         """Sends a statement under the guard. `send` may be called again, if the first try changed nothing."""
         statement = await self._read(text)
         if statement is None:
-            return await send()
+            if not self._leases:
+                return await send()
+            with committing(self.connection) if has_commit(text()) else sending(commits=False):
+                return await send()
         if statement.is_plain and (results := await self._run_at_once(send)):
             return results[0]
         try:
@@ -204,8 +213,9 @@ class Guard(ABC):
         if self.is_in_transaction() or any(lease._is_lost() for lease in self._leases):
             return []
         was_marked = self.is_marked()
-        if not await self.send_with_enter(_arrays(self._leases), keep_result):
-            return []
+        with sending(commits=self.is_autocommit()):
+            if not await self.send_with_enter(_arrays(self._leases), keep_result):
+                return []
         self._note_entered(was_marked)
         return results
 
@@ -217,16 +227,22 @@ class Guard(ABC):
             async with self._in_session():
                 yield
         elif self.is_autocommit() and not self.is_pipelined():
-            async with self._in_transaction(statement):
-                yield
+            with sending(commits=False):
+                async with self._in_transaction(statement):
+                    yield
         else:
-            try:
-                await self._enter()
-            except LeaseLost:
-                if self.session.store.is_transaction_unknown():
-                    await self.execute("rollback")  # So that the program can acquire the lock again at once.
-                raise
-            yield
+            # The error in a pipeline may be that of an earlier commit.
+            with nullcontext() if self.is_pipelined() else sending(commits=False):
+                await self._enter_or_roll_back()
+                yield
+
+    async def _enter_or_roll_back(self) -> None:
+        try:
+            await self._enter()
+        except LeaseLost:
+            if self.session.store.is_transaction_unknown():
+                await self.execute("rollback")  # So that the program can acquire the lock again at once.
+            raise
 
     async def _enter(self) -> None:
         """Enters the fences in the present transaction, or raises LeaseLost."""
@@ -311,7 +327,8 @@ class Guard(ABC):
     async def _end(self, command: str) -> None:
         try:
             if self._owns_transaction():
-                await self.execute(command)
+                with committing(self.connection) if command == "commit" else nullcontext():
+                    await self.execute(command)
         except BaseException as error:
             # The transaction may still be open, and would swallow the later writes of the program.
             if not sqlstate(error):

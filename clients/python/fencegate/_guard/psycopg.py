@@ -17,7 +17,7 @@ from psycopg import sql
 from psycopg.pq import TransactionStatus
 
 from .._drivers import Secret, plain_cursor, unwrap
-from .guard import MARK, Guard, Text, Tokens, sessions
+from .guard import MARK, Guard, Text, Tokens, committing, sessions
 from .methods import Method, blocking, replace_method
 from .pipeline import Pipeline
 
@@ -186,6 +186,24 @@ def _guard_copy_async(original: Method) -> Method:
     return asynccontextmanager(copy)
 
 
+def _watch_commit(original: Method) -> Method:
+    def commit(connection: Any) -> None:
+        with committing(connection):
+            original(connection)
+
+    return commit
+
+
+def _watch_commit_async(original: Method) -> Method:
+    async def commit(connection: Any) -> None:
+        with committing(connection):
+            await original(connection)
+
+    return commit
+
+
+replace_method(unwrap(psycopg.Connection), "commit", _watch_commit)
+replace_method(unwrap(psycopg.AsyncConnection), "commit", _watch_commit_async)
 replace_method(_Cursor, "execute", _guard_execute)
 replace_method(_Cursor, "executemany", _guard_executemany)
 replace_method(_Cursor, "stream", _guard_stream)

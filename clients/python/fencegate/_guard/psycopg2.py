@@ -23,7 +23,7 @@ from psycopg2 import extensions, sql
 from .._drivers import Secret, unwrap
 from .._lease.context import held
 from .._lease.errors import LeaseLost, logger
-from .guard import MARK, Guard, GuardedStore, Session, Text, sessions
+from .guard import MARK, Guard, GuardedStore, Session, Text, committing, sessions
 from .methods import Method, blocking, complete
 
 # The methods that send a statement, with the statement that they build. None: it is their first argument.
@@ -222,7 +222,8 @@ def _execute_each(
 def _guard_commit(base: Any, name: str) -> Method:
     def commit(connection: Any, *arguments: Any) -> Any:
         before_commit(connection, is_two_phase=name != "commit")
-        return getattr(base, name)(connection, *arguments)
+        with committing(connection):
+            return getattr(base, name)(connection, *arguments)
 
     return commit
 

@@ -7,7 +7,8 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-_BOUNDARIES = frozenset({"begin", "start", "commit", "end", "rollback", "abort", "prepare transaction"})
+_COMMITS = frozenset({"commit", "end", "prepare transaction"})
+_BOUNDARIES = _COMMITS | {"begin", "start", "rollback", "abort"}
 _CONTROLS = _BOUNDARIES | {
     *("savepoint", "release", "set", "reset", "show", "lock", "listen", "unlisten", "discard")
 }
@@ -78,6 +79,12 @@ def classify(text: str | bytes | None) -> Statement:
         kind if _BOUNDARIES.isdisjoint(names) else Kind.SPANNING,
         preamble=preamble if names[0] in _PREAMBLES and is_literal else "",
     )
+
+
+def has_commit(text: str | bytes | None) -> bool:
+    """For a statement of the kind CONTROL."""
+    commands = _commands(text.decode("latin-1") if isinstance(text, bytes) else text or "")
+    return any(command.name in _COMMITS for command in commands or ())
 
 
 def _commands(text: str) -> list[_Command] | None:

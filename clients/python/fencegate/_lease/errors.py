@@ -42,7 +42,7 @@ class BadTime(Error, ValueError):
 class LeaseLost(Error):
     """The lock was lost. Begin again: acquire the lock, then read, then write.
 
-    A transaction that was refused has changed nothing. One whose connection broke may have committed.
+    The transaction that has failed has changed nothing, unless the error is also an OutcomeUnknown.
     """
 
     # The names of the locks that were lost.

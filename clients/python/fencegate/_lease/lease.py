@@ -17,6 +17,7 @@ from typing import Any, TypeVar, cast, overload
 
 from .._drivers import is_in_transaction
 from .._threads import clock, wait_in_thread
+from .commits import LeaseLostAndOutcomeUnknown
 from .context import held, holding
 from .enter import AsyncConnection, call, driver_connection
 from .errors import AlreadyCompleted, LeaseLost, message, sqlstate
@@ -56,7 +57,7 @@ class Lease:
         self._was_seen_lost = False
         self._has_refused_write = False
         self._has_called_complete = False
-        self._has_sent_write = False
+        self._may_have_written = False
         # The connections on which a transaction has entered the fences.
         self._connections: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
         grant.keep_for(self)
@@ -117,7 +118,7 @@ class Lease:
 
     def _send(self, request: RowRequest) -> RowResponse:
         if request.method != "GET":
-            self._has_sent_write = True
+            self._may_have_written = True
         return self._request_rows(self, request)
 
     def _call_request(self, function: str, arguments: Columns | None, fence: str | None) -> RowRequest:
@@ -265,6 +266,7 @@ class Lease:
 
     def _note_transaction(self, connection: object) -> None:
         """Tells the release where a transaction may still be open."""
+        self._may_have_written = True
         if type(connection).__weakrefoffset__:  # The proxies of asyncpg's pool allow no weak references.
             self._connections[connection] = None
 
@@ -326,8 +328,10 @@ class Lease:
             raise LeaseLost(message(error) + remedy, fences=(fence,)) from error
 
     def _loss_after_cancellation(self) -> LeaseLost:
-        doubt = ". A write that was under way may have succeeded" if self._has_sent_write else ""
-        return LeaseLost(f"{self._loss()}{doubt}", fences=tuple(self.tokens))
+        if not self._may_have_written:
+            return self._loss()
+        text = f"{self._loss()}. A write that was under way may have succeeded"
+        return LeaseLostAndOutcomeUnknown(text, fences=tuple(self.tokens))
 
     def _loss(self) -> LeaseLost:
         text = f'the lock "{self.name}" was lost'

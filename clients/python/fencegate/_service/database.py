@@ -164,10 +164,11 @@ class Database:
         *,
         repeated: str | None = None,
         is_renewal: bool = False,
+        durably: bool = False,
     ) -> Row:
         """Returns the first row. If the connection fails, it asks once more, with `repeated` if given."""
         try:
-            return self.ask_once(sql, parameters, timeout, is_renewal=is_renewal)
+            return self.ask_once(sql, parameters, timeout, is_renewal=is_renewal, durably=durably)
         except Exception as error:
             if needs_new_session(error):
                 repeated = None
@@ -175,11 +176,20 @@ class Database:
                 self._identity = None  # The address may lead to another server now.
             else:
                 raise
-        return self.ask_once(repeated or sql, parameters, 2 * timeout, is_renewal=is_renewal)
+        return self.ask_once(repeated or sql, parameters, 2 * timeout, is_renewal=is_renewal, durably=durably)
 
-    def ask_once(self, sql: str, parameters: Parameters, timeout: float, *, is_renewal: bool = False) -> Row:
+    def ask_once(
+        self,
+        sql: str,
+        parameters: Parameters,
+        timeout: float,
+        *,
+        is_renewal: bool = False,
+        durably: bool = False,
+    ) -> Row:
+        pool = (self._renewals if is_renewal else self._requests).get()
         try:
-            rows = (self._renewals if is_renewal else self._requests).get().ask(sql, parameters, timeout)
+            rows = pool.ask(sql, parameters, timeout, durably=durably)
         except Exception as error:
             explained = self._explain(error)
             if explained is error:

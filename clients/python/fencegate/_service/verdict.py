@@ -66,7 +66,7 @@ def _call_end_run(database: Database, grant: OwnGrant, report: RunReport) -> Ver
         "failed": str(report.failed),
         "called_complete": str(report.called_complete),
     }
-    has_succeeded, reason, detail, is_held = database.ask(_END_RUN, parameters)
+    has_succeeded, reason, detail, is_held = database.ask(_END_RUN, parameters, durably=True)
     if reason != "lease-lost":
         grant.state = State.RELEASED
     # A gateway has yet to release its external lock.

@@ -4,7 +4,6 @@ import {
   AlreadyCompleted,
   ignore,
   isOutage,
-  LeaseLost,
   OpenTransactionError,
   OutcomeUnknown,
   warn,
@@ -60,7 +59,7 @@ async function release<T>(lease: Lease, outcome: PromiseSettledResult<T>): Promi
   const error: unknown = outcome.status === 'rejected' ? outcome.reason : undefined
   if (error instanceof OutcomeUnknown || error instanceof AlreadyCompleted) throw error
   // Whatever `work` found out without the lock may be wrong, so this hides its other errors.
-  if (!wasHeld) throw error instanceof LeaseLost ? error : lease.lossError(error)
+  if (!wasHeld) throw lease.lossError(error)
   if (outcome.status === 'rejected') throw error
   return outcome.value
 }

@@ -1,6 +1,6 @@
 /** The answers of a route that needs a fencing token. They are those of the gateway. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
-import { LeaseLost, sqlstate } from '../lease/errors.ts'
+import { LeaseLost, OutcomeUnknown, sqlstate } from '../lease/errors.ts'
 import { refusalReason, STALE, type RefusalReason } from '../lease/refusal-reasons.ts'
 import { isTokenList } from '../lease/token.ts'
 
@@ -52,6 +52,8 @@ export async function withToken(
 }
 
 function problemOf(error: unknown): Problem | undefined {
+  // A refusal would tell the caller that nothing was written.
+  if (error instanceof OutcomeUnknown) return undefined
   if (error instanceof LeaseLost) return STALE.problem
   return sqlstate(error) === 'ZF004' ? NAME_MALFORMED : refusalReason(error)?.problem
 }

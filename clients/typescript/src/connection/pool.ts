@@ -18,6 +18,9 @@ const LANES = { acquire: 2, renew: 1, release: 1 }
 /** One more listens for notifications. */
 const MAX_CONNECTIONS = LANES.acquire + LANES.renew + LANES.release + 1
 
+/** The function of Postgres that warns if the wait for a standby was cancelled. Its text may be translated. */
+const STANDBY_WAIT = 'SyncRepWaitForLSN'
+
 export type Values = (string | null)[]
 
 export interface Query {
@@ -49,6 +52,8 @@ interface OwnPool {
 }
 
 export abstract class Connections {
+  /** Whether a query fails if no synchronous standby has confirmed its commit. Postgres only warns of that. */
+  abstract readonly seesWarnings: boolean
   readonly #lanes = {
     acquire: new Semaphore(LANES.acquire),
     renew: new Semaphore(LANES.renew),
@@ -102,6 +107,7 @@ export abstract class Connections {
 }
 
 export class PgConnections extends Connections {
+  readonly seesWarnings = true
   readonly #createPool: CreatePool
   #pool: Promise<OwnPool> | undefined
   readonly #idle = new Set<OwnConnection>()
@@ -147,8 +153,14 @@ export class PgConnections extends Connections {
       const { rows } = await connection.query(query).catch(rethrowFatalAsLost)
       return rows[0] ?? []
     }
+    const sources = new Set<unknown>()
+    const onNotice = ({ routine }: { routine?: string }) => sources.add(routine)
+    connection.on('notice', onNotice)
     try {
       const row = await withUsualSettings(run, text, values)
+      // A failover may lose this commit. As after a lost answer, the caller repeats its request.
+      if (sources.has(STANDBY_WAIT)) throw new Error('the wait for a synchronous standby was cancelled')
+      connection.off('notice', onNotice)
       this.#idle.add(connection)
       connection.release()
       return row
@@ -188,6 +200,7 @@ export function discard(connection: OwnConnection): void {
 }
 
 export class PostgresJsConnections extends Connections {
+  readonly seesWarnings = false
   readonly #sql: PostgresJs
 
   constructor(sql: PostgresJs) {

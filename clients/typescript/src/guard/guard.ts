@@ -51,6 +51,7 @@ export class Guard {
   /** The fences whose locks the session holds. */
   readonly #session = new Set<Fence>()
   #canEnterSession: boolean | undefined
+  #isCommitting = false
   /** Settles when the running statement has been given its error. */
   #failure: Promise<void> | undefined
 
@@ -67,6 +68,11 @@ export class Guard {
   /** Whether the session holds locks, which it has to give up after the open transaction. */
   get isInSession(): boolean {
     return this.#session.size > 0
+  }
+
+  /** Whether the connection broke during a request that may have committed. */
+  get hasUnansweredCommit(): boolean {
+    return this.#isCommitting && !this.#wire.wasCutShort
   }
 
   /** Notes that the transaction has ended, or was rolled back to a savepoint. */
@@ -220,7 +226,8 @@ export class Guard {
 
   async #endTransaction(outcome: Outcome, command: 'commit' | 'rollback'): Promise<Outcome> {
     if (this.#wire.status === 'I') return outcome
-    const { error } = await this.#wire.send([{ text: outcome.error ? 'rollback' : command }])
+    const text = outcome.error ? 'rollback' : command
+    const { error } = await this.#request(text === 'commit', [{ text }])
     return error && !outcome.error ? { ...outcome, error } : outcome
   }
 
@@ -237,7 +244,17 @@ export class Guard {
     const rest = before.slice(values.length)
     const whole = (answer: Answer) => outcomeOf({ ...answer, values: [...values, ...answer.values] })
     const onError = statement.isPlain ? undefined : (answer: Answer) => void this.#fail(whole(answer))
-    return whole(await this.#wire.send(rest, () => statement.submit(rest.length > 0), onError))
+    const status = rest[0]?.text.startsWith('begin') ? 'T' : (this.#wire.status ?? 'I')
+    const submit = () => statement.submit(rest.length > 0)
+    return whole(await this.#request(statement.mayCommit(status), rest, submit, onError))
+  }
+
+  async #request(mayCommit: boolean, ...request: Parameters<Wire['send']>): Promise<Answer> {
+    this.#isCommitting = mayCommit && !this.#wire.isBroken
+    // If the connection breaks, this never settles.
+    const answer = await this.#wire.send(...request)
+    this.#isCommitting = false
+    return answer
   }
 
   #fail({ error, refused }: Outcome): Promise<void> {

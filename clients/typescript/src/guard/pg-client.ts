@@ -178,7 +178,7 @@ class GuardedConnection {
     const handleError = query.handleError.bind(query)
     query.handleError = (error, connection) => {
       if (this.#wire.isBroken && !this.#client._ending)
-        void explain(error, leases).then((reason) => handleError(reason, connection))
+        void this.#explain(error, leases).then((reason) => handleError(reason, connection))
       else handleError(error, connection)
     }
   }
@@ -191,14 +191,24 @@ class GuardedConnection {
       if (leases.length === 0) return query(...question)
       if (typeof question.at(-1) === 'function') {
         const callback = question.pop() as Callback
-        return query(...question, (error: unknown) => void explain(error, leases).then(callback))
+        return query(...question, (error: unknown) => void this.#explain(error, leases).then(callback))
       }
       const result = query(...question)
       if (!(result instanceof Promise)) return result
       return result.catch(async (error: unknown) => {
-        throw await explain(error, leases)
+        throw await this.#explain(error, leases)
       })
     }
+  }
+
+  async #explain(error: unknown, leases: readonly Lease[]): Promise<unknown> {
+    for (const lease of leases) {
+      const reason = await (this.#guard.hasUnansweredCommit
+        ? lease.explainUnansweredCommit(error)
+        : lease.explain(error))
+      if (reason !== error) return reason
+    }
+    return error
   }
 }
 
@@ -207,12 +217,4 @@ function isWrite({ text }: Submittable): boolean {
   return (
     typeof text === 'string' && ['insert', 'update', 'delete', 'merge'].includes(classify(text).only ?? '')
   )
-}
-
-async function explain(error: unknown, leases: readonly Lease[]): Promise<unknown> {
-  for (const lease of leases) {
-    const reason = await lease.explain(error)
-    if (reason !== error) return reason
-  }
-  return error
 }

@@ -54,6 +54,11 @@ export class Submission {
     return kind === 'spanning' || (only === undefined && (kind === 'commit' || setsTransaction))
   }
 
+  /** Whether it may commit, if it is sent with this transaction status. */
+  mayCommit(status: string): boolean {
+    return !this.isControl(status) && (status === 'I' || this.isCommit || this.maySpanTransactions(status))
+  }
+
   get isQuery(): boolean {
     return this.#statement.kind === 'query'
   }

@@ -27,6 +27,9 @@ export interface Answer {
 interface Exchange {
   calls: number
   value: string | null
+  /** Whether the last statement of the request may be complete, and so committed. */
+  isComplete: boolean
+  hasStatement: boolean
   answer: Answer
   onError: ((answer: Answer) => void) | undefined
   resolve: (answer: Answer) => void
@@ -38,6 +41,7 @@ interface Message {
   fields?: (string | null)[]
   severity?: string
   code?: string
+  routine?: string
 }
 
 export interface WireListener {
@@ -56,6 +60,11 @@ export class Wire {
    */
   status: string | undefined
   isBroken = false
+  /**
+   * Whether Postgres has terminated the session before the running statement was complete. It sends the results
+   * that it has before it does so. Any other fatal error may be a pooler's, which has dropped the results.
+   */
+  wasCutShort = false
   readonly #connection: Connection
   readonly #listener: WireListener
   readonly #toDriver: Connection['emit']
@@ -89,7 +98,15 @@ export class Wire {
     const connection = this.#connection
     return new Promise((resolve) => {
       const answer: Answer = { values: [], tags: [], hasResults: false }
-      this.#exchange = { calls: calls.length, value: null, answer, onError, resolve }
+      this.#exchange = {
+        calls: calls.length,
+        value: null,
+        isComplete: false,
+        hasStatement: !!submit,
+        answer,
+        onError,
+        resolve,
+      }
       connection.stream.cork?.()
       for (const { text, values = [] } of calls) {
         connection.parse({ text })
@@ -128,7 +145,7 @@ export class Wire {
     }
   }
 
-  #observe(event: string, { status, text = '', severity, code = '' }: Message): void {
+  #observe(event: string, { status, text = '', severity, code = '', routine }: Message): void {
     if (event === 'readyForQuery') this.status = status
     const hasEnded = event === 'commandComplete' ? endsTransaction(text) : status === 'I'
     if (hasEnded) this.#listener.onLocksReleased()
@@ -137,6 +154,7 @@ export class Wire {
     const isFatal = event === 'errorMessage' && (severity === 'FATAL' || code.startsWith('57P'))
     if (!this.isBroken && (isFatal || event === 'error' || event === 'end')) {
       this.isBroken = true
+      this.wasCutShort = routine === 'ProcessInterrupts' && !this.#exchange?.isComplete
       this.#listener.onBreak()
     }
   }
@@ -154,6 +172,11 @@ export class Wire {
       exchange.onError?.(answer)
       return true
     }
+    if (event === 'commandComplete') {
+      exchange.isComplete = !exchange.hasStatement || answer.values.length === exchange.calls
+    }
+    // A script goes on with a query.
+    if (event === 'rowDescription') exchange.isComplete = false
     if (answer.values.length === exchange.calls) {
       if (event === 'commandComplete') answer.tags.push(message.text ?? '')
       if (event === 'commandComplete' || event === 'dataRow') answer.hasResults = true

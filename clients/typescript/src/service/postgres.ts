@@ -27,8 +27,9 @@ const HOLDERS = `select json_agg(holder)::text from (
   select label, service, expires_at is null as has_no_end from fencegate.fences
   where name = any ($1::text::text[]) and held order by has_no_end desc, name limit 3) holder`
 
-const END_RUN = `select verdict, reason, detail from fencegate.end_run($1, $2,
-  failed => $3::text::bool, called_complete => $4::text::bool, end_writers => $5::text::bool)`
+const END_RUN = `select verdict, reason, detail, current_setting('synchronous_standby_names')
+  from fencegate.end_run($1, $2,
+    failed => $3::text::bool, called_complete => $4::text::bool, end_writers => $5::text::bool)`
 
 /** Of several fences, a failed one matters most. One that is free counts as `running`, so these come last. */
 const skipReasonQuery = (job: LeaseRequest['job']) => `select reason, detail
@@ -149,7 +150,10 @@ export class PostgresLeases implements LeaseProvider {
     const { failed, calledComplete, hasReaders } = report
     const values = [fence.name, fence.token, ...[failed, calledComplete, !hasReaders].map(String)]
     try {
-      const { row } = await this.#connections.queryWithRetry({ text: END_RUN, values, lane: 'release' })
+      const request = () => this.#connections.queryWithRetry({ text: END_RUN, values, lane: 'release' })
+      const first = await request()
+      // The wait for a standby may have been cancelled. A repeated call waits again.
+      const { row } = first.row[3] && !this.#connections.seesWarnings ? await request() : first
       return { hasSucceeded: row[0] === 'succeeded', reason: String(row[1]), detail: String(row[2]) }
     } catch (error) {
       if (isOldSchema(error)) return this.#endRunOnOldSchema(fence, report)

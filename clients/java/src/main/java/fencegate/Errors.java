@@ -1,9 +1,11 @@
 package fencegate;
 
 import java.sql.SQLException;
+import java.sql.SQLWarning;
 import java.util.Objects;
 import java.util.stream.Stream;
 import org.postgresql.util.PSQLException;
+import org.postgresql.util.PSQLWarning;
 
 /** What the errors of the database mean. */
 final class Errors {
@@ -13,6 +15,7 @@ final class Errors {
   static final String HELD_ELSEWHERE = "ZF007";
   static final String ALREADY_COMPLETED = "ZF008";
   static final String LOCK_NOT_AVAILABLE = "55P03";
+  static final String ADMIN_SHUTDOWN = "57P01";
   static final String IN_USE = "55006";
   static final String UNDEFINED_FUNCTION = "42883";
 
@@ -53,6 +56,15 @@ final class Errors {
         && e.getServerErrorMessage() != null
         && Stream.of("FATAL", "PANIC")
             .anyMatch(s -> s.equals(e.getServerErrorMessage().getSeverity()));
+  }
+
+  /** Whether a commit's wait for a standby was cancelled. The warning's text may be translated. */
+  static boolean hasStandbyWarning(SQLWarning first) {
+    return Stream.iterate(first, Objects::nonNull, SQLWarning::getNextWarning)
+        .anyMatch(
+            warning ->
+                warning instanceof PSQLWarning w
+                    && "SyncRepWaitForLSN".equals(w.getServerErrorMessage().getRoutine()));
   }
 
   static RuntimeException translate(SQLException error) {

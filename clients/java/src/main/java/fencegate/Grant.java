@@ -11,6 +11,7 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BooleanSupplier;
+import java.util.function.Predicate;
 
 /**
  * The ownership of one fence, from the token's grant to its release. A {@link Lease} is a block of
@@ -35,6 +36,11 @@ final class Grant {
   interface Transaction {
     /** Whether it began under the lease, and has written nothing. Only its own thread may ask. */
     boolean isReader();
+
+    /** Whether the work under this grant has begun it, and not the caller of that work. */
+    boolean wasBegunUnder(Grant grant);
+
+    boolean isAborted();
   }
 
   /** The lock in another service that the grant fences. */
@@ -260,6 +266,11 @@ final class Grant {
 
   /** Whether nothing delays its release but transactions of this thread that have only read. */
   boolean isKeptOnlyByReaders() {
+    return isKeptOnlyBy(Transaction::isReader);
+  }
+
+  /** Whether nothing delays its release but such transactions of this thread. */
+  boolean isKeptOnlyBy(Predicate<Transaction> condition) {
     return !transactions.isEmpty()
         && unseenWriter == null
         && outcome.transactionIds().isEmpty()
@@ -268,7 +279,7 @@ final class Grant {
                 open ->
                     open.getValue() == Thread.currentThread()
                         && open.getKey() instanceof Transaction transaction
-                        && transaction.isReader());
+                        && condition.test(transaction));
   }
 
   /** Begins another block, if this thread's transaction keeps the grant. */

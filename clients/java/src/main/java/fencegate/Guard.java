@@ -11,6 +11,7 @@ import java.sql.BatchUpdateException;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.time.Duration;
 import java.util.Arrays;
 import java.util.Collections;
 import java.util.LinkedHashSet;
@@ -43,6 +44,9 @@ final class Guard implements Grant.Transaction {
   private static final ThreadLocal<Set<Guard>> BORROWED =
       ThreadLocal.withInitial(
           () -> Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>())));
+
+  /** A little less than the time for which a takeover waits before it terminates a session. */
+  private static final Duration PAUSE = Duration.ofMillis(400);
 
   private static final AtomicBoolean HAS_WARNED = new AtomicBoolean();
 
@@ -77,6 +81,17 @@ final class Guard implements Grant.Transaction {
   /** Whether the transaction is older than one of its leases. JPA may still write at its commit. */
   private boolean enclosesLease;
 
+  /** The grants under which the program has turned autocommit off, or has sent {@code begin}. */
+  private List<Grant> begunUnder = List.of();
+
+  /** From when on the transaction counts as paused, unless it runs another statement. */
+  private Deadline pausedFrom = Deadline.never();
+
+  /**
+   * Whether the connection broke after a commit was sent. No later error may pass for a refusal.
+   */
+  private boolean hasUnansweredCommit;
+
   Guard(ActiveLeases leases, Connection connection) {
     this.leases = leases;
     this.connection = new Pgjdbc(connection);
@@ -107,6 +122,20 @@ final class Guard implements Grant.Transaction {
       return !enclosesLease && connection.state() == OPEN && connection.transactionId() == null;
     } catch (SQLException e) {
       return false;
+    }
+  }
+
+  @Override
+  public boolean wasBegunUnder(Grant grant) {
+    return begunUnder.contains(grant);
+  }
+
+  @Override
+  public boolean isAborted() {
+    try {
+      return connection.isClosed() || connection.state() == FAILED;
+    } catch (SQLException e) {
+      return true;
     }
   }
 
@@ -145,6 +174,7 @@ final class Guard implements Grant.Transaction {
     try {
       return explaining(() -> guard(text, mode, call));
     } finally {
+      pausedFrom = Deadline.after(PAUSE);
       if (text.mayUndoEnter()) {
         enter.forgetTransaction();
       }
@@ -155,6 +185,7 @@ final class Guard implements Grant.Transaction {
   private <T> T guard(StatementText text, Mode mode, SqlCall<T> call) throws SQLException {
     Kind kind = text.kind();
     if (text.begins()) {
+      begunUnder = leases.grants();
       enter.noteTransactionControl();
     }
     if (kind == Kind.CONTROL) {
@@ -170,17 +201,54 @@ final class Guard implements Grant.Transaction {
     boolean isAutocommit = connection.isAutocommit();
     if (kind == Kind.SPANNING || isAutocommit && (kind == Kind.PROCEDURE || mode == Mode.BATCH)) {
       if (enter.session(grants)) {
-        return call.run();
+        return spanning(call);
       }
       if (kind == Kind.SPANNING) {
         warnOfPooler();
       }
     }
+    SqlCall<T> watched = text.commits() ? () -> spanning(call) : call;
     if (isAutocommit) {
-      return inOwnTransaction(text, mode, call);
+      return inOwnTransaction(text, mode, watched);
     }
     enterTransaction();
-    return call.run();
+    return watched.run();
+  }
+
+  /** Runs a call that sends a commit. */
+  private <T> T committing(SqlCall<T> call) throws SQLException {
+    boolean wasOpen = !connection.isClosed() && connection.state() == OPEN;
+    try {
+      return call.run();
+    } catch (SQLException e) {
+      hasUnansweredCommit |= wasOpen && hasBroken(e);
+      throw e;
+    }
+  }
+
+  /**
+   * Runs a call that commits in parts. A takeover stops it by terminating its session, which is
+   * reported as the loss. The parts before that stay.
+   */
+  private <T> T spanning(SqlCall<T> call) throws SQLException {
+    try {
+      return call.run();
+    } catch (SQLException e) {
+      hasUnansweredCommit |= hasBroken(e) && !Errors.hasState(e, Errors.ADMIN_SHUTDOWN);
+      throw e;
+    }
+  }
+
+  private void commitOwnTransaction() throws SQLException {
+    committing(
+        () -> {
+          connection.commit();
+          return null;
+        });
+  }
+
+  private boolean hasBroken(SQLException error) throws SQLException {
+    return Errors.isDisconnection(error) || Errors.isFatal(error) || connection.isClosed();
   }
 
   private <T> T inOwnTransaction(StatementText text, Mode mode, SqlCall<T> call)
@@ -197,7 +265,7 @@ final class Guard implements Grant.Transaction {
         if (!enter.session(grants)) {
           warnOfPooler();
         }
-        return call.run();
+        return spanning(call);
       }
       if (e instanceof BatchUpdateException batch && text.kind() != Kind.SPANNING) {
         connection.rollBack(e);
@@ -210,7 +278,7 @@ final class Guard implements Grant.Transaction {
     }
     // A script with its own `begin` leaves the transaction to the program.
     if (!text.begins()) {
-      connection.commit();
+      commitOwnTransaction();
     }
     return result;
   }
@@ -218,7 +286,7 @@ final class Guard implements Grant.Transaction {
   /** The driver also throws after writes that autocommit keeps, such as executeQuery("delete"). */
   private void endAfterFailure(Throwable failure) throws SQLException {
     if (connection.state() == OPEN && !connection.isClosed()) {
-      connection.commit();
+      commitOwnTransaction();
     } else {
       connection.rollBack(failure);
     }
@@ -261,7 +329,7 @@ final class Guard implements Grant.Transaction {
   void endCopy(boolean hasOwnTransaction) throws SQLException {
     try {
       if (hasOwnTransaction && !connection.isClosed()) {
-        connection.commit();
+        commitOwnTransaction();
       }
     } finally {
       settle();
@@ -290,13 +358,18 @@ final class Guard implements Grant.Transaction {
             refusal.name(), refusal.getMessage(), refusal.isRenewable(), refusal);
       }
       if (connection.state() == OPEN) {
+        if (pausedFrom.hasPassed()) {
+          // A takeover may have terminated the session. After the commit is sent, that proves
+          // nothing.
+          enter.forgetTransaction();
+        }
         enterTransaction();
       }
     } catch (SQLException | RuntimeException e) {
       connection.rollBack(e);
       throw e;
     }
-    return call.run();
+    return committing(call);
   }
 
   /** Runs a call that rolls the open transaction back. */
@@ -323,6 +396,7 @@ final class Guard implements Grant.Transaction {
       return commit(call);
     }
     isBetweenTransactions = false;
+    begunUnder = leases.grants();
     enter.noteTransactionControl();
     return call.run();
   }
@@ -402,7 +476,10 @@ final class Guard implements Grant.Transaction {
     }
   }
 
-  /** Turns a broken connection into LeaseLostException if a successor may have broken it. */
+  /**
+   * Turns a broken connection into LeaseLostException if a successor may have broken it. A commit
+   * without a response keeps the driver's exception, because it may have succeeded.
+   */
   <T> T explaining(SqlCall<T> call) throws SQLException {
     try {
       return call.run();
@@ -410,14 +487,15 @@ final class Guard implements Grant.Transaction {
       refusal = e;
       throw e;
     } catch (SQLException e) {
-      if (Errors.isDisconnection(e) || connection.isClosed()) {
+      if (hasBroken(e)) {
         grants.forEach(Grant::markOutage);
         try {
           grants.forEach(Grant::verify);
         } catch (LeaseLostException lost) {
-          if (!lost.isRenewable()) {
-            refusal = lost.afterBrokenConnection(e);
-            throw refusal;
+          if (!lost.isRenewable() && !hasUnansweredCommit) {
+            lost.addSuppressed(e);
+            refusal = lost;
+            throw lost;
           }
         } catch (FencegateException unknown) {
           e.addSuppressed(unknown);

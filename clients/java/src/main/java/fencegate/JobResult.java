@@ -3,7 +3,10 @@ package fencegate;
 /** Whether a job ran here, or why it was skipped. */
 // Do not add a constant: that breaks the exhaustive switches of applications.
 public enum JobResult {
-  /** The job ran here. If it has left a transaction open, its success depends on the commit. */
+  /**
+   * The job ran here. Inside a transaction of the caller, its success depends on that commit, as
+   * the result of any statement does.
+   */
   RAN,
   /**
    * The job ran here and threw nothing, but has not succeeded: its lease was broken, it was

@@ -3,8 +3,8 @@ package fencegate;
 import java.util.Optional;
 
 /**
- * The lock was lost. Begin again: acquire the lock, then read, then write. A transaction that was
- * refused has changed nothing. One whose connection broke may have committed.
+ * The lock was lost. Begin again: acquire the lock, then read, then write. The transaction that has
+ * failed has changed nothing.
  *
  * <p>The guard throws it from JDBC's methods. It is unchecked, so that frameworks roll back and
  * pass it on.
@@ -27,13 +27,6 @@ public final class LeaseLostException extends FencegateException {
         .filter(LeaseLostException.class::isInstance)
         .map(LeaseLostException.class::cast)
         .findFirst();
-  }
-
-  LeaseLostException afterBrokenConnection(Throwable failure) {
-    String doubt = ". A connection broke, so a commit that was under way may have succeeded";
-    var loss = new LeaseLostException(name, getMessage() + doubt, isRenewable, getCause());
-    loss.addSuppressed(failure);
-    return loss;
   }
 
   /** The name of the lock. */

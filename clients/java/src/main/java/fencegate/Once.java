@@ -122,24 +122,36 @@ final class Once {
     }
   }
 
-  /** Without {@code withExactlyOnce}, a transaction that may still write ends the run later. */
+  /** Without {@code withExactlyOnce}, a transaction of the job's caller ends the run later. */
   private void requestVerdict(Grant grant) {
     if (grant.isKeptOnlyByReaders()) {
-      try {
-        service.verdicts.endRunBesideReaders(grant.token, grant.outcome);
-      } catch (FencegateException e) {
-        if (!Errors.hasState(e, Errors.IN_USE)) {
-          throw e;
-        }
-        grant.revoke(); // A transaction that the guard has not seen has written.
-      }
-      if (grant.outcome.verdict().isLeaseLost()) {
-        grant.markLost();
-      }
+      unlessWritten(grant, () -> service.verdicts.endRunBesideReaders(grant.token, grant.outcome));
     } else if (terms.isExactlyOnce()) {
       grant.revoke();
-    } else {
+    } else if (!grant.isKeptOnlyBy(transaction -> transaction.wasBegunUnder(grant))) {
       grant.repeatRelease();
+    } else if (grant.isKeptOnlyBy(transaction -> !transaction.isAborted())) {
+      // Above read committed, only the database can tell a reader from a writer.
+      unlessWritten(grant, () -> service.verdicts.endRun(grant.token, grant.outcome, false));
+    } else {
+      grant.revoke();
+    }
+  }
+
+  /** Ends the run beside its open transactions. If one of them has written, the run fails. */
+  private static void unlessWritten(Grant grant, Runnable endRun) {
+    try {
+      endRun.run();
+    } catch (FencegateException e) {
+      if (!Errors.hasState(e, Errors.IN_USE)) {
+        throw e;
+      }
+      Errors.LOG.log(Level.WARNING, "job left a transaction open that had written: " + grant.token);
+      grant.revoke();
+    }
+    Verdict verdict = grant.outcome.verdict();
+    if (verdict != null && verdict.isLeaseLost()) {
+      grant.markLost();
     }
   }
 

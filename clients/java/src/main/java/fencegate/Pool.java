@@ -119,6 +119,11 @@ final class Pool {
         statement.getMoreResults();
       }
       Object[] row = firstRow(statement.getResultSet());
+      if (Errors.hasStandbyWarning(statement.getWarnings())) {
+        // A failover may lose this commit. As after a lost answer, the request is repeated.
+        throw new SQLException(
+            "the wait for a synchronous standby was cancelled", Errors.CONNECTION_FAILURE);
+      }
       isUsable = true;
       return row;
     } catch (SQLException e) {

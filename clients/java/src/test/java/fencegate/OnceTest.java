@@ -189,6 +189,38 @@ class OnceTest {
     assertEquals(retries ? ALREADY_DONE : RAN, LOCKS.onceFor(fence, DAY, NOTHING));
   }
 
+  @ParameterizedTest
+  @CsvSource({
+    "select 1, RAN",
+    "create temp table written (), RAN_AND_FAILED",
+    "select 1 / 0, RAN_AND_FAILED"
+  })
+  void resultIsFinalIfTheJobLeavesItsOwnTransactionOpen(String statement, JobResult expected)
+      throws Exception {
+    try (var pool = pool(URL, 1)) {
+      Connection connection = LOCKS.guard(pool).getConnection();
+      connection.setTransactionIsolation(Connection.TRANSACTION_REPEATABLE_READ);
+      Job<SQLException> job =
+          lease -> {
+            connection.setAutoCommit(false);
+            try {
+              execute(connection, statement);
+            } catch (SQLException e) {
+              assertEquals("22012", e.getSQLState());
+            }
+          };
+      assertEquals(expected, LOCKS.onceFor(fence, DAY, job));
+      assertEquals(
+          expected == RAN ? "done" : "due",
+          sql("select fencegate.run_state('%s', '%sZ')".formatted(fence, DAY)));
+      try {
+        connection.close();
+      } catch (SQLException terminated) {
+        assertEquals(RAN_AND_FAILED, expected);
+      }
+    }
+  }
+
   @Test
   void interruptEndsTheWaitForARunElsewhere() throws Exception {
     steal(fence);
