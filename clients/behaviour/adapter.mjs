@@ -185,6 +185,13 @@ const commands = {
     return 'begun'
   },
 
+  async holder(name) {
+    const holder = await locks.holder(name)
+    if (!holder) return 'none'
+    const { label, number, lockService, grantedAt, expiresIn = 'never' } = holder
+    return [label, number, lockService, Math.floor(Number(grantedAt) / 1000), expiresIn].join(' ')
+  },
+
   async commit() {
     await transaction.query('commit').finally(() => transaction.release(true))
     return 'committed'

@@ -74,6 +74,14 @@ def nest(*words: str) -> str:
         return "held"
 
 
+def holder(name: str) -> str:
+    seen = locks.holder(name)
+    if seen is None or seen.granted_at is None:
+        return "none"
+    expiry = "never" if seen.expires_in is None else int(seen.expires_in * 1000)
+    return f"{seen.label} {seen.number} {seen.lock_service} {int(seen.granted_at.timestamp())} {expiry}"
+
+
 def why() -> str:
     return last_error
 
@@ -259,7 +267,7 @@ def work() -> str:
 
 
 COMMANDS: list[Callable[..., str]] = [
-    *(lock, nest, why, take, signal_, token, adopt),
+    *(lock, nest, holder, why, take, signal_, token, adopt),
     *(write, begin, commit, release, once, once_for, lead, work),
 ]
 

@@ -15,6 +15,8 @@ GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
                              label=TEXT, limit=N, max_hold=TIME, and deadline=TIME for the caller's own time
                              limit, such as that of a context. SIGUSR2 cancels it: `interrupted`
     nest TTL WAIT FENCE      as `lock`, but inside the block of the held lock
+    holder FENCE             answers `none`, or the holder's label, number, lock service, time of the grant in
+                             seconds since 1970, and time until the expiry or `never`
     why                      answers with the message of the last error, or with the reason of the last skip:
                              `done`, `superseded`, `running` or `failed`
     take TTL WAIT FENCE      acquires a lock in Redis, then takes the fence with it: `held`. With the option

@@ -31,6 +31,7 @@ SIGNALS = {
 }
 TURNS = 20
 SHORT_TTL_MS = 4000
+GRANT_TIME = "floor(extract(epoch from granted_at))"
 # The scheduled time of a job, unless its step names another.
 DAY = "2026-12-26"
 # A late answer comes when the client has reacted to its signal. Some clients wait for the answer first.
@@ -219,6 +220,10 @@ class Situation:
             case [who, "adopt", fence, "from", holder]:
                 token = self.process(holder).ask("token")
                 return self.process(who).ask(f"adopt {self.prefix}{fence} {token}")
+            case [who, "holder", fence]:
+                answer = self.process(who).ask(f"holder {self.prefix}{fence}")
+                grant = self.column(fence, f"concat_ws(' ', number, coalesce(service, ''), {GRANT_TIME})")
+                return answer.replace(grant, "GRANT") if grant else answer
             case [who, "write", value]:
                 return self.write(self.process(who), value)
             case [who, *command, "&"]:

@@ -51,6 +51,23 @@ def test_lock(gateways: Variables, service: str, fence: str, sql: Sql) -> None:
     assert sql(PAID) == [1]
 
 
+@pytest.mark.parametrize("service", ["postgres", "etcd", "zookeeper"])
+def test_holder(gateways: Variables, service: str, fence: str, sql: Sql) -> None:
+    dead = Network(gateways["etcd"])
+    dead.go_down()
+    locks = Client(URL) if service == "postgres" else Client(gateway=[dead.url, gateways[service]])
+    name, label = f"{fence} ä?#%", "it's <b>"
+    assert locks.holder(name) is None
+    with locks.lock(name, ttl=50, label=label) as lease:
+        holder = asyncio.run(locks.async_holder(name))
+        granted_at = sql("select granted_at from fencegate.fences where name = %s", name)
+    assert holder and holder.granted_at
+    assert (holder.label, holder.number, holder.lock_service) == (label, lease.token.number, service)
+    assert abs(holder.granted_at - granted_at).total_seconds() < 1
+    assert service == "zookeeper" or 0 < (holder.expires_in or 0) <= 51
+    eventually(lambda: locks.holder(name) is None)
+
+
 @pytest.mark.parametrize("service", ["etcd", "zookeeper"])
 def test_release_tells_of_a_loss(gateways: Variables, service: str, fence: str, sql: Sql) -> None:
     with pytest.raises(LeaseLost), Client(gateway=gateways[service]).lock(fence):

@@ -39,6 +39,22 @@ for (const service of ['etcd', 'zookeeper']) {
       await servers.stop()
     })
 
+    test('the gateway and the database show the same holder', async () => {
+      const [name, label, direct] = [`ü ?#% ${fence()}`, "it's <b>", new Client(pool)]
+      assert.equal(await others.holder(name), undefined)
+      await locks.lock(name, { label, ttl: 50_000 }, async ({ token }) => {
+        for (const holder of [await others.holder(name), await direct.holder(name)]) {
+          assert.deepEqual(
+            [holder?.label, holder?.number, holder?.lockService],
+            [label, token.split('-')[0], service],
+          )
+          assert.ok(Math.abs(Date.now() - Number(holder?.grantedAt)) < 50_000)
+        }
+      })
+      await until(async () => (await others.holder(name)) === undefined)
+      await direct.close()
+    })
+
     test('a holder that is cut off from its gateway is refused after a takeover', async (t) => {
       const proxy = await startProxy(t, servers.GATEWAY_URL)
       const name = `ü ?#% ${fence()}`

@@ -92,6 +92,8 @@ func (a *adapter) run(command string, args []string) (string, error) {
 		names, options, _ := parseLock(args)
 		nothing := func(context.Context) error { return nil }
 		return "held", a.locks.DoAll(*a.held.Load(), names, nothing, options...)
+	case "holder":
+		return a.holder(args[0])
 	case "why":
 		return a.why, nil
 	case "begin":
@@ -218,4 +220,16 @@ func parseLock(args []string) (names []string, options []fencegate.Option, deadl
 func milliseconds(text string) time.Duration {
 	duration, _ := time.ParseDuration(text + "ms")
 	return duration
+}
+
+func (a *adapter) holder(name string) (string, error) {
+	h, err := a.locks.Holder(context.Background(), name)
+	if h == nil {
+		return "none", err
+	}
+	expiry := "never"
+	if h.ExpiresIn > 0 {
+		expiry = fmt.Sprint(h.ExpiresIn.Milliseconds())
+	}
+	return fmt.Sprintf("%s %d %s %d %s", h.Label, h.Number, h.LockService, h.GrantedAt.Unix(), expiry), err
 }

@@ -24,6 +24,7 @@ from .._service.postgres import Postgres
 from .._service.service import AdoptedGrant, LockService, Options, OwnGrant
 from .._service.verdict import end_run
 from .._threads import wait_in_thread
+from .options import require_name
 from .watch import Watch
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -37,10 +38,7 @@ class Block:
 
     def __init__(self, service: LockService, names: Sequence[str]) -> None:
         for name in names:
-            if not isinstance(name, str):
-                raise TypeError(f"the name of a lock must be a string, not {name!r}")
-            if "\0" in name:
-                raise ValueError(f"the name of a lock must not contain control characters: {name!r}")
+            require_name(name)
         self.name = ", ".join(names)
         self._names = tuple(dict.fromkeys(names))
         self._service = service

@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 from .._connection.connection import BlockingConnection, connect_to
 from .._connection.credential import Credential
 from .._service.database import Database
+from .._service.holder import Holder
 from .._service.postgres import Postgres
 from .._service.service import LockService
+from .._threads import wait_in_thread
 from . import jobs, leader
 from .blocks import Adopted, Lock, Taken
 from .jobs import Once
-from .options import ScheduledTime, Seconds, lock_options, positive_seconds, require_job_options
+from .options import ScheduledTime, Seconds, lock_options, positive_seconds, require_job_options, require_name
 from .work import taking_lease
 
 if TYPE_CHECKING:
@@ -119,6 +121,15 @@ class Client:
         if limit is not None and (others or once is not None):
             raise ValueError("limit cannot be combined with several names or with once")
         return Lock(self._service, (name, *others), options)
+
+    def holder(self, name: str) -> Holder | None:
+        """Returns who holds the lock, or None. That can change at any time, so use it only for display."""
+        require_name(name)
+        return self._service.holder(name)
+
+    async def async_holder(self, name: str) -> Holder | None:
+        """`holder` for asyncio."""
+        return await wait_in_thread(lambda: self.holder(name))
 
     def take(self, name: str, *, renew: Callable[[], Any] | None = None, number: int | None = None) -> Taken:
         """Makes the database refuse the earlier holders of a lock that this program holds elsewhere.

@@ -76,3 +76,10 @@ def positive_seconds(argument: str, duration: Seconds) -> float:
     if not 0 < seconds < math.inf:
         raise ValueError(f"{argument} has to be above zero and finite, not {duration!r}")
     return seconds
+
+
+def require_name(name: object) -> None:
+    if not isinstance(name, str):
+        raise TypeError(f"the name of a lock must be a string, not {name!r}")
+    if "\0" in name:
+        raise ValueError(f"the name of a lock must not contain control characters: {name!r}")

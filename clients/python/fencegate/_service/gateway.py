@@ -18,11 +18,12 @@ from .._drivers import Secret
 from .._lease.errors import BadTime, Error, LockHeld, NoAnswer, Skipped, logger
 from .._lease.grant import State
 from .._lease.lease import Lease
-from .._lease.row_request import RowRequest, RowResponse
+from .._lease.row_request import RowRequest, RowResponse, fence_path
 from .._lease.token import Token, is_token
 from .._threads import PerProcess, clock
 from .acquisition import Acquisition
 from .database import Database
+from .holder import Holder, holder_in_status
 from .postgres import describe_holder
 from .rows import LEASE_IS_OVER, RowExchange
 from .service import LONGEST_SILENCE, LockService, OwnGrant
@@ -91,6 +92,20 @@ class Gateway(LockService):
             ttl,
             deadline,
         )
+
+    def holder(self, fence: str) -> Holder | None:
+        for _ in range(self._tries - 1):
+            with suppress(NoAnswer):
+                return self._request_holder(fence)
+        return self._request_holder(fence)
+
+    def _request_holder(self, fence: str) -> Holder | None:
+        answer = self._requests.get().request("GET", fence_path(fence), REQUEST_TIMEOUT)
+        if answer.problem == "fence-not-found":
+            return None
+        if answer.status != 200:
+            raise answer.error()
+        return holder_in_status(answer.body)
 
     def lock_held(self, acquisition: Acquisition) -> LockHeld:
         return describe_holder(self.database, acquisition) if self.database else acquisition.lock_held()

@@ -25,6 +25,7 @@ from .._lease.errors import (
 from .._threads import PerProcess, clock
 from .acquisition import Acquisition
 from .database import Database, flag_arguments
+from .holder import Holder, query_holder
 from .service import LONGEST_SILENCE, LockService, Options, OwnGrant
 
 _OPTIONS = "{ttl}::interval, {label}, {nonce}::uuid, {waits}::boolean"
@@ -132,6 +133,9 @@ class Postgres(LockService):
         return OwnGrant(
             self, [slot] if slot else acquisition.fences, tokens.split(), options.ttl, sent + options.ttl
         ), 0
+
+    def holder(self, fence: str) -> Holder | None:
+        return query_holder(self.database, fence)
 
     def lock_held(self, acquisition: Acquisition) -> LockHeld:
         if not acquisition.options.may_skip:

@@ -16,6 +16,7 @@ from .._lease.lease import Lease, without_gateway
 from .._lease.row_request import RowRequest, RowResponse
 from .._threads import PerProcess, clock
 from .database import Database
+from .holder import Holder
 from .releaser import Releaser, release_at_exit
 from .renewer import Renewer
 
@@ -132,6 +133,10 @@ class LockService(ABC):
     @abstractmethod
     def acquire(self, acquisition: Acquisition) -> OwnGrant:
         """Waits for all fences of the acquisition, or raises LockHeld."""
+
+    @abstractmethod
+    def holder(self, fence: str) -> Holder | None:
+        """Returns None if the fence is not held."""
 
     def lock_held(self, acquisition: Acquisition) -> LockHeld:
         """Returns the error for a wait that is over. It names the holder, if the service can tell."""

@@ -3,6 +3,7 @@ import { GatewayError } from '../connection/http.ts'
 import { isLostAnswer, LockHeld, printable } from '../lease/errors.ts'
 import type { Grant } from '../lease/grant.ts'
 import type { Fence } from '../lease/token.ts'
+import type { Holder } from './holder.ts'
 import type { Waiter } from './waiter.ts'
 
 export interface LeaseRequest {
@@ -50,6 +51,7 @@ export class JobSkipped extends Error {
 export interface LeaseProvider {
   /** Waits for the locks, and throws LockHeld after `waiter.remaining`. An abort leaves none of them held. */
   acquire(request: LeaseRequest, waiter: Waiter): Promise<Grant>
+  holder(name: string): Promise<Holder | undefined>
   /** Returns whether this is the fence's current token. */
   isCurrent(fence: Fence): Promise<boolean>
   close(): Promise<void>

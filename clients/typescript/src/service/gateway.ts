@@ -7,6 +7,7 @@ import type { Ending, Grant } from '../lease/grant.ts'
 import { REFUSAL_REASONS } from '../lease/refusal-reasons.ts'
 import { isToken, type Fence } from '../lease/token.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
+import { holderIn, type FenceStatus, type Holder } from './holder.ts'
 import { verdictOfRelease } from './verdict.ts'
 import type { Waiter } from './waiter.ts'
 
@@ -58,6 +59,17 @@ export class GatewayLeases implements LeaseProvider {
       // The lease has ended before its use. That is no reason to skip a job.
       if (request.job) throw new GatewayError('the lease ended before the job could begin', true)
       if (waiter.remaining === 0) throw new LockHeld(request.names)
+    }
+  }
+
+  async holder(name: string): Promise<Holder | undefined> {
+    const request: Request = { method: 'GET', path: pathOf(name), lane: 'acquire', timeout: REQUEST_TIMEOUT }
+    try {
+      const { body } = await this.#gateways.repeat(() => request)
+      return holderIn(body as unknown as FenceStatus)
+    } catch (error) {
+      if (isProblem(error, ['fence-not-found'])) return undefined
+      throw error
     }
   }
 

@@ -6,6 +6,7 @@ import { LockHeld } from '../lease/errors.ts'
 import type { Grant } from '../lease/grant.ts'
 import { isToken, type Fence } from '../lease/token.ts'
 import { JobSkipped, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
+import type { Holder } from './holder.ts'
 import type { Waiter } from './waiter.ts'
 
 /** Adopts what `fencegate run` holds, and asks another provider for the rest. */
@@ -43,6 +44,10 @@ export class OuterLeases implements LeaseProvider {
       this.#free(outer)
       throw error
     }
+  }
+
+  holder(name: string): Promise<Holder | undefined> {
+    return this.#provider.holder(name)
   }
 
   isCurrent(fence: Fence): Promise<boolean> {

@@ -9,6 +9,7 @@ import type { Ending, Grant, RunReport, Verdict } from '../lease/grant.ts'
 import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Fence } from '../lease/token.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
+import { FENCE_STATUS, holderIn, type FenceStatus, type Holder } from './holder.ts'
 import { RenewalBatches } from './renewal-batches.ts'
 import { verdictOfRelease } from './verdict.ts'
 import type { Waiter } from './waiter.ts'
@@ -44,7 +45,7 @@ interface Refusal {
   isExternal?: boolean
 }
 
-interface Holder {
+interface HolderRow {
   label: string | null
   service: string | null
   has_no_end: boolean
@@ -123,7 +124,7 @@ export class PostgresLeases implements LeaseProvider {
       timeout: HOLDERS_TIMEOUT,
     })
     const [json] = (await within(HOLDERS_TIMEOUT, reply, ignore).catch(ignore))?.row ?? []
-    const holders = typeof json === 'string' ? (JSON.parse(json) as Holder[]) : []
+    const holders = typeof json === 'string' ? (JSON.parse(json) as HolderRow[]) : []
     const external = holders.find(({ has_no_end }) => has_no_end)
     if (!external)
       return heldBy(
@@ -162,6 +163,15 @@ export class PostgresLeases implements LeaseProvider {
         return this.endRun(fence, { ...report, hasReaders: false })
       throw error
     }
+  }
+
+  async holder(name: string): Promise<Holder | undefined> {
+    const { row } = await this.#connections.queryWithRetry({
+      text: FENCE_STATUS,
+      values: [name],
+      lane: 'acquire',
+    })
+    return typeof row[0] === 'string' ? holderIn(JSON.parse(row[0]) as FenceStatus) : undefined
   }
 
   async isCurrent(fence: Fence): Promise<boolean> {

@@ -240,6 +240,12 @@ public final class Fencegate implements AutoCloseable {
     return begin(List.of(new Grant(service, adopted, Grant.Kind.ADOPTED, null)));
   }
 
+  /** Returns who holds the lock. That can change at any time, so use it only for display. */
+  public Optional<Holder> holder(String name) {
+    service.requireOpen();
+    return Holder.query(service.pool, Objects.requireNonNull(name, "name"));
+  }
+
   /** Runs the work without the thread's leases. A transaction that has one keeps it. */
   public static <T> T unguarded(Supplier<T> work) {
     Context before = Context.replace(Context.UNGUARDED);

@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import fencegate.AlreadyCompletedException;
 import fencegate.Fencegate;
+import fencegate.Holder;
 import fencegate.Job;
 import fencegate.JobResult;
 import fencegate.Lease;
@@ -86,6 +87,7 @@ public final class Main {
   private String run(List<String> words) throws Exception {
     return switch (words.get(0)) {
       case "lock", "nest" -> lock(words);
+      case "holder" -> locks.holder(words.get(1)).map(Main::describe).orElse("none");
       case "why" -> why;
       case "begin" -> begin(words);
       case "commit" -> commit();
@@ -109,6 +111,11 @@ public final class Main {
       case "work" -> hasLeadEnded ? "ended" : isWorking ? "running" : "stopped";
       default -> throw new IllegalArgumentException("unknown command");
     };
+  }
+
+  private static String describe(Holder holder) {
+    return "%s %d %s %d %s".formatted(holder.label(), holder.number(), holder.lockService(), holder.grantedAt().getEpochSecond(),
+        holder.expiresIn().map(time -> String.valueOf(time.toMillis())).orElse("never"));
   }
 
   private String lock(List<String> words) throws InterruptedException {
