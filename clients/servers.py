@@ -157,14 +157,22 @@ class Servers(ExitStack):
                 sys.exit(f"{name} did not start:\n{log.read_text()}")
             time.sleep(0.05)
 
-    def postgres(self, schema: Path, connections: int = 300) -> Variables:
-        data, port = str(self.folder / "data"), self.free_port()
-        initdb = [program("initdb"), "-D", data, "-A", "trust", "-U", "postgres", "--no-sync"]
+    def create_postgres(self, data: Path, port: int, *settings: str) -> list[str]:
+        """Returns the command that takes `start`, `stop` or `restart`. The last two crash the server."""
+        initdb = [program("initdb"), "-D", str(data), "-A", "trust", "-U", "postgres", "--no-sync"]
         self.run(as_user([*initdb, "-E", "UTF8", "--no-locale"]))
-        options = f"-p {port} -c listen_addresses=127.0.0.1 -c unix_socket_directories= -N {connections}"
-        pg_ctl = [program("pg_ctl"), "-D", data, "-s", "-w", "-m", "immediate", "-l", f"{data}.log"]
-        control = as_user([*pg_ctl, "-o", options])
+        address = [f"port = {port}", "listen_addresses = '127.0.0.1'", "unix_socket_directories = ''"]
+        with (data / "postgresql.conf").open("a") as file:
+            print(*address, *settings, sep="\n", file=file)
+        control = as_user(
+            [program("pg_ctl"), "-D", str(data), "-s", "-w", "-m", "immediate", "-l", f"{data}.log"]
+        )
         self.callback(subprocess.run, [*control, "stop"], cwd=self.folder, capture_output=True)
+        return control
+
+    def postgres(self, schema: Path, connections: int = 300) -> Variables:
+        port = self.free_port()
+        control = self.create_postgres(self.folder / "data", port, f"max_connections = {connections}")
         self.run([*control, "start"])
         url = f"postgres://postgres@127.0.0.1:{port}/postgres"
         psql = [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "--single-transaction"]

@@ -9,7 +9,7 @@ from typing import Any
 
 import psycopg
 
-from servers import Servers, as_user, program
+from servers import Servers
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 
@@ -22,21 +22,15 @@ class Node:
         self.servers, self.port = servers, servers.free_port()
         self.url = f"postgres://postgres@127.0.0.1:{self.port}/postgres"
         self.data = servers.folder / str(self.port)
-        servers.run(as_user([program("initdb"), "-D", str(self.data), "-A", "trust", "-U", "postgres", "-N"]))
-        with (self.data / "postgresql.conf").open("a") as settings:
-            settings.write(
-                f"port = {self.port}\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = ''\n"
-                f"shared_preload_libraries = {extension}\n" + "\n".join(lines)
-            )
-        servers.callback(subprocess.run, self.control("stop"), cwd=servers.folder, capture_output=True)
+        preload = f"shared_preload_libraries = {extension}"
+        self.pg_ctl = servers.create_postgres(self.data, self.port, preload, *lines)
         if subprocess.run(self.control("start"), cwd=servers.folder, capture_output=True).returncode:
             log = Path(f"{self.data}.log").read_text()
             sys.exit(MISSING.format(extension) if f'could not access file "{extension}"' in log else log)
         self.sql(f"create extension {extension}")
 
     def control(self, action: str) -> list[str]:
-        options = ["-D", str(self.data), "-l", f"{self.data}.log", "-m", "immediate"]
-        return as_user([program("pg_ctl"), *options, action])
+        return [*self.pg_ctl, action]
 
     def crash(self) -> None:
         self.servers.run(self.control("stop"))
