@@ -43,14 +43,6 @@ func (r *Request) wants(fence string) bool {
 	return isSlot && err == nil && 1 <= slot && slot <= r.Limit
 }
 
-// flagArgument is left out unless it is true, because an older schema does not have it.
-func flagArgument(name string, isSet bool) string {
-	if isSet {
-		return ", " + name + " => true"
-	}
-	return ""
-}
-
 func (r *Request) limitWait(ctx context.Context) (context.Context, context.CancelFunc) {
 	if r.Wait == Forever {
 		return ctx, func() {}

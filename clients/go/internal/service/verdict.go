@@ -17,8 +17,7 @@ const (
 		from fencegate.end_run($1::text, $2::text,
 		failed => $3::text::boolean, called_complete => $4::text::boolean, end_writers => $5::text::boolean)`
 
-	undefinedFunction = "42883"
-	lockNotAvailable  = "55P03"
+	lockNotAvailable = "55P03"
 )
 
 // runReport is what the client has seen of a scheduled run.
@@ -96,33 +95,6 @@ func (s *Service) requestVerdict(ctx context.Context, l *lease.Lease, report *ru
 		return verdict{}, err
 	}
 	return verdict{row[0] == "succeeded", row[1], row[2], row[3] == "held"}, nil
-}
-
-// endRunOnOldSchema does without end_run. The schema of 0.1.3 also lacks complete and has_succeeded.
-func (s *Service) endRunOnOldSchema(ctx context.Context, l *lease.Lease, report *runReport) (verdict, error) {
-	v := verdict{reason: "lease-lost", detail: "ended before a success was stored"}
-	err := s.releaser.sendTwice(l, report.outcome(), report.failed)
-	if lease.SQLState(err) == objectInUse {
-		v.isHeld, err = report.hasReaders, nil
-		if !report.hasReaders {
-			v.reason, v.detail, report.failed = "open-transaction", "left a transaction open", true
-			err = s.releaser.sendTwice(l, lease.Failed, true)
-		} else if report.outcome() == lease.Succeeded {
-			// The lease may expire before the readers end, and the run would be repeated.
-			_, err = s.call(ctx, "complete", l)
-		}
-	}
-	isLost := errors.Is(err, lease.ErrLost) || lease.IsRefusal(err)
-	if err != nil && !isLost && lease.SQLState(err) != undefinedFunction {
-		return v, err
-	} else if report.calledComplete && !isLost {
-		v.reason, v.detail = "not-completed", "called complete, but that transaction did not commit"
-	}
-	v.detail = fmt.Sprintf("the job %q %s", l.Name(), v.detail)
-	if v.hasSucceeded, err = s.call(ctx, "has_succeeded", l); lease.SQLState(err) == undefinedFunction {
-		v.hasSucceeded, err = !isLost && report.outcome() == lease.Succeeded, nil
-	}
-	return v, err
 }
 
 // outcome is for a release, which cannot report the call of complete. A committed call outweighs the failure.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 
 from .._connection.connection import REQUEST_TIMEOUT, Connection, Parameters, Row
 from .._connection.pool import Pool, needs_new_session, open_connection
-from .._drivers import Secret, array
+from .._drivers import array
 from .._lease.enter import for_each
 from .._lease.errors import Error, OldSchema, Skipped, lost_answer, sqlstate
 from .._lease.grant import Store
@@ -118,14 +118,6 @@ class Database:
                 return reason
             raise
         return None
-
-    def complete(self, fence: str, token: str) -> None:
-        """Stores the success of a scheduled run, in a transaction of its own."""
-        self.ask("select fencegate.complete({fence}, {token})", {"fence": fence, "token": Secret(token)})
-
-    def has_succeeded(self, fence: str, token: str) -> bool:
-        parameters = {"fence": fence, "token": Secret(token)}
-        return any(self.ask("select fencegate.has_succeeded({fence}, {token})", parameters))
 
     def skip_reason(self, fence: str, once_for: str | None, *, backfill: bool) -> Skipped:
         """Returns why a job did not get its fence."""

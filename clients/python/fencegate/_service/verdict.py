@@ -9,10 +9,10 @@ from typing import NamedTuple
 from .._drivers import Secret
 from .._lease.errors import OldSchema, OpenTransaction, OutcomeUnknown, lost_answer, message, sqlstate
 from .._lease.grant import RunReport, State
-from .._lease.refusal_reasons import refusal_reason
 from .._threads import clock
 from .acquisition import OUTAGE_PAUSE
 from .database import Database
+from .older_releases import has_succeeded_without_end_run
 from .releaser import OBJECT_IN_USE, open_transaction
 from .service import OwnGrant
 
@@ -93,24 +93,7 @@ def _release_and_ask(grant: OwnGrant, report: RunReport) -> Verdict:
 
 
 def _has_succeeded_on_old_server(grant: OwnGrant, report: RunReport) -> bool:
-    is_clean = grant.state is State.RELEASED and not (report.failed or report.called_complete)
     if grant.store:
-        with suppress(OldSchema):
+        with suppress(OldSchema):  # Perhaps only the gateway is old.
             return _call_end_run(grant.store, grant, report).has_succeeded
-        fence, token = grant.fences[0], grant.tokens[0]
-        with suppress(OldSchema):
-            # A transaction that has only read delays the release, and the lease may expire before it ends.
-            if is_clean and not grant.store.has_succeeded(fence, token):
-                _complete_unless_over(grant.store, fence, token)
-            return grant.store.has_succeeded(fence, token)
-    elif report.called_complete:
-        raise OldSchema("the gateway is too old to report it")
-    return is_clean
-
-
-def _complete_unless_over(database: Database, fence: str, token: str) -> None:
-    try:
-        database.complete(fence, token)
-    except Exception as error:
-        if not refusal_reason(error):
-            raise
+    return has_succeeded_without_end_run(grant, report)

@@ -10,8 +10,8 @@ import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Fence } from '../lease/token.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
 import { FENCE_STATUS, holderIn, type FenceStatus, type Holder } from './holder.ts'
+import { endRunOnOldSchema, flagArgument } from './older-releases.ts'
 import { RenewalBatches } from './renewal-batches.ts'
-import { verdictOfRelease } from './verdict.ts'
 import type { Waiter } from './waiter.ts'
 
 /** The pause of a waiter that Postgres has told none. */
@@ -35,7 +35,7 @@ const END_RUN = `select verdict, reason, detail, current_setting('synchronous_st
 /** Of several fences, a failed one matters most. One that is free counts as `running`, so these come last. */
 const skipReasonQuery = (job: LeaseRequest['job']) => `select reason, detail
   from unnest($1::text::text[]) fence, fencegate.skip_reason(fence,
-    case when $2::text is not null then fencegate.scheduled_time($2) end${backfillArgument(job)})
+    case when $2::text is not null then fencegate.scheduled_time($2) end${flagArgument('backfill', job?.backfill)})
   order by array_position('{failed,superseded,done,running}', reason) limit 1`
 
 /** Postgres did not grant the lease. */
@@ -157,7 +157,9 @@ export class PostgresLeases implements LeaseProvider {
       const { row } = first.row[3] && !this.#connections.seesWarnings ? await request() : first
       return { hasSucceeded: row[0] === 'succeeded', reason: String(row[1]), detail: String(row[2]) }
     } catch (error) {
-      if (isOldSchema(error)) return this.#endRunOnOldSchema(fence, report)
+      if (isOldSchema(error)) {
+        return endRunOnOldSchema(this.#connections, fence, report, (ending) => this.#release([fence], ending))
+      }
       // There is no verdict while a transaction that the guard has not seen may still commit.
       if (hasReaders && sqlstate(error) === '55006')
         return this.endRun(fence, { ...report, hasReaders: false })
@@ -243,30 +245,6 @@ export class PostgresLeases implements LeaseProvider {
     }
   }
 
-  async #endRunOnOldSchema(fence: Fence, report: RunReport): Promise<Verdict> {
-    // The schema of 0.1.3 has neither function.
-    const call = async (name: 'complete' | 'has_succeeded') => {
-      try {
-        const { row } = await this.#connections.queryWithRetry(
-          forEach([fence], `fencegate.${name}(fence, token)`),
-        )
-        return row[0] === 'yes'
-      } catch (error) {
-        if (isOldSchema(error) || refusalReason(error)) return undefined
-        throw error
-      }
-    }
-    // #release turns this into a failure if it finds an open transaction. A retry must not undo that.
-    const ending = { failed: report.failed || report.calledComplete }
-    // The lease may expire before the readers end, and the job would then run again.
-    if (report.hasReaders && !ending.failed) await call('complete')
-    const wasHeld =
-      report.hasReaders ||
-      (await this.#release([fence], ending).finally(() => (report.failed = ending.failed)))
-    const hasSucceeded = (await call('has_succeeded')) ?? (wasHeld && !ending.failed)
-    return verdictOfRelease(fence.name, report, { hasSucceeded, wasHeld })
-  }
-
   async #release(fences: readonly Fence[], ending: Ending): Promise<boolean> {
     const call = releaseCall(ending, false)
     // If the first answer was lost, the lease may be released already. Then no newer token exists.
@@ -295,7 +273,7 @@ export class PostgresLeases implements LeaseProvider {
 function acquisition(request: LeaseRequest, nonce: string, waits: boolean): Query {
   const { names, ttl, label, once, limit, job } = request
   if (job?.scheduledTime !== undefined) {
-    const flags = backfillArgument(job) + (job.exactlyOnce ? ', exactly_once => true' : '')
+    const flags = flagArgument('backfill', job.backfill) + flagArgument('exactly_once', job.exactlyOnce)
     const text = `select fencegate.acquire_once_for(
       $1, fencegate.scheduled_time($2), $3, $4, $5${flags})`
     return { text, values: [names[0] ?? '', job.scheduledTime, `${ttl} ms`, label, nonce], lane: 'acquire' }
@@ -312,11 +290,6 @@ function acquisition(request: LeaseRequest, nonce: string, waits: boolean): Quer
   const text = `select array_to_string(tokens, ' '), ${pause} from fencegate.acquire_many(
     $1::text::text[], $2, $3, $4, $5::text::bool${once ? ', once => $6' : ''})`
   return { text, values: [arrayOf(names), ...values, ...reservation], lane: 'acquire' }
-}
-
-/** Older schemas lack this argument, so it is sent only if it is true. */
-function backfillArgument(job: LeaseRequest['job']): string {
-  return job?.backfill ? ', backfill => true' : ''
 }
 
 function badScheduledTime(cause: unknown): RangeError {

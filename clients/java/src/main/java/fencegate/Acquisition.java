@@ -67,13 +67,12 @@ final class Acquisition {
       return once != null || scheduledFor != null;
     }
 
-    /** It is left out unless it is true, because an older schema does not have it. */
     String backfillArgument() {
-      return backfills ? ", backfill => true" : "";
+      return OlderReleases.flagArgument("backfill", backfills);
     }
 
     String flagArguments() {
-      return backfillArgument() + (isExactlyOnce ? ", exactly_once => true" : "");
+      return backfillArgument() + OlderReleases.flagArgument("exactly_once", isExactlyOnce);
     }
   }
 

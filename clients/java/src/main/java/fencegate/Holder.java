@@ -32,20 +32,32 @@ public final class Holder {
   }
 
   /** The holder's description of itself. */
-  public String label() { return label; }
+  public String label() {
+    return label;
+  }
 
   /** The number of its token. */
-  public long number() { return number; }
+  public long number() {
+    return number;
+  }
 
   /** Where its lock is from, such as {@code postgres} or {@code etcd}. */
-  public String lockService() { return lockService; }
+  public String lockService() {
+    return lockService;
+  }
 
   /** When it got its token. */
-  public Instant grantedAt() { return grantedAt; }
+  public Instant grantedAt() {
+    return grantedAt;
+  }
 
   /** The time until the lock expires, unless it is renewed. Empty if that is not known. */
-  public Optional<Duration> expiresIn() { return Optional.ofNullable(expiresIn); }
+  public Optional<Duration> expiresIn() {
+    return Optional.ofNullable(expiresIn);
+  }
 
   @Override
-  public String toString() { return "Holder[%s, token %d]".formatted(label, number); }
+  public String toString() {
+    return "Holder[%s, token %d]".formatted(label, number);
+  }
 }

@@ -17,7 +17,8 @@ final class Verdicts {
   /** Returns false, and changes nothing, if the schema is too old. */
   boolean endRun(Token token, Outcome outcome, boolean endsWriters) {
     Object[] row =
-        queryUnlessOld(
+        OlderReleases.queryUnlessOld(
+            pool,
             END_RUN,
             token.fence(),
             token.text(),
@@ -38,7 +39,7 @@ final class Verdicts {
     boolean isHeld = true;
     try {
       if (!outcome.isReleasedAsFailed()) {
-        queryUnlessOld(Lease.COMPLETE, token.fence(), token.text());
+        OlderReleases.queryUnlessOld(pool, Lease.COMPLETE, token.fence(), token.text());
       }
     } catch (FencegateException e) {
       if (RefusalReason.of(e) != RefusalReason.STALE) {
@@ -53,7 +54,7 @@ final class Verdicts {
    * Reads what a plain release or {@code complete} has stored. The schema of 0.1.3 does not tell.
    */
   void readStored(Token token, Outcome outcome, boolean wasHeld) {
-    Object[] row = queryUnlessOld(HAS_SUCCEEDED, token.fence(), token.text());
+    Object[] row = OlderReleases.queryUnlessOld(pool, HAS_SUCCEEDED, token.fence(), token.text());
     boolean hasSucceeded =
         row != null ? (Boolean) row[0] : wasHeld && !outcome.isReleasedAsFailed();
     String cause =
@@ -62,16 +63,5 @@ final class Verdicts {
             : "ended before a success was stored";
     String detail = "the job \"%s\" %s".formatted(token.fence(), cause);
     outcome.setVerdict(new Verdict(hasSucceeded, wasHeld ? "work-failed" : "lease-lost", detail));
-  }
-
-  private Object[] queryUnlessOld(String sql, Object... parameters) {
-    try {
-      return pool.query(sql, parameters);
-    } catch (FencegateException e) {
-      if (Errors.hasState(e, Errors.UNDEFINED_FUNCTION)) {
-        return null;
-      }
-      throw e;
-    }
   }
 }

@@ -114,8 +114,13 @@ public final class Main {
   }
 
   private static String describe(Holder holder) {
-    return "%s %d %s %d %s".formatted(holder.label(), holder.number(), holder.lockService(), holder.grantedAt().getEpochSecond(),
-        holder.expiresIn().map(time -> String.valueOf(time.toMillis())).orElse("never"));
+    return "%s %d %s %d %s"
+        .formatted(
+            holder.label(),
+            holder.number(),
+            holder.lockService(),
+            holder.grantedAt().getEpochSecond(),
+            holder.expiresIn().map(time -> String.valueOf(time.toMillis())).orElse("never"));
   }
 
   private String lock(List<String> words) throws InterruptedException {
