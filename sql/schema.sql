@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 37;
+    revision constant int := 38;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -922,6 +922,15 @@ begin
 end;
 $$;
 $file$)
+,(20261231000300, 'remember open writes',
+  '8f697b1d6f2cfe6d9391d04cd652973df60ef976129394045a493533638818f71ddaa1d71376147fd739550dd65d7183', $file$
+-- fencegate.end_run terminates a transaction that a run has left open. If that call is then rolled back, only
+-- a sequence can tell its retry what has happened.
+create sequence fencegate.last_open_write minvalue -9223372036854775808 owned by fencegate.latest_run.holder;
+
+comment on sequence fencegate.last_open_write is
+    'The key of the token of the last run that ended with an open transaction which had written.';
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -935,7 +944,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 37$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 38$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1462,8 +1471,16 @@ declare
     hash bytea := fencegate.token_hash(token);
     keeps_lease boolean := left_open is not null and end_writers is false;
     unbroken fencegate.current_token;
+    has_left_write boolean;
     first_reason text;
 begin
+    -- A rollback of this call does not undo the termination of a writer. So it must not undo the finding,
+    -- or a retry would see no open transaction, and store a success.
+    if left_open = 'write' and not keeps_lease then
+        perform setval('fencegate.last_open_write', fencegate.token_lock(hash));
+    end if;
+    select w.last_value = fencegate.token_lock(hash) or left_open = 'write' into has_left_write
+      from fencegate.last_open_write w;
     if keeps_lease then
         if left_open = 'write' and not fencegate.has_succeeded(fence, token) then
             perform fencegate.refuse_release(fence);
@@ -1482,7 +1499,7 @@ begin
                    when keeps_lease and unbroken.holder is null then 'lease-lost'
                    when called_complete then 'not-completed'
                    else coalesce(fencegate.known_failure(fence, hash),
-                                 case left_open when 'write' then 'open-transaction' else 'returned' end) end;
+                                 case when has_left_write then 'open-transaction' else 'returned' end) end;
     if keeps_lease then
         if reason = 'returned' then
             perform fencegate.store_success(unbroken);
