@@ -75,7 +75,7 @@ func (c *Client) runAndEnd(
 		problem = cmp.Or(problem, held.Release(lease.Failed))
 		if problem != nil && !errors.Is(err, ErrLeaseLost) {
 			// The loss alone would say that the work's last transaction has changed nothing.
-			if (lease.IsOutage(err) || lease.IsFatal(err)) && !errors.Is(err, ErrOutcomeUnknown) {
+			if lease.IsUnanswered(err) && !errors.Is(err, ErrOutcomeUnknown) {
 				err = fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 			}
 			err = fmt.Errorf("%w: %w", problem, err)

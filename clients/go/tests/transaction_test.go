@@ -3,6 +3,7 @@ package tests
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"testing"
 
@@ -95,15 +96,17 @@ func TestConnectionOfAnOlderTransactionCommitsOnlyUnderTheLease(t *testing.T) {
 func TestLossDoesNotHideACommitWithoutAResponse(t *testing.T) {
 	f := parallel(t)
 	var n network
-	db := sql.OpenDB(f.locks.Guard(n.pgx(directURL)))
-	defer db.Close()
-	err := f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
-		defer f.lose()
-		tx := must(db.BeginTx(ctx, nil))
-		must(tx.ExecContext(ctx, f.sql(insert)))
-		n.losesResponse.Store(true)
-		return tx.Commit()
-	})
-	expect(t, err, fencegate.ErrOutcomeUnknown)
-	equal(t, f.written(), 1)
+	for i, connector := range []driver.Connector{n.pgx(directURL), n.pq(directURL)} {
+		db := sql.OpenDB(f.locks.Guard(connector))
+		defer db.Close()
+		err := f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+			defer f.lose()
+			tx := must(db.BeginTx(ctx, nil))
+			must(tx.ExecContext(ctx, f.sql(insert)))
+			n.losesResponse.Store(true)
+			return tx.Commit()
+		})
+		expect(t, err, fencegate.ErrOutcomeUnknown)
+		equal(t, f.written(), i+1)
+	}
 }

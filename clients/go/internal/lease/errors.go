@@ -72,3 +72,11 @@ func IsOutage(err error) bool {
 	return IsDisconnection(err) || errors.Is(err, ErrNoAnswer) || errors.Is(err, ErrOutcomeUnknown) ||
 		errors.Is(err, driver.ErrBadConn) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &network)
 }
+
+// IsUnanswered reports whether a request of the application may have got no response.
+func IsUnanswered(err error) bool {
+	// pgx's errors about its connection have this method. Its result is no proof: a commit whose response
+	// was lost can fail with "conn closed", which claims that nothing was sent.
+	var ofPgx interface{ SafeToRetry() bool }
+	return IsOutage(err) || IsFatal(err) || errors.Is(err, io.EOF) || errors.As(err, &ofPgx)
+}
