@@ -244,7 +244,7 @@ class Situation:
         options = dict(word.split("=") for word in words if "=" in word)
         ttl = options.pop("ttl", "60000")
         if what in ("lock", "take", "lead", "once", "once_for"):
-            if not process.fence and int(ttl) <= SHORT_TTL_MS:
+            if not process.fence and int(ttl) <= SHORT_TTL_MS and self.client not in ("cli", "http"):
                 self.warm_up(process)
             process.fence = rest[0]
         match what:
