@@ -41,14 +41,17 @@ use crate::{
     database::DatabaseId,
     error::{Error, LockHolder},
     name::FenceName,
-    token::LockOwner,
+    token::{LockOwner, Nonce, Secret},
 };
 
 /// Prefix of all lock keys, unless the URL names another one.
 pub const DEFAULT_PREFIX: &str = "fencegate/locks";
 
-/// The fence that [`LockService::check`] asks for. It needs not exist.
+/// The lock that [`LockService::check`] requests. The database has no such fence.
 const HEALTH_CHECK_FENCE: &str = "fencegate:health";
+
+/// The default TTL of leases, so that the check shares their ZooKeeper session.
+const HEALTH_CHECK_TTL: Duration = Duration::from_secs(30);
 
 /// Asks for a lock.
 #[derive(Debug, Clone)]
@@ -173,6 +176,19 @@ pub trait LockService: LockServiceAdmin {
         let _ = (fence, number);
         Ok(false)
     }
+
+    /// Checks that the service grants locks to this client, by acquiring and releasing one. A read would not
+    /// show that: it also succeeds on a replica, on a full server, and without the right to write.
+    async fn check(&self) -> Result<(), Error> {
+        let owner = Secret::new(&Nonce::random(), HEALTH_CHECK_FENCE).owner();
+        let request = LockRequest::new(HEALTH_CHECK_FENCE.parse()?, owner, HEALTH_CHECK_TTL);
+        match self.acquire(&request).await {
+            Ok(_) => self.release(&request.fence, &owner).await.map(drop),
+            // Another check has just got the lock. With Redlock, a minority of the servers can say so, too.
+            Err(Error::Held { .. }) => self.status(&request.fence).await.map(drop),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 /// Shows the state of a lock service, and ends locks by force: what operators need.
@@ -191,9 +207,4 @@ pub trait LockServiceAdmin: fmt::Debug + Send + Sync {
 
     /// Returns the holder of a lock, and the number of waiting clients. Either may have changed when the answer arrives.
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error>;
-
-    /// Checks that the service answers, and that this client may read locks.
-    async fn check(&self) -> Result<(), Error> {
-        self.status(&HEALTH_CHECK_FENCE.parse()?).await.map(drop)
-    }
 }

@@ -3,22 +3,12 @@
 use std::sync::Arc;
 
 use etcd_client::{AlarmAction, AlarmType, Client, Compare, CompareOp, Txn, TxnOp};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-    time::timeout,
-};
 
 use super::client::{EtcdClient, EtcdMember, REQUEST_TIMEOUT};
 use crate::{
     error::Error,
     lock::{Facts, HEALTH_CHECK_FENCE},
 };
-
-/// The metric that has the quota. Before version 3.6, a member's status lacks it.
-const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes ";
-
-const MAX_METRICS_BYTES: u64 = 4 << 20;
 
 impl EtcdClient {
     /// Fails unless etcd accepts writes of this client. A full cluster still answers reads.
@@ -47,17 +37,14 @@ impl EtcdClient {
             ("size", status.db_size().to_string()),
             ("members in URL", self.members.len().to_string()),
         ]);
-        let quota = match status.db_size_quota() {
-            quota @ 1.. => Some(quota),
-            _ if self.address.is_encrypted => None,
-            _ => timeout(REQUEST_TIMEOUT, quota_in_metrics(member))
-                .await
-                .ok()
-                .flatten(),
-        };
-        facts
-            .settings
-            .extend(quota.map(|quota| ("quota", quota.to_string())));
+        if status.db_size_quota() > 0 {
+            facts.settings.insert("quota", status.db_size_quota().to_string());
+        } else if !self.address.is_encrypted {
+            // Before version 3.6, only the metrics have the quota.
+            facts
+                .settings
+                .insert("metrics URL", format!("http://{}/metrics", member.address));
+        }
         // The user may lack the rights for the others.
         let others = async |etcd: Arc<Client>| {
             let members = etcd.cluster_client().member_list().await?;
@@ -75,19 +62,4 @@ impl EtcdClient {
         }
         Ok(facts)
     }
-}
-
-/// Reads the quota from the metrics that a member serves on its port for clients.
-async fn quota_in_metrics(member: &EtcdMember) -> Option<i64> {
-    let mut stream = TcpStream::connect(&member.address).await.ok()?;
-    let request = format!("GET /metrics HTTP/1.0\r\nHost: {}\r\n\r\n", member.address);
-    stream.write_all(request.as_bytes()).await.ok()?;
-    let mut metrics = String::new();
-    stream
-        .take(MAX_METRICS_BYTES)
-        .read_to_string(&mut metrics)
-        .await
-        .ok()?;
-    let quota = metrics.lines().find_map(|line| line.strip_prefix(QUOTA_METRIC))?;
-    Some(quota.parse::<f64>().ok()? as i64).filter(|quota| *quota > 0)
 }

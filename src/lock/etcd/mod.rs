@@ -139,6 +139,12 @@ impl LockService for EtcdLocks {
         }
     }
 
+    /// Stores nothing: each lock leaves history in etcd, so regular checks would fill an idle cluster.
+    async fn check(&self) -> Result<(), Error> {
+        self.status(&HEALTH_CHECK_FENCE.parse()?).await?;
+        self.client.check_writable().await
+    }
+
     async fn is_external_lock(&self, fence: &FenceName, number: i64) -> Result<bool, Error> {
         let (holder, _) = self.first_key(fence).await?;
         Ok(holder.is_some_and(|key| key.create_revision == number && key.value.is_none()))
@@ -164,11 +170,6 @@ impl LockServiceAdmin for EtcdLocks {
             }
             Some(_) => self.delete_and_revoke(fence, key).await.map(drop),
         }
-    }
-
-    async fn check(&self) -> Result<(), Error> {
-        self.status(&HEALTH_CHECK_FENCE.parse()?).await?;
-        self.client.check_writable().await
     }
 
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {

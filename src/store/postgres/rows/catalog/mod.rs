@@ -188,7 +188,13 @@ impl Catalog {
                 );
                 return Err(table.unusable(&reason).into());
             }
-            if definition.has_row_security && !self.has_visible_row(&definition).await {
+            if !definition.may_select {
+                warnings.push(format!(
+                    "the gateway's database role may not read the table {}: grant it select, and the \
+                     privileges to write",
+                    table.name
+                ));
+            } else if definition.has_row_security && !self.has_visible_row(&definition).await {
                 warnings.push(format!(
                     "row security shows no row of {} to the gateway's database role: if the table has rows, \
                      add a policy for that role",

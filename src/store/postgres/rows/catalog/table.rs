@@ -21,6 +21,7 @@ pub(super) struct RelationDescription {
     family: Vec<i64>,
     fence: Option<String>,
     fence_column: Option<String>,
+    may_select: bool,
     has_row_security: bool,
     has_citus: bool,
     has_late_effects: bool,
@@ -49,6 +50,8 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     pub has_deferrable_key: bool,
     pub has_citus: bool,
     pub has_row_security: bool,
+    /// Whether the role may read any column. Writes need that, too, because they return the key.
+    pub may_select: bool,
     /// The oids of the table, its partitions and its children.
     pub family: Vec<i64>,
 }
@@ -120,6 +123,7 @@ impl TableDefinition {
         Ok(Self {
             identifier: relation.identifier,
             schema: relation.schema,
+            may_select: relation.may_select,
             columns: relation.columns,
             types,
             key,

@@ -34,6 +34,7 @@ with recursive relation as (
         'family', array(select oid::int8 from family order by 1),
         'fence', p.fence,
         'fence_column', p.fence_column,
+        'may_select', has_any_column_privilege(c.oid, 'select'),
         'has_row_security', row_security_active(c.oid),
         'has_citus', exists (select from pg_extension e where e.extname = 'citus'),
         -- All but triggers before a row (bits 1 and 2), and foreign keys that change rows.

@@ -73,7 +73,7 @@ pub async fn check_rights(report: &mut Report, service: &dyn LockService) {
             .add(Down, format!("it cannot grant locks: {error}"))
             .why("no lease is granted or renewed")
             .remedy(
-                "check user, password and certificate in --locks, the user's rights, and the findings above",
+                "check user, password and certificate in --locks, the user's rights and quota, and the findings above",
             );
     }
 }

@@ -1,7 +1,8 @@
-//! `fencegate doctor`. It changes nothing on the servers.
+//! `fencegate doctor`. It changes no data. To test a lock service, it holds a lock of its own for a moment.
 
 #[cfg(feature = "postgres")]
 mod citus;
+mod etcd_quota;
 mod gateway;
 mod lock_services;
 #[cfg(feature = "postgres")]
@@ -11,13 +12,14 @@ mod pgpool;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod report;
+mod served_tables;
 mod server_version;
 mod sqlite;
 
 use std::process::ExitCode;
 
 use clap::Args;
-use fencegate::internal::connect;
+use fencegate::internal::{connect, store::Table};
 
 use self::report::{Report, Severity};
 use crate::cli::{
@@ -32,6 +34,9 @@ use crate::cli::{
         if a server does not answer."
 )]
 pub struct DoctorCommand {
+    /// Also check these tables, which a gateway serves: see `fencegate serve --help`
+    #[arg(long, value_name = "TABLE,...", env, value_delimiter = ',')]
+    table: Vec<Table>,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -69,6 +74,9 @@ impl DoctorCommand {
             #[cfg(not(feature = "postgres"))]
             None => {}
         }
+        if connect::sqlite_file(&store).is_none() {
+            served_tables::check(report, &store, &self.table).await?;
+        }
         if !self.servers.are_given() {
             report
                 .add(Severity::Note, "no database was named, so this is the file of this user")
@@ -79,8 +87,9 @@ impl DoctorCommand {
                 );
         }
         if let Some(service) = connect::open_lock_service(locks.as_deref(), &store).await? {
-            let servers = service.servers().await;
-            for server in &servers {
+            let mut servers = service.servers().await;
+            for server in &mut servers {
+                etcd_quota::add_from_metrics(server).await;
                 lock_services::check(report, service.name(), server);
             }
             if servers.iter().any(|server| server.facts.is_ok()) {

@@ -81,6 +81,13 @@ const TRIGGER_PRIVILEGES_QUERY: &str = "
      where t.tgname = 'fencegate_statement' and a.privilege_type = 'TRIGGER' and a.grantee <> c.relowner
      group by c.oid order by 1";
 
+/// Whether a job could log in as another role than the schema's owner. Superusers do not count, because
+/// `pg_signal_backend` gives no power over their sessions.
+const OTHER_ROLES_QUERY: &str = "
+    select exists (select from pg_roles r, pg_namespace n
+                    where n.nspname = 'fencegate' and r.oid <> n.nspowner and r.rolcanlogin and not r.rolsuper
+                      and has_database_privilege(r.oid, current_database(), 'connect'))";
+
 pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
     let size = PoolSize {
         connections: 1,
@@ -373,9 +380,15 @@ fn report_broken_protection(report: &mut Report, table: &str, problem: &str, pro
 
 /// Checks whether the session of a holder that stalls can be ended, so that the next one does not wait for it.
 async fn check_disconnection(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let has_other_roles: bool = sqlx::query_scalar(OTHER_ROLES_QUERY)
+        .fetch_one(&mut *begin_to_read(pool).await?)
+        .await?;
     let missing_grant = sqlx::query_scalar("select fencegate.missing_grant()");
     match missing_grant.fetch_one(&mut *begin_to_read(pool).await?).await? {
         None => report.ok("stalled writers can be disconnected when their lease is over"),
+        Some(_) if !has_other_roles => {
+            report.ok("stalled writers can be disconnected, because there is only one role for jobs")
+        }
         Some::<String>(grant) => report
             .add(
                 Warning,
