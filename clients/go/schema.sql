@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 38;
+    revision constant int := 39;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -113,7 +113,8 @@ as $$
         ('fence_state', 'fence'),
         ('fenced_session', null),
         ('fences', null),
-        ('force_release', 'fence,number'),
+        ('force_release', 'fence,number,reason,forced_by'),
+        ('force_release_v1', 'fence,number'),
         ('forget_future_runs', 'fence'),
         ('forget_reused_pid', 'pid,backend_start'),
         ('format_duration', 'span,precise_below'),
@@ -174,6 +175,7 @@ as $$
         ('own_triggers', 'relation'),
         ('prepare_handover', ''),
         ('present_protections', ''),
+        ('printable', 'content'),
         ('protect', 'target,fence,fence_column,mode,operations'),
         ('protect_schema', 'target,fence'),
         ('protected_schema', null),
@@ -184,9 +186,10 @@ as $$
         ('prune_sessions', ''),
         ('read_fence', 'fence'),
         ('record', null),
+        ('record_force_release', 'fence,number,forced_by,reason'),
         ('record_late_release', 'fence,hash,outcome,exit_code,job'),
         ('record_lease', 'ended,outcome,exit_code,job,successor'),
-        ('record_rejections', 'source,client,fence,reason,presented,current,age_ms,count'),
+        ('record_rejections', 'source,client,fence,reason,presented,current,age_ms,count,relation,key'),
         ('refusal', 'fence,hash'),
         ('refuse', 'reason,fence,tokens,current,relation'),
         ('refuse_fence_column', 'relation,name,is_report'),
@@ -335,7 +338,7 @@ declare
         select c.oid from pg_class c
           left join (values (1, 'idempotency_key', 20261230000100), (2, 'record', 20261228000101),
                             (3, 'waiter', 20261227000000), (4, 'current_token', null),
-                            (5, 'ended_lease', 20261230000000)
+                            (5, 'ended_lease', 20261231000500), (6, 'rejection', 20261231000500)
                     ) t (place, name, version) on t.name = c.relname
          where c.relnamespace = 'fencegate'::regnamespace and (c.relkind = 'v' or t.name is not null)
            and c.oid::regclass::text in (select o.identity from fencegate.schema_objects() o where o.is_own)
@@ -931,6 +934,43 @@ create sequence fencegate.last_open_write minvalue -9223372036854775808 owned by
 comment on sequence fencegate.last_open_write is
     'The key of the token of the last run that ended with an open transaction which had written.';
 $file$)
+,(20261231000500, 'record incident details',
+  'de6717442773a145c8d7230c299648823899163151f7c7d929e9ac37faeb6e9f7772980dfe4ed9b80ae42b906f559f20', $file$
+-- Who released a lease by force, and why.
+alter table fencegate.ended_lease add column forced_by text, add column force_reason text;
+
+-- The key of a row or record that one of the refused writes was meant for.
+alter table fencegate.rejection add column key text;
+
+-- Two functions get arguments for these columns. The migration retire_lease_functions says why they are renamed.
+do $$
+declare
+    privilege record;
+begin
+    if to_regprocedure('fencegate.force_release(text, bigint)') is null then
+        return;
+    end if;
+    alter function fencegate.record_rejections rename to record_rejections_v1;
+    alter function fencegate.force_release rename to force_release_v1;
+    -- The old body refers to the function by its old name.
+    create or replace function fencegate.force_release_v1(fence text, number bigint default null)
+        returns boolean
+        language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    as 'begin return fencegate.force_release(fence, number); end';
+
+    -- Operators keep their right to call it. It gets its body later in this transaction.
+    create function fencegate.force_release(fence text, number bigint, reason text, forced_by text)
+        returns boolean language sql return false;
+    for privilege in
+        select a.* from pg_proc p, aclexplode(p.proacl) a
+         where p.oid = 'fencegate.force_release_v1'::regproc and a.grantee not in (0, p.proowner)
+    loop
+        execute format('grant execute on function fencegate.force_release to %s %s', privilege.grantee::regrole,
+                       case when privilege.is_grantable then 'with grant option' end);
+    end loop;
+end;
+$$;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -944,7 +984,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 38$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 39$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1040,7 +1080,7 @@ execute $file$
 -- fencegate.record_lease says which leases are left out, and fencegate.prune_history how many are kept.
 create or replace view fencegate.history as
     select e.fence, e.number, e.service, e.label, e.granted_at, e.ended_at, e.outcome, e.exit_code, e.job,
-           e.taken_over_at, e.scheduled_for
+           e.taken_over_at, e.scheduled_for, e.forced_by, e.force_reason
       from fencegate.ended_lease e
     union all
     select t.name, t.number, t.service, t.label, t.granted_at,
@@ -1051,7 +1091,8 @@ create or replace view fencegate.history as
                 else 'expired' end,
            null, t.once is not null, null,
            (select s.begun_for from fencegate.schedule s
-             where s.fence = t.name and fencegate.is_scheduled_run(t))
+             where s.fence = t.name and fencegate.is_scheduled_run(t)),
+           null, null
       from fencegate.current_token t
      where t.holder is not null;
 $file$;
@@ -1103,6 +1144,14 @@ create or replace function fencegate.lateness(fence text, presented bigint, curr
         (select t.granted_at from fencegate.current_token t
           where t.name = lateness.fence collate "C" and t.number = current
             and (t.holder is null or presented <> current)));
+$file$;
+
+-- sql/history/printable.sql
+execute $file$
+-- Shortens a user's text, and replaces control characters, which could add lines to a report.
+create or replace function fencegate.printable(content text) returns text
+    language sql immutable parallel safe
+    return regexp_replace(left(content, 200) collate "C", '[[:cntrl:]]', ' ', 'g');
 $file$;
 
 -- sql/history/prune_history.sql
@@ -1163,6 +1212,22 @@ begin atomic
                    where r.id <= (select max(newest.id) from fencegate.rejection newest) - keep
                    order by r.id limit 5000 for update skip locked);
 end;
+$file$;
+
+-- sql/history/record_force_release.sql
+execute $file$
+-- Adds to a lease in the history who has released it by force, and why.
+create or replace function fencegate.record_force_release(fence text, number bigint, forced_by text, reason text)
+    returns void
+    language plpgsql volatile
+as $$
+begin
+    update fencegate.ended_lease e
+       set forced_by = fencegate.printable(coalesce(record_force_release.forced_by, session_user)),
+           force_reason = fencegate.printable(nullif(reason, ''))
+     where e.fence = record_force_release.fence collate "C" and e.number = record_force_release.number;
+end;
+$$;
 $file$;
 
 -- sql/history/record_late_release.sql
@@ -1254,18 +1319,21 @@ $file$;
 -- sql/history/record_rejections.sql
 execute $file$
 -- Stores refused writes that a program or a gateway has gathered: one entry in each array for a fence and a token.
+-- `relation` and `key` say what one of these writes was meant for.
 create or replace function fencegate.record_rejections(
-    source text, client text[], fence text[], reason text[], presented bigint[], current bigint[], age_ms bigint[], count bigint[]
+    source text, client text[], fence text[], reason text[], presented bigint[], current bigint[], age_ms bigint[], count bigint[],
+    relation text[] default null, key text[] default null
 ) returns void
     language sql volatile security definer set search_path = pg_catalog, pg_temp
 begin atomic
-    insert into fencegate.rejection (source, at, client, fence, reason, presented, current, late, count)
+    insert into fencegate.rejection (source, at, client, fence, reason, presented, current, late, count,
+                                     relation, key)
     select record_rejections.source, clock_timestamp() - r.age_ms * interval '1 ms', left(r.client, 200), left(r.fence, 200),
            left(r.reason, 40), r.presented, r.current,
            fencegate.lateness(r.fence, r.presented, r.current, clock_timestamp() - r.age_ms * interval '1 ms'),
-           r.count
-      from unnest(client, fence, reason, presented, current, age_ms, count)
-           as r (client, fence, reason, presented, current, age_ms, count);
+           r.count, fencegate.printable(r.relation), fencegate.printable(r.key)
+      from unnest(client, fence, reason, presented, current, age_ms, count, relation, key)
+           as r (client, fence, reason, presented, current, age_ms, count, relation, key);
     select fencegate.prune_rejections();
 end;
 $file$;
@@ -1273,10 +1341,12 @@ $file$;
 if is_upgrade or to_regclass('fencegate.rejections') is null then
 -- sql/history/rejections.sql
 execute $file$
--- The newest refused writes, for roles that may not read the table.
+-- The newest refused writes, for roles that may not read the table. A key is data from a user's table, so
+-- those roles do not see it.
 create or replace view fencegate.rejections as
     select r.id, r.at, r.fence, r.reason, r.presented, r.current, r.late, r.source, r.client,
-           r.relation, r.count
+           r.relation, r.count,
+           case when has_table_privilege('fencegate.rejection', 'select') then r.key end as key
       from fencegate.rejection r;
 $file$;
 end if;
@@ -2605,7 +2675,11 @@ execute $file$
 --
 -- If the lock is in another service, read the fence's number, delete the lock, and pass the number here: a client that has acquired the fence since
 -- then keeps its lease.
-create or replace function fencegate.force_release(fence text, number bigint default null) returns boolean
+--
+-- The history keeps `reason`, and `forced_by`, which defaults to the role that has logged in.
+create or replace function fencegate.force_release(
+    fence text, number bigint default null, reason text default null, forced_by text default null
+) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set enable_seqscan = off set jit = off
 as $$
@@ -2621,6 +2695,9 @@ begin
             update fencegate.ended_lease e set outcome = 'forced'
              where e.fence = force_release.fence collate "C" and e.outcome = 'expired'
                and e.number = force_release.number and e.release_due_at > clock_timestamp();
+            if found then
+                perform fencegate.record_force_release(fence, number, forced_by, reason);
+            end if;
             return false;
         end if;
         next := seen;
@@ -2631,6 +2708,9 @@ begin
         next.generation := gen_random_uuid();
         if fencegate.replace_token(seen, next) then
             perform fencegate.record_lease(seen, 'forced'), fencegate.wake_next(fence);
+            if seen.holder is not null then
+                perform fencegate.record_force_release(fence, seen.number, forced_by, reason);
+            end if;
             if not fencegate.is_scheduled_run(seen) then
                 perform fencegate.forget_future_runs(fence);
             end if;
@@ -3905,7 +3985,7 @@ create or replace function fencegate.history_report(fence text, max_leases int d
     language plpgsql stable set search_path = pg_catalog, pg_temp
 as $$
 declare
-    titles text[] := '{FENCE,TOKEN,SCHEDULED FOR,SINCE,FOR,OUTCOME,HELD BY}';
+    titles text[] := '{FENCE,TOKEN,SCHEDULED FOR,SINCE,FOR,OUTCOME,HELD BY,FORCED BY}';
     -- Numbers give the order only within one fence.
     has_slots constant boolean := exists (
         select from fencegate.history_of(history_report.fence) h where h.fence <> history_report.fence);
@@ -3918,9 +3998,10 @@ begin
                      case when h.job and h.outcome = 'released' then 'succeeded' else h.outcome end
                          || case when h.exit_code <> 0 then ', exit status ' || h.exit_code
                                  when h.taken_over_at is not null then ', taken over' else '' end,
-                     h.label]
+                     h.label, h.forced_by || coalesce(': ' || h.force_reason, '')]
           from fencegate.history_of(history_report.fence) h
          order by case when has_slots then h.granted_at end desc, h.fence, h.number desc limit max_leases);
+    select * into titles, cells from fencegate.drop_empty_column(titles, cells, 8);
     select * into titles, cells from fencegate.drop_empty_column(titles, cells, 3);
     if fence collate "C" = all (cells[:][1:1]) then
         return query select fencegate.format_table(titles[2:], cells[:][2:]);
@@ -4005,12 +4086,13 @@ begin
                      r.presented::text, r.current::text, fencegate.format_duration(r.late::interval(3)),
                      case when r.reason = 'stale' and r.presented is not distinct from r.current
                           then 'released' else r.reason end,
-                     r.source, r.client, r.count::text]
+                     r.source, r.client, r.count::text, r.key]
           from fencegate.rejections r
          where r.fence = status_report.fence collate "C" or status_report.fence is null
          order by r.id desc limit 10);
-    return query select fencegate.format_section(
-        'REFUSED AND REPORTED WRITES', '{AT,FENCE,TOKEN,CURRENT,LATE,REASON,SOURCE,CLIENT,COUNT}', cells);
+    titles := '{AT,FENCE,TOKEN,CURRENT,LATE,REASON,SOURCE,CLIENT,COUNT,KEY}';
+    return query select fencegate.format_section('REFUSED AND REPORTED WRITES', t.titles, t.cells)
+                   from fencegate.drop_empty_column(titles, cells, 10) t;
     return next '(refusals by protected tables are in the log of Postgres only)';
 end;
 $$;
@@ -5904,7 +5986,7 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.record_rejections(text, text[], text[], text[], bigint[], bigint[], bigint[], bigint[]),
+    fencegate.record_rejections,
     fencegate.history_of, fencegate.last_success
 to public;
 grant select on fencegate.history, fencegate.rejections, fencegate.troubled_fences to public;

@@ -2,7 +2,7 @@
 -- fencegate.record_lease says which leases are left out, and fencegate.prune_history how many are kept.
 create or replace view fencegate.history as
     select e.fence, e.number, e.service, e.label, e.granted_at, e.ended_at, e.outcome, e.exit_code, e.job,
-           e.taken_over_at, e.scheduled_for
+           e.taken_over_at, e.scheduled_for, e.forced_by, e.force_reason
       from fencegate.ended_lease e
     union all
     select t.name, t.number, t.service, t.label, t.granted_at,
@@ -13,6 +13,7 @@ create or replace view fencegate.history as
                 else 'expired' end,
            null, t.once is not null, null,
            (select s.begun_for from fencegate.schedule s
-             where s.fence = t.name and fencegate.is_scheduled_run(t))
+             where s.fence = t.name and fencegate.is_scheduled_run(t)),
+           null, null
       from fencegate.current_token t
      where t.holder is not null;

@@ -6,7 +6,11 @@
 --
 -- If the lock is in another service, read the fence's number, delete the lock, and pass the number here: a client that has acquired the fence since
 -- then keeps its lease.
-create or replace function fencegate.force_release(fence text, number bigint default null) returns boolean
+--
+-- The history keeps `reason`, and `forced_by`, which defaults to the role that has logged in.
+create or replace function fencegate.force_release(
+    fence text, number bigint default null, reason text default null, forced_by text default null
+) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
     set enable_seqscan = off set jit = off
 as $$
@@ -22,6 +26,9 @@ begin
             update fencegate.ended_lease e set outcome = 'forced'
              where e.fence = force_release.fence collate "C" and e.outcome = 'expired'
                and e.number = force_release.number and e.release_due_at > clock_timestamp();
+            if found then
+                perform fencegate.record_force_release(fence, number, forced_by, reason);
+            end if;
             return false;
         end if;
         next := seen;
@@ -32,6 +39,9 @@ begin
         next.generation := gen_random_uuid();
         if fencegate.replace_token(seen, next) then
             perform fencegate.record_lease(seen, 'forced'), fencegate.wake_next(fence);
+            if seen.holder is not null then
+                perform fencegate.record_force_release(fence, seen.number, forced_by, reason);
+            end if;
             if not fencegate.is_scheduled_run(seen) then
                 perform fencegate.forget_future_runs(fence);
             end if;

@@ -49,12 +49,13 @@ begin
                      r.presented::text, r.current::text, fencegate.format_duration(r.late::interval(3)),
                      case when r.reason = 'stale' and r.presented is not distinct from r.current
                           then 'released' else r.reason end,
-                     r.source, r.client, r.count::text]
+                     r.source, r.client, r.count::text, r.key]
           from fencegate.rejections r
          where r.fence = status_report.fence collate "C" or status_report.fence is null
          order by r.id desc limit 10);
-    return query select fencegate.format_section(
-        'REFUSED AND REPORTED WRITES', '{AT,FENCE,TOKEN,CURRENT,LATE,REASON,SOURCE,CLIENT,COUNT}', cells);
+    titles := '{AT,FENCE,TOKEN,CURRENT,LATE,REASON,SOURCE,CLIENT,COUNT,KEY}';
+    return query select fencegate.format_section('REFUSED AND REPORTED WRITES', t.titles, t.cells)
+                   from fencegate.drop_empty_column(titles, cells, 10) t;
     return next '(refusals by protected tables are in the log of Postgres only)';
 end;
 $$;

@@ -114,3 +114,16 @@ async fn compare_with(baseline: Baseline) {
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
+
+#[tokio::test]
+async fn operator_keeps_the_right_to_force_a_release() {
+    let (server, mut session) = FIRST.restore().await;
+    session
+        .must("grant execute on function fencegate.force_release to app")
+        .await;
+    let pool = sqlx::PgPool::connect(&server.url()).await.unwrap();
+    fencegate::migrate(&pool).await.unwrap();
+    session
+        .must("set role app; select fencegate.force_release('f', reason => 'stuck')")
+        .await;
+}
