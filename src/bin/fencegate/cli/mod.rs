@@ -119,6 +119,10 @@ pub async fn run() -> ExitCode {
             Some("lock" | "exec") => {
                 "to run a command while a lock is held: fencegate run billing -- ./bill.sh"
             }
+            Some("unlock" | "release" | "force-release") => {
+                error.remove(ContextKind::SuggestedSubcommand);
+                "to free a fence that another client holds: fencegate lease release billing --force --reason TEXT"
+            }
             _ if is_address => "name the database in DATABASE_URL, or with --store",
             _ => "",
         };

@@ -258,6 +258,14 @@ impl RunCommand {
                 "{fence} is held in {place}, which only processes of this user share: other machines are not excluded. \
                     For a lock that all machines share, and to write to protected tables, set DATABASE_URL{hint}"
             ));
+        } else if self.lead && self.backend.is_local_by_default()? {
+            note(&format!(
+                "{} is held in {}, so each machine or container elects a leader of its own. For a single \
+                 leader, set DATABASE_URL to a Postgres that they share. If this is intended, name the file \
+                 with --store",
+                self.fence(),
+                backend.describe()
+            ));
         }
         Ok(())
     }
