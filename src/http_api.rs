@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use crate::{
     error::LockHolder,
-    fence::{Fence, Holding, rejections::StoredRejection},
+    fence::{Fence, Holding, ScheduledTime, recent_times::TimeOutcome, rejections::StoredRejection},
     lock::LockStatus,
     store::{Operation, RecordInfo, Version, WriteResult},
 };
@@ -21,6 +21,9 @@ pub(crate) const RUN_SUCCEEDED: &str = "run-succeeded";
 
 /// The header with the reason for that verdict.
 pub(crate) const RUN_REASON: &str = "run-reason";
+
+/// The header with which the response to a forced release names the service that may still have the lock.
+pub(crate) const LOCK_MAY_REMAIN: &str = "lock-may-remain";
 
 /// A lease, as its holder sees it.
 #[derive(Serialize, Deserialize)]
@@ -85,6 +88,9 @@ pub struct FenceStatus {
     pub lock_service_answers: bool,
     /// The holder of the lock, if there is one.
     pub holder: Option<HolderInfo>,
+    /// Whether the gateway lets this client release the fence by force. Left out if it does not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_force_release: bool,
 }
 
 /// The holder of a lock, as other clients may see it.
@@ -129,6 +135,30 @@ pub struct HistoryEntry {
     pub taken_over_at: Option<String>,
     /// The scheduled time, if the lease was a run of `once_for`, as RFC 3339.
     pub scheduled_for: Option<String>,
+    /// Who released the lease by force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forced_by: Option<String>,
+    /// The reason that they gave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub force_reason: Option<String>,
+}
+
+/// The latest scheduled times of a job.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+pub struct ScheduledTimeList {
+    pub times: Vec<ScheduledTimeInfo>,
+}
+
+/// A scheduled time of a job, and what became of it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[non_exhaustive]
+pub struct ScheduledTimeInfo {
+    /// The time, as RFC 3339.
+    pub scheduled_for: String,
+    /// `succeeded`, `running`, `failed`, or `missing` if no run is recorded.
+    pub outcome: String,
 }
 
 /// A record in a list, without its value.
@@ -330,8 +360,11 @@ pub struct RejectionInfo {
     pub source: String,
     /// The client, or the program.
     pub client: String,
-    /// The protected table, in report mode.
+    /// The table that one of the writes was meant for, if that is known.
     pub table: Option<String>,
+    /// The key of that write's record, or of its row as in a path, up to 200 characters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     /// Number of refusals.
     pub count: i64,
 }
@@ -471,6 +504,7 @@ impl FenceStatus {
         Self {
             info: fence.into(),
             lock_service_answers: lock.is_some(),
+            may_force_release: false,
             holder: lock.and_then(|lock| Some(lock.holder.as_ref()?.into())),
         }
     }
@@ -488,6 +522,8 @@ impl From<Holding> for HistoryEntry {
             outcome: holding.ending.as_str().into(),
             exit_code: holding.exit_code,
             job: holding.is_job,
+            forced_by: holding.forced_by,
+            force_reason: holding.force_reason,
             taken_over_at: holding.taken_over_at.and_then(rfc3339),
             scheduled_for: holding.scheduled_for.map(|time| time.to_string()),
         }
@@ -509,6 +545,15 @@ impl From<&(Operation, WriteResult)> for OperationResult {
             key,
             version: written.version,
             existed: written.existed,
+        }
+    }
+}
+
+impl From<(ScheduledTime, TimeOutcome)> for ScheduledTimeInfo {
+    fn from((time, outcome): (ScheduledTime, TimeOutcome)) -> Self {
+        Self {
+            scheduled_for: time.to_string(),
+            outcome: outcome.as_str().into(),
         }
     }
 }
@@ -538,6 +583,7 @@ impl From<StoredRejection> for RejectionInfo {
             source: rejection.source,
             client: rejection.client,
             table: rejection.relation,
+            key: rejection.key,
             count: rejection.count,
         }
     }

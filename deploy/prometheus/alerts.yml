@@ -55,3 +55,9 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.server }} takes {{ $value | humanizeDuration }} to answer" }
+      # For the jobs in --monitor-job. It fits daily jobs: copy it with another limit for other schedules.
+      - alert: FencegateJobOverdue
+        expr: time() - max by (fence) (fencegate_job_last_success_timestamp_seconds) > 25 * 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The job {{ $labels.fence }} has not succeeded for 25 hours" }

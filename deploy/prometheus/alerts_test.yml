@@ -47,3 +47,15 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: fencegate }
             exp_annotations: { summary: "No metrics from gateway " }
+  # One job stops succeeding, and the other one goes on.
+  - interval: 1m
+    input_series:
+      - { series: 'fencegate_job_last_success_timestamp_seconds{fence="nightly"}', values: "60x1600" }
+      - { series: 'fencegate_job_last_success_timestamp_seconds{fence="other"}', values: "0+60x1600" }
+    alert_rule_test:
+      - { eval_time: 25h, alertname: FencegateJobOverdue }
+      - eval_time: 26h
+        alertname: FencegateJobOverdue
+        exp_alerts:
+          - exp_labels: { severity: warning, fence: nightly }
+            exp_annotations: { summary: The job nightly has not succeeded for 25 hours }

@@ -3,7 +3,7 @@
 use futures::stream::BoxStream;
 use reqwest::Method;
 
-use super::{Client, ClientError, FenceInfo, FenceStatus, path, request::with_token};
+use super::{Client, ClientError, FenceInfo, FenceStatus, HolderInfo, path, request::with_token};
 use crate::{name::FenceName, token::Token};
 
 impl Client {
@@ -27,6 +27,27 @@ impl Client {
             Err(error) if error.is_problem("fence-not-found") => Ok(None),
             answer => answer?.json().map(Some),
         }
+    }
+
+    /// Returns the holder of a fence, or `None` if it is free. While the lock service is down, this is the
+    /// holder that the database knows.
+    ///
+    /// # Errors
+    /// As the gateway and its store fail.
+    ///
+    /// # Cancel safety
+    /// Yes.
+    pub async fn holder(&self, fence: &FenceName) -> Result<Option<HolderInfo>, ClientError> {
+        let Some(FenceStatus { holder, info, .. }) = self.fence(fence).await? else {
+            return Ok(None);
+        };
+        let in_database = HolderInfo {
+            number: Some(info.number),
+            label: info.label,
+            expires_in_ms: info.expires_in_ms,
+            external: false,
+        };
+        Ok(holder.or(info.held.then_some(in_database)))
     }
 
     /// Checks whether a token may write now, for resources outside the store. The answer is already old when

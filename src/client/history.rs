@@ -7,7 +7,10 @@ use reqwest::Method;
 use serde::Deserialize;
 
 use super::{Client, ClientError, HistoryEntry, path};
-use crate::name::FenceName;
+use crate::{
+    http_api::{ScheduledTimeInfo, ScheduledTimeList},
+    name::FenceName,
+};
 
 #[derive(Deserialize)]
 struct LastSuccess {
@@ -21,6 +24,18 @@ impl Client {
     /// As the gateway and its store fail. A gateway without a history answers `route-not-found`.
     pub fn history(&self, fence: &FenceName) -> BoxStream<'static, Result<HistoryEntry, ClientError>> {
         self.list(history_path(fence), "history", ("", ""))
+    }
+
+    /// Returns the latest 30 scheduled times of a job, oldest first, and what became of each.
+    ///
+    /// # Errors
+    /// As [`Client::history`].
+    ///
+    /// # Cancel safety
+    /// Yes.
+    pub async fn scheduled_times(&self, fence: &FenceName) -> Result<Vec<ScheduledTimeInfo>, ClientError> {
+        let request = self.request(Method::GET, &format!("{}/times", path::fence(fence)));
+        Ok(self.send(request).await?.json::<ScheduledTimeList>()?.times)
     }
 
     /// Returns the time since a run under the fence or one of its slots last succeeded, by the clock of the

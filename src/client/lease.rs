@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use reqwest::{Method, header::USER_AGENT};
+use reqwest::{
+    Method,
+    header::{HeaderName, USER_AGENT},
+};
 use serde_json::json;
 
 use super::{
@@ -14,7 +17,7 @@ use crate::{
     clock::Moment,
     error::{Error, RefusalReason},
     fence::{Outcome, ScheduledTime, ScheduledTimeError, Verdict},
-    http_api::{LeaseResponse, RUN_REASON, RUN_SUCCEEDED},
+    http_api::{LOCK_MAY_REMAIN, LeaseResponse, RUN_REASON, RUN_SUCCEEDED},
     lease::{
         AcquireOptions, Lease, LeaseGrant, LeaseKind, LeaseProvider, RunOptions, Skip, UNLIMITED_WAIT,
         context,
@@ -427,8 +430,30 @@ impl Client {
     /// # Cancel safety
     /// The lease may or may not be released.
     pub async fn force_release(&self, fence: &FenceName) -> Result<(), ClientError> {
-        let request = self.request(Method::DELETE, &format!("{}?force=true", path::lease(fence)));
-        self.send_once(request).await.map(drop)
+        self.force_release_with(fence, None).await.map(drop)
+    }
+
+    /// Like [`Client::force_release`], with a reason for the history. If the holder uses another lock service
+    /// than the gateway, its lock may remain there, and the name of that service is returned.
+    ///
+    /// # Errors
+    /// As [`Client::force_release`]. Gateways before 0.1.5 reject a reason.
+    ///
+    /// # Cancel safety
+    /// The lease may or may not be released.
+    pub async fn force_release_with(
+        &self,
+        fence: &FenceName,
+        reason: Option<&str>,
+    ) -> Result<Option<String>, ClientError> {
+        let request = self
+            .request(Method::DELETE, &path::lease(fence))
+            .query(&[("force", Some("true")), ("reason", reason)]);
+        let response = self.send_once(request).await?;
+        Ok(response
+            .header(HeaderName::from_static(LOCK_MAY_REMAIN))
+            .ok()
+            .map(str::to_owned))
     }
 }
 

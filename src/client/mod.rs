@@ -54,7 +54,7 @@ mod transaction;
 
 pub use crate::http_api::{
     DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HistoryEntry, HolderInfo,
-    OperationResult, ProblemDetails, RecordEntry, RejectionInfo,
+    OperationResult, ProblemDetails, RecordEntry, RejectionInfo, ScheduledTimeInfo,
 };
 pub use crate::store::{Condition, Record, RowKey, Value, Version, WrittenRows};
 pub use builder::ClientBuilder;

@@ -85,6 +85,15 @@ const CREATE_SCHEDULE: &str = "
         id integer primary key references history on delete cascade, scheduled_for integer not null
     ) strict";
 
+/// Further columns of `history` and `rejection`. Not a migration, for the same reason.
+const CREATE_INCIDENT_DETAILS: &str = "
+    create table if not exists history_force (
+        id integer primary key references history on delete cascade, forced_by text not null, force_reason text
+    ) strict;
+    create table if not exists rejection_key (
+        id integer primary key references rejection on delete cascade, key text not null
+    ) strict";
+
 /// An open file. Clones share it.
 #[derive(Debug, Clone)]
 pub struct SqliteFile {
@@ -182,6 +191,7 @@ impl SqliteFile {
         sqlx::query(CREATE_RESERVATIONS).execute(&file.pool).await?;
         sqlx::raw_sql(CREATE_HISTORY).execute(&file.pool).await?;
         sqlx::raw_sql(CREATE_SCHEDULE).execute(&file.pool).await?;
+        sqlx::raw_sql(CREATE_INCIDENT_DETAILS).execute(&file.pool).await?;
         let copy = file.copy().await?;
         if !copy.is_nil() {
             file.run = format!("{} {copy}", file.run).into();

@@ -67,6 +67,19 @@ pub struct Holding {
     pub taken_over_at: Option<OffsetDateTime>,
     /// The scheduled time, if the lease was a run of `once_for`.
     pub scheduled_for: Option<ScheduledTime>,
+    /// Who released the lease by force.
+    pub forced_by: Option<String>,
+    /// The reason that they gave.
+    pub force_reason: Option<String>,
+}
+
+/// What the history keeps about a forced release.
+#[derive(Debug, Clone, Default)]
+pub struct ForceNote {
+    /// The user, program or client of the gateway.
+    pub by: String,
+    /// Why, in their words.
+    pub reason: Option<String>,
 }
 
 /// How a lease ended.

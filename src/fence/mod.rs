@@ -12,6 +12,7 @@ mod history;
 mod notifications;
 #[cfg(feature = "postgres-base")]
 pub mod postgres;
+pub mod recent_times;
 pub mod rejections;
 #[cfg(feature = "postgres-base")]
 mod renewal_batches;
@@ -28,7 +29,7 @@ use futures::stream::{self, BoxStream};
 use serde::Serialize;
 use time::OffsetDateTime;
 
-pub use history::{Ending, Holding, Outcome, TroubledFence};
+pub use history::{Ending, ForceNote, Holding, Outcome, TroubledFence};
 pub use run::{JobTransaction, RunEnd, RunRequest, RunState, Verdict};
 pub use scheduled_time::{ScheduledTime, ScheduledTimeError};
 pub use transaction::{Database, FencedTransaction, Isolation};
@@ -278,7 +279,12 @@ pub trait Fences: FenceAdmin {
     async fn release(&self, fence: &FenceName, token: &Token, release: Release) -> Result<bool, Error>;
 
     /// Ends the lease of a fence without its token. Returns whether there was one. With a number, a lease under another number stays.
-    async fn force_release(&self, fence: &FenceName, number: Option<i64>) -> Result<bool, Error>;
+    async fn force_release(
+        &self,
+        fence: &FenceName,
+        number: Option<i64>,
+        note: &ForceNote,
+    ) -> Result<bool, Error>;
 
     /// Returns the latest scheduled time for which a run of the job has succeeded.
     async fn done_for(&self, fence: &FenceName) -> Result<Option<ScheduledTime>, Error>;

@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 
 pub use self::transaction::enter;
 use super::{
-    AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, Holding, Outcome,
+    AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding, Outcome,
     ProtectedTable, Refusal, RefusalReason, Release, RunEnd, RunRequest, RunState, ScheduledTime,
     TakeCondition, TakeRequest, TroubledFence,
     group_commit::{Replacement, TokenBatches},
@@ -332,13 +332,25 @@ impl Fences for PostgresFences {
         Ok(row.await?.try_get(0)?)
     }
 
-    async fn force_release(&self, fence: &FenceName, number: Option<i64>) -> Result<bool, Error> {
-        let row = database::run_alone(&self.pool, || {
-            sqlx::query("select fencegate.force_release($1, $2)")
-                .bind(fence.as_str())
-                .bind(number)
-        });
-        Ok(row.await?.try_get(0)?)
+    async fn force_release(
+        &self,
+        fence: &FenceName,
+        number: Option<i64>,
+        note: &ForceNote,
+    ) -> Result<bool, Error> {
+        let release = |statement: &'static str| sqlx::query(statement).bind(fence.as_str()).bind(number);
+        let with_note = || {
+            release("select fencegate.force_release($1, $2, $3, $4)")
+                .bind(&note.reason)
+                .bind(&note.by)
+        };
+        let row = match database::run_alone(&self.pool, with_note).await {
+            Err(DatabaseError::NotMigrated(_)) => {
+                database::run_alone(&self.pool, || release(older_schema::FORCE_RELEASE)).await?
+            }
+            row => row?,
+        };
+        Ok(row.try_get(0)?)
     }
 
     async fn done_for(&self, fence: &FenceName) -> Result<Option<ScheduledTime>, Error> {
@@ -413,9 +425,10 @@ impl FenceAdmin for PostgresFences {
         before: Option<i64>,
         limit: u32,
     ) -> Result<Vec<Holding>, Error> {
-        let history = older_schema::with_scheduled_time(
+        let history = older_schema::with_newer_columns(
             "history",
-            "fence, number, service, label, granted_at, ended_at, outcome, exit_code, job, taken_over_at",
+            "fence, number, service, label, granted_at, ended_at, outcome, exit_code, job, taken_over_at,
+             scheduled_for, forced_by, force_reason",
         );
         let rows = database::rows(&self.pool, || {
             sqlx::query(AssertSqlSafe(format!(
@@ -491,12 +504,12 @@ impl FenceAdmin for PostgresFences {
 
 /// Returns the query for the rows of [`read_fence`] that fulfil a condition.
 fn select_fences(condition: &str) -> String {
-    let columns = "name, number, held, service, label, granted_at, expires_at, reserved_until";
+    let columns = "name, number, held, service, label, granted_at, expires_at, reserved_until, scheduled_for";
     format!(
         "select name, number, held, service, label, granted_at, scheduled_for,
                 expires_at - clock_timestamp() as expires_in, reserved_until - clock_timestamp() as reserved_for
            from {} where {condition}",
-        older_schema::with_scheduled_time("fences", columns)
+        older_schema::with_newer_columns("fences", columns)
     )
 }
 
@@ -579,6 +592,8 @@ fn read_holding(row: &PgRow) -> Result<Holding, Error> {
         ending: Ending::from_name(row.try_get("outcome")?)?,
         exit_code: row.try_get("exit_code")?,
         is_job: row.try_get("job")?,
+        forced_by: row.try_get("forced_by")?,
+        force_reason: row.try_get("force_reason")?,
         taken_over_at: read_time(row, "taken_over_at")?,
         scheduled_for: schedule::read_scheduled_time(row, "scheduled_for")?,
     })

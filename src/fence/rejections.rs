@@ -18,7 +18,11 @@ use time::OffsetDateTime;
 use super::{Fences, Refusal, RefusalReason};
 use crate::name::FenceName;
 #[cfg(feature = "postgres-base")]
-use crate::{database::postgres as database, error::Error};
+use crate::{
+    database::{DatabaseError, postgres as database},
+    error::Error,
+    fence::postgres::older_schema,
+};
 
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -44,6 +48,15 @@ impl RejectionSource {
     }
 }
 
+/// What a refused write was meant for. It never contains a value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteTarget {
+    /// The table; `None` for a record.
+    pub table: Option<String>,
+    /// The key of the record or row, if the request names one.
+    pub key: Option<String>,
+}
+
 /// Refused writes of one client under one token, to be stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
@@ -63,6 +76,8 @@ pub struct Rejection {
     pub at: OffsetDateTime,
     /// How many there were since they were last stored.
     pub count: u64,
+    /// The target of the first one that had any.
+    pub target: Option<WriteTarget>,
 }
 
 /// A stored rejection.
@@ -86,8 +101,10 @@ pub struct StoredRejection {
     pub source: String,
     /// The client, or the program.
     pub client: String,
-    /// The protected table, in report mode.
+    /// The table that one of the writes was meant for.
     pub relation: Option<String>,
+    /// The key of that write.
+    pub key: Option<String>,
     /// How many writes were refused.
     pub count: i64,
 }
@@ -130,6 +147,11 @@ impl RejectionLog {
 
     /// Adds a refusal, and returns at once. Outside a Tokio runtime it is stored by [`RejectionLog::flush`].
     pub fn record(&self, refusal: &Refusal, client: &str) {
+        self.record_write(refusal, client, None);
+    }
+
+    /// Like [`RejectionLog::record`], for a caller that may know the target of the write.
+    pub fn record_write(&self, refusal: &Refusal, client: &str, target: Option<WriteTarget>) {
         let mut collected = self.shared.collected.lock();
         let is_full = collected.rejections.len() >= MAX_COLLECTED;
         match collected
@@ -139,6 +161,9 @@ impl RejectionLog {
             Entry::Occupied(mut entry) => {
                 let rejection = entry.get_mut();
                 rejection.count += 1;
+                if rejection.target.is_none() && rejection.client == client {
+                    rejection.target = target;
+                }
                 rejection.at = OffsetDateTime::now_utc();
             }
             Entry::Vacant(_) if is_full => {
@@ -154,6 +179,7 @@ impl RejectionLog {
                     current: refusal.current,
                     at: OffsetDateTime::now_utc(),
                     count: 1,
+                    target,
                 });
             }
         }
@@ -203,13 +229,29 @@ pub(super) async fn store_in_postgres(
     pool: &database::PrimaryPool,
     rejections: &[Rejection],
 ) -> Result<(), Error> {
+    let statement = "select fencegate.record_rejections($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
+    match store_with(pool, statement, rejections).await {
+        Err(DatabaseError::NotMigrated(_)) => {
+            Ok(store_with(pool, older_schema::RECORD_REJECTIONS, rejections).await?)
+        }
+        stored => Ok(stored?),
+    }
+}
+
+/// Postgres ignores parameters that the statement does not use.
+#[cfg(feature = "postgres-base")]
+async fn store_with(
+    pool: &database::PrimaryPool,
+    statement: &'static str,
+    rejections: &[Rejection],
+) -> Result<(), DatabaseError> {
     let Some(first) = rejections.first() else {
         return Ok(());
     };
     let now = OffsetDateTime::now_utc();
     // Not repeated on another connection, since it counts.
     let mut transaction = database::begin(pool).await?;
-    sqlx::query("select fencegate.record_rejections($1, $2, $3, $4, $5, $6, $7, $8)")
+    sqlx::query(statement)
         .persistent(false)
         .bind(first.source.as_str())
         .bind(database::column(rejections, |rejection| {
@@ -227,10 +269,15 @@ pub(super) async fn store_in_postgres(
         .bind(database::column(rejections, |rejection| {
             i64::try_from(rejection.count).unwrap_or(i64::MAX)
         }))
+        .bind(database::column(rejections, |rejection| {
+            rejection.target.as_ref()?.table.as_deref()
+        }))
+        .bind(database::column(rejections, |rejection| {
+            rejection.target.as_ref()?.key.as_deref()
+        }))
         .execute(&mut *transaction)
-        .await
-        .map_err(crate::database::DatabaseError::from)?;
-    Ok(database::commit_within_deadline(transaction).await?)
+        .await?;
+    database::commit_within_deadline(transaction).await
 }
 
 #[cfg(feature = "postgres-base")]
@@ -241,11 +288,13 @@ pub(super) async fn read_from_postgres(
     limit: u32,
 ) -> Result<Vec<StoredRejection>, Error> {
     let read = |relation: &str| {
+        let view = older_schema::with_newer_columns(
+            relation,
+            "id, at, fence, reason, presented, current, (extract(epoch from late) * 1000)::bigint as late_ms,
+             source, client, relation, key, count",
+        );
         let query = format!(
-            "select id, at, fence, reason, presented, current,
-                    (extract(epoch from late) * 1000)::bigint as late_ms, source, client, relation, count
-               from fencegate.{relation} where ($1::text is null or fence = $1) and id < $2
-              order by id desc limit $3"
+            "select * from {view} where ($1::text is null or fence = $1) and id < $2 order by id desc limit $3"
         );
         sqlx::query(sqlx::AssertSqlSafe(query))
             .bind(fence.map(FenceName::as_str))
@@ -253,9 +302,7 @@ pub(super) async fn read_from_postgres(
             .bind(i64::from(limit))
     };
     let rows = match database::rows(pool, || read("rejections")).await {
-        Err(crate::database::DatabaseError::NotMigrated(_)) => {
-            database::rows(pool, || read(super::postgres::older_schema::REJECTIONS)).await
-        }
+        Err(DatabaseError::NotMigrated(_)) => database::rows(pool, || read(older_schema::REJECTIONS)).await,
         rows => rows,
     };
     rows?.iter().map(read_rejection).collect()
@@ -275,6 +322,7 @@ fn read_rejection(row: &PgRow) -> Result<StoredRejection, Error> {
         source: row.try_get("source")?,
         client: row.try_get("client")?,
         relation: row.try_get("relation")?,
+        key: row.try_get("key")?,
         count: row.try_get("count")?,
     })
 }

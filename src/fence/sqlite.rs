@@ -29,9 +29,9 @@ use time::OffsetDateTime;
 use uuid::Uuid;
 
 use super::{
-    AcquireRequest, Acquisition, Database, Fence, FenceAdmin, FenceState, FencedTransaction, Fences, Holding,
-    Isolation, Outcome, Refusal, RefusalReason, Release, RunEnd, RunRequest, RunState, ScheduledTime,
-    TakeCondition, TakeRequest, TroubledFence, Verdict,
+    AcquireRequest, Acquisition, Database, Fence, FenceAdmin, FenceState, FencedTransaction, Fences,
+    ForceNote, Holding, Isolation, Outcome, Refusal, RefusalReason, Release, RunEnd, RunRequest, RunState,
+    ScheduledTime, TakeCondition, TakeRequest, TroubledFence, Verdict,
     rejections::{Rejection, StoredRejection},
 };
 use crate::{
@@ -388,16 +388,22 @@ impl Fences for SqliteFences {
         Ok(self.end_lease(fence, token, release).await?.was_held)
     }
 
-    async fn force_release(&self, fence: &FenceName, number: Option<i64>) -> Result<bool, Error> {
+    async fn force_release(
+        &self,
+        fence: &FenceName,
+        number: Option<i64>,
+        note: &ForceNote,
+    ) -> Result<bool, Error> {
         let mut transaction = self.file.begin().await?;
         let seen = self.read(&mut transaction, fence).await?;
         let generation = Uuid::new_v4().to_string();
-        if number.is_some_and(|number| number != seen.number) {
+        if let Some(number) = number.filter(|number| *number != seen.number) {
             sqlx::query("update current_token set generation = $1 where name = $2")
                 .bind(&generation)
                 .bind(fence.as_str())
                 .execute(&mut *transaction)
                 .await?;
+            history::correct_overtaken_force(&mut transaction, fence, number, note).await?;
             transaction.commit().await?;
             return Ok(false);
         }
@@ -417,6 +423,9 @@ impl Fences for SqliteFences {
             schedule::forget_future(&mut transaction, fence).await?;
         }
         self.replace(&mut transaction, fence, next).await?;
+        if seen.holder.is_some() {
+            history::add_force_note(&mut transaction, fence, seen.number, note).await?;
+        }
         transaction.commit().await?;
         Ok(seen.holder.is_some())
     }
@@ -586,6 +595,14 @@ impl FenceAdmin for SqliteFences {
             .bind(i64::try_from(rejection.count).unwrap_or(i64::MAX))
             .execute(&mut *transaction)
             .await?;
+            if let Some(key) = rejection.target.as_ref().and_then(|target| target.key.as_ref()) {
+                sqlx::query(
+                    "insert or replace into rejection_key values (last_insert_rowid(), substr($1, 1, 200))",
+                )
+                .bind(key)
+                .execute(&mut *transaction)
+                .await?;
+            }
         }
         sqlx::query("delete from rejection where id <= (select max(id) from rejection) - $1")
             .bind(MAX_REJECTIONS)
@@ -601,7 +618,8 @@ impl FenceAdmin for SqliteFences {
         limit: u32,
     ) -> Result<Vec<StoredRejection>, Error> {
         let rows = sqlx::query(
-            "select * from rejection where ($1 is null or fence = $1) and id < $2 order by id desc limit $3",
+            "select * from rejection left join rejection_key using (id)
+              where ($1 is null or fence = $1) and id < $2 order by id desc limit $3",
         )
         .bind(fence.map(FenceName::as_str))
         .bind(before.unwrap_or(i64::MAX))
@@ -747,6 +765,7 @@ fn read_rejection(row: &SqliteRow) -> Result<StoredRejection, Error> {
         source: row.try_get("source")?,
         client: row.try_get("client")?,
         relation: None,
+        key: row.try_get("key")?,
         count: row.try_get("count")?,
     })
 }

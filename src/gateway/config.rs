@@ -3,7 +3,10 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{GatewayUrl, ServeError, auth::Authentication, tls::Tls};
-use crate::store::{Function, Limits, Table};
+use crate::{
+    name::FenceName,
+    store::{Function, Limits, Table},
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 const KIB: usize = 1024;
@@ -58,6 +61,8 @@ settings! {
     allow_unauthenticated: bool = false;
     /// Serve `/metrics` without authentication. By default, any authenticated client may read the metrics.
     open_metrics: bool = false;
+    /// The fences whose last success is a metric.
+    monitored_jobs: Vec<FenceName> = Vec::new();
     /// Allow forced releases on a gateway without authentication. With authentication, a client needs the
     /// `admin` right instead.
     allow_force_release: bool = false;

@@ -125,7 +125,7 @@ impl Gateway {
             client.require(&[Right::Write], fence)?;
         }
         let usable = self.exchange_token(client, fence, token).await;
-        let usable = usable.map_err(|error| self.token_error(client, error))?;
+        let usable = usable.map_err(|error| self.token_error(client, error, &[]))?;
         let digest = usable.digest();
         let fences = self.locks.fences();
         let mut checked = self.read(fences.check(fence, &digest)).await;
@@ -137,7 +137,7 @@ impl Gateway {
         }
         match checked {
             Ok(()) => Ok(usable),
-            Err(error) => Err(self.token_error(client, error)),
+            Err(error) => Err(self.token_error(client, error, &[])),
         }
     }
 
@@ -185,7 +185,7 @@ impl Gateway {
                         hash: [0; 32],
                     }
                 }
-                (Err(error), _) => return Err(self.token_error(client, error)),
+                (Err(error), _) => return Err(self.token_error(client, error, &transaction.operations)),
             };
             transaction.tokens.insert(fence.clone(), digest);
         }
@@ -291,9 +291,9 @@ impl Gateway {
     }
 
     /// Reports a refused token, and returns the error for the client.
-    fn token_error(&self, client: &Principal, error: Error) -> ApiError {
+    fn token_error(&self, client: &Principal, error: Error, operations: &[Operation]) -> ApiError {
         match &error {
-            Error::Refused(refusal) => self.telemetry.token_refused(client, refusal),
+            Error::Refused(refusal) => self.telemetry.token_refused(client, refusal, operations),
             Error::ExternalLockNotHeld { fence, number } => {
                 let (reason, fence) = (RefusalReason::Stale, fence.clone());
                 let refusal = Refusal {
@@ -302,7 +302,7 @@ impl Gateway {
                     presented: *number,
                     current: None,
                 };
-                self.telemetry.token_refused(client, &refusal);
+                self.telemetry.token_refused(client, &refusal, operations);
             }
             _ => {}
         }

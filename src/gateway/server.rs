@@ -61,6 +61,7 @@ pub async fn serve(
         tokio::spawn(cleanup::delete_expired_keys(gateway.clone())),
         tokio::spawn(cleanup::delete_idle_fences(gateway.clone())),
         tokio::spawn(metrics::upkeep(metrics.clone())),
+        tokio::spawn(metrics::jobs::monitor(gateway.clone())),
         tokio::spawn(api::monitor_health(gateway.clone())),
     ]
     .map(AbortOnDropHandle::new);

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     error::{Error, Refusal},
-    fence::rejections::{RejectionLog, RejectionSource},
+    fence::rejections::{RejectionLog, RejectionSource, WriteTarget},
     http_api::milliseconds,
     lease::{LeaseGrant, Locks},
     lock::Term,
@@ -107,9 +107,13 @@ impl Telemetry {
         self.events.publish(EventKind::ForceReleased, fence, || data);
     }
 
-    pub(super) fn token_refused(&self, client: &Principal, refusal: &Refusal) {
+    pub(super) fn token_refused(&self, client: &Principal, refusal: &Refusal, operations: &[Operation]) {
         self.metrics.refused(refusal.reason);
-        self.rejections.record(refusal, client.name());
+        let target = operations
+            .iter()
+            .filter(|operation| *operation.fence() == refusal.fence)
+            .find_map(write_target);
+        self.rejections.record_write(refusal, client.name(), target);
         let (client, refused) = (client.clone(), refusal.clone());
         self.events.publish(EventKind::Refused, &refusal.fence, move || {
             json!({
@@ -147,7 +151,7 @@ impl Telemetry {
                     self.publish_write(client, token, operation, written);
                 }
             }
-            Err(StoreError::Refused(refusal)) => self.token_refused(client, refusal),
+            Err(StoreError::Refused(refusal)) => self.token_refused(client, refusal, &transaction.operations),
             _ => {}
         }
     }
@@ -188,6 +192,19 @@ impl Telemetry {
                 data
             });
     }
+}
+
+fn write_target(operation: &Operation) -> Option<WriteTarget> {
+    let (table, key) = match operation {
+        Operation::Record(record) => (None, Some(record.key.to_string())),
+        Operation::Row(row) => (
+            Some(row.table.name.clone()),
+            row.change.key().map(ToString::to_string),
+        ),
+        Operation::Bulk(bulk) => (Some(bulk.table.name.clone()), None),
+        Operation::Call(_) | Operation::Complete(_) => return None,
+    };
+    Some(WriteTarget { table, key })
 }
 
 fn lease_data(client: &Principal, token: &Token) -> Value {

@@ -209,37 +209,6 @@ impl Locks {
     {
         background_release::run_on(self.runtime, call(self.clone())).await
     }
-
-    /// Ends the lease of a fence without its token, for operators. The holder learns of it when it next writes or renews. Waiting clients
-    /// keep their places.
-    ///
-    /// # Errors
-    /// [`Error::ExternalLock`] if a program holds the lock that does not use fencegate; otherwise as the database and the lock service fail.
-    ///
-    /// # Cancel safety
-    /// The lease may or may not be released; release again.
-    pub async fn force_release(&self, fence: &FenceName) -> Result<(), Error> {
-        let fence = fence.clone();
-        self.call(move |locks| async move { locks.end_by_force(&fence).await })
-            .await
-    }
-
-    async fn end_by_force(&self, fence: &FenceName) -> Result<(), Error> {
-        // The lock first: an acquisition that is under way then fails, because the fence's generation changes after it. The next holder may
-        // have acquired the fence by then, and keeps it.
-        let number = match &self.service {
-            Some(service) => {
-                let before = self.fences.state(fence).await?;
-                let database = self.fences.database_id().await?;
-                service.force_release(fence, &database).await?;
-                Some(before.number)
-            }
-            None => None,
-        };
-        self.fences.force_release(fence, number).await?;
-        self.queues.released(fence);
-        Ok(())
-    }
 }
 
 /// The protocol, for leases and for the gateway.

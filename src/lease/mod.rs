@@ -4,6 +4,7 @@ mod acquisition;
 pub(crate) mod context;
 mod database_request;
 mod external_lock;
+mod force_release;
 mod group;
 mod jobs;
 mod keeper;

@@ -7,10 +7,10 @@ use tokio::time::timeout;
 
 use super::{Locks, locks::DATABASE_RENEWAL_TIMEOUT};
 use crate::{
-    error::Error,
+    error::{Error, LockHolder},
     fence::{Fence, Holding},
     lock::LockStatus,
-    name::FenceName,
+    name::{FenceName, NameError},
 };
 
 /// How long the lock service has to answer about a list of fences, and about how many it is asked at once.
@@ -21,6 +21,20 @@ const MAX_STATUS_REQUESTS: usize = 32;
 const DATABASE_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Locks {
+    /// Returns the holder of a fence, or `None` if it is free. The holder may change at any moment, so use the
+    /// result for display, and not to decide whether to write.
+    ///
+    /// # Errors
+    /// [`Error::Name`] for an invalid name; otherwise as the lock service fails.
+    pub async fn holder<N>(&self, fence: N) -> Result<Option<LockHolder>, Error>
+    where
+        N: TryInto<FenceName>,
+        N::Error: Into<NameError>,
+    {
+        let fence = fence.try_into().map_err(Into::into)?;
+        Ok(self.status(&fence).await?.holder)
+    }
+
     /// Returns the holder of a fence, whichever lock service it uses, and the number of waiting clients.
     /// Either may have changed when the answer arrives.
     ///

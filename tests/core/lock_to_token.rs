@@ -396,7 +396,10 @@ async fn force_release_between_lock_and_exchange_makes_the_client_check_its_lock
                 let is_first = call == LockCall::Acquire && is_first.swap(false, Ordering::Relaxed);
                 Box::pin(async move {
                     if is_first {
-                        fences.force_release(&name("f"), None).await.unwrap();
+                        fences
+                            .force_release(&name("f"), None, &Default::default())
+                            .await
+                            .unwrap();
                     }
                     match call == LockCall::Renew && is_lock_released {
                         true => Err(Error::LeaseLost),
@@ -568,7 +571,7 @@ async fn renewal_of_a_replaced_token_is_lost_and_releases_the_lock() {
         backend
             .locks
             .fences()
-            .force_release(&name("f"), None)
+            .force_release(&name("f"), None, &Default::default())
             .await
             .unwrap();
         // A renewal succeeds if the database does not answer within a quarter of a second.

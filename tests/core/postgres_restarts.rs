@@ -95,7 +95,7 @@ fn calls<'a>(locks: &'a Locks, store: &'a dyn Store) -> Vec<NamedCall<'a>> {
         fences.fences("", "", 1),
         fences.state(&name("f")),
         fences.rejections(None, None, 1),
-        fences.force_release(&name("f"), None),
+        fences.force_release(&name("f"), None, &Default::default()),
         locks.status(&name("f")),
         locks.try_acquire("f", Duration::from_secs(1)),
     ]

@@ -170,7 +170,11 @@ async fn stale_writers_are_counted(locks: &Locks, begin: impl AsyncFn(&Lease) ->
         ..AcquireOptions::default()
     };
     let lease = locks.acquire_with("f", options).await.unwrap();
-    locks.fences().force_release(&name("f"), None).await.unwrap();
+    locks
+        .fences()
+        .force_release(&name("f"), None, &Default::default())
+        .await
+        .unwrap();
     // After the first refusal the lease is lost. Calls that begin later do not reach the database.
     let mut refused = 0;
     for begun in futures::future::join_all((0..200).map(|_| begin(&lease))).await {

@@ -25,6 +25,7 @@ const OPERATION_RIGHTS: &str = r#"
     any         GET     /v1/fences
     read        GET     /v1/fences/{fence}
     read        GET     /v1/fences/{fence}/history
+    read        GET     /v1/fences/{fence}/times
     any         GET     /v1/troubles
     read,write  POST    /v1/fences/{fence}/check
     read        GET     /v1/fences/{fence}/records

@@ -292,3 +292,90 @@ async fn holder_is_shown_whichever_service_granted_the_lease() {
     browser.click("//a[b='b']").await;
     browser.shows("Held by from-postgres").await;
 }
+
+#[tokio::test]
+async fn troubled_fence_is_shown_as_held_among_10_000_held_ones() {
+    let backend = GatewayBackend::postgres().await;
+    let client = backend.client().await;
+    let fences = "select fencegate.release('report', fencegate.acquire('report', '1 h'), exit_code => 3);
+        select fencegate.acquire('report', '1 h', 'worker-7');
+        insert into fencegate.current_token
+        select copy.* from fencegate.current_token t, generate_series(1, 10000) n,
+               jsonb_populate_record(t, jsonb_build_object('name', 'invoice:' || n,
+                                                           'holder', sha256(int4send(n)))) copy";
+    Session::open(&backend.store).await.must(fences).await;
+    let browser = Browser::open(&client).await;
+    browser
+        .shows("1001+ held, 0+ free\nreport\nworker-7\njob failed")
+        .await;
+    browser.enter("prefix", "invoice:9999").await;
+    browser.shows("1 held, 0 free").await;
+}
+
+#[tokio::test]
+async fn operator_releases_the_confirmed_lease_and_markup_stays_text() {
+    const MARKUP: &str = "<img src=x onerror=alert(1)>&amp;";
+    let clients = ClientsFile::new([
+        ("ada", json!({"*": ["read", "lease", "write", "admin"]})),
+        ("reader", json!({"*": ["read"]})),
+    ]);
+    let gateway = sqlite_gateway(|config| *config = clients.config(None)).await;
+    let client = gateway.client().with_credential(clients.key("ada"));
+    let first = client.acquire_for("billing", "10m").await;
+    let browser = Browser::open(&client).await;
+    let sign_in = async |name| {
+        browser.enter("credential", clients.key(name)).await;
+        browser.click("//button[text()='Sign in']").await;
+    };
+    let confirm = async || {
+        browser.enter("reason", MARKUP).await;
+        // Not a click: a refresh may move the button at that moment.
+        browser.run("document.querySelector('form button').click()").await;
+    };
+    let press_button = async || {
+        browser.shows("Release by force").await;
+        browser.run("document.getElementById('force').click()").await;
+    };
+    sign_in("reader").await;
+    browser.click("//a[b='billing']").await;
+    browser.shows("Held by").await;
+    assert!(!browser.text().await.contains("Release by force"));
+
+    browser.send("/refresh", json!({})).await;
+    sign_in("ada").await;
+    press_button().await;
+    client.release("billing", &first).await.expect(204);
+    let second = client
+        .lease("billing", json!({"label": "next", "ttl": "10m"}))
+        .await
+        .token();
+    browser.shows("Held by next").await;
+    confirm().await;
+    browser.shows("the holder has changed").await;
+    client.check("billing", &second).await.expect(200);
+
+    press_button().await;
+    confirm().await;
+    browser.shows(&format!("Forced by ada: {MARKUP}")).await;
+    client.put("billing", MARKUP, &second, "late").await.expect(412);
+    browser.shows(&format!("key {MARKUP} · ada")).await;
+    assert_eq!(browser.run("return document.images.length").await, 0);
+    let width = browser.run("return document.documentElement.scrollWidth").await;
+    assert_eq!(width, WIDTH, "nothing is cut off");
+}
+
+#[tokio::test]
+async fn failed_and_missing_times_stand_out_and_no_command_fakes_a_success() {
+    let client = sqlite_client().await;
+    for (day, exit_code) in [(1, 0), (2, 3), (4, 0)] {
+        let run = json!({"once_for": format!("2026-01-0{day}"), "ttl": "5m"});
+        let token = client.lease("nightly", run).await.token();
+        let path = format!("/v1/fences/nightly/lease?exit_code={exit_code}");
+        client.request("DELETE", &path).token(&token).await.expect(204);
+    }
+    let browser = Browser::open(&client).await;
+    browser.click("//a[b='nightly']").await;
+    browser.shows("✓\n✕\n?\n✓").await;
+    browser.shows("Failed: 2026-01-02\nMissing: 2026-01-03").await;
+    assert!(!browser.text().await.contains("fencegate run"));
+}

@@ -132,6 +132,7 @@ async fn pages_are_complete_while_rejections_are_stored(backend: GatewayBackend)
             current: Some(9),
             at: time::OffsetDateTime::now_utc(),
             count: 2,
+            target: None,
         };
         locks.fences().store_rejections(&[rejection]).await.unwrap();
     };

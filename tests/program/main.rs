@@ -15,6 +15,7 @@ mod examples;
 mod file_limits;
 mod history;
 mod http_worker;
+mod incidents;
 mod job_control;
 mod job_queue;
 mod languages;

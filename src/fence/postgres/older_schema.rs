@@ -8,10 +8,12 @@
 //! | 0.1.2 | the view `rejections` | [`REJECTIONS`] |
 //! | 0.1.2 | the history | a release without an outcome, and a skipped `once` without a reason |
 //! | 0.1.3 | `lease_ttl`, `last_success` | [`LEASE_TTL`], [`LAST_SUCCESS`] |
-//! | 0.1.3 | the column `scheduled_for` | [`with_scheduled_time`] |
+//! | 0.1.3 | the column `scheduled_for` | [`with_newer_columns`] |
 //! | 0.1.4 | `run_state`, `has_succeeded` | [`run_state`], [`end_run`] |
 //! | 0.1.4 | the `backfill` of `begin_run` | none: it is only sent if it is set |
 //! | 0.1.5 | the `exactly_once` of `begin_run` | none: it is only sent if it is set |
+//! | 0.1.5 | the columns `forced_by`, `force_reason`, `key` | [`with_newer_columns`] |
+//! | 0.1.5 | the arguments for those columns | [`FORCE_RELEASE`], [`RECORD_REJECTIONS`] |
 //! | 0.1.5 | `end_run` | [`end_run`] |
 //! | 0.1.5 | the table `fenced_session` | [`mark`], [`check_each_checkout`] |
 
@@ -28,6 +30,11 @@ use crate::{
 
 /// Stores no expiry time.
 pub(super) const TAKE: &str = "select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9)";
+
+pub(super) const FORCE_RELEASE: &str = "select fencegate.force_release($1, $2)";
+
+pub(in crate::fence) const RECORD_REJECTIONS: &str =
+    "select fencegate.record_rejections($1, $2, $3, $4, $5, $6, $7, $8)";
 
 /// The table itself, which only its owner may read.
 pub(in crate::fence) const REJECTIONS: &str = "rejection";
@@ -78,12 +85,13 @@ pub(super) async fn end_run(
     Ok(RunEnd { verdict, was_held })
 }
 
-/// Returns a view with these columns and `scheduled_for`, for a `from` clause. In an older schema the view lacks
-/// that column. The name then refers to the outer query, and is null.
-pub(super) fn with_scheduled_time(view: &str, columns: &str) -> String {
+/// Returns a view with these columns, for a `from` clause. If an older schema lacks one of them, its name refers
+/// to the outer query, and is null.
+pub(in crate::fence) fn with_newer_columns(view: &str, columns: &str) -> String {
     format!(
-        "(select v.* from (select null::timestamptz as scheduled_for) older_schema,
-                          lateral (select {columns}, scheduled_for from fencegate.{view}) v) {view}"
+        "(select v.* from (select null::timestamptz as scheduled_for, null as forced_by, null as force_reason,
+                                  null as key) older_schema,
+                          lateral (select {columns} from fencegate.{view}) v) {view}"
     )
 }
 

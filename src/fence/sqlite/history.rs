@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    fence::{Ending, Holding, Outcome, Release, RunState, TroubledFence},
+    fence::{Ending, ForceNote, Holding, Outcome, Release, RunState, TroubledFence},
     name::FenceName,
     token::{Token, TokenDigest},
 };
@@ -66,6 +66,8 @@ pub(super) async fn present(
         is_job: row.try_get::<Option<i64>, _>("reserved_until")?.is_some() || found.scheduled_for.is_some(),
         taken_over_at: None,
         scheduled_for: found.scheduled_for,
+        forced_by: None,
+        force_reason: None,
     };
     if !found.is_held && is_completed(connection, &lease).await? {
         lease.ending = Ending::Released;
@@ -107,6 +109,40 @@ pub(super) async fn record_force_release(
         },
     )
     .await
+}
+
+/// Adds to a recorded lease who has released it by force, and why.
+pub(super) async fn add_force_note(
+    connection: &mut SqliteConnection,
+    fence: &FenceName,
+    number: i64,
+    note: &ForceNote,
+) -> Result<(), Error> {
+    sqlx::query("insert or replace into history_force select id, $3, $4 from history where fence = $1 and number = $2")
+        .bind(fence.as_str()).bind(number).bind(&note.by).bind(&note.reason).execute(connection).await?;
+    Ok(())
+}
+
+/// Corrects the entry of a lease whose lock was deleted by force, if the next holder's token arrived first.
+pub(super) async fn correct_overtaken_force(
+    connection: &mut SqliteConnection,
+    fence: &FenceName,
+    number: i64,
+    note: &ForceNote,
+) -> Result<(), Error> {
+    let corrected = sqlx::query(
+        "update history set outcome = 'forced', holder = null
+          where fence = $1 and number = $2 and holder is not null and ended_at > $3",
+    )
+    .bind(fence.as_str())
+    .bind(number)
+    .bind(now() - milliseconds(MAX_RELEASE_DELAY))
+    .execute(&mut *connection)
+    .await?;
+    if corrected.rows_affected() > 0 {
+        add_force_note(connection, fence, number, note).await?;
+    }
+    Ok(())
 }
 
 /// Records a lease that its holder is about to release, unless the history leaves it out.
@@ -161,7 +197,7 @@ pub(super) async fn remove_overtaken(
 ) -> Result<Option<Holding>, Error> {
     let row = sqlx::query(
         "delete from history where fence = $1 and holder = $2 and ended_at > $3
-             returning *, null as scheduled_for",
+             returning *, null as scheduled_for, null as forced_by, null as force_reason",
     )
     .bind(fence.as_str())
     .bind(&token.digest().hash[..])
@@ -247,7 +283,7 @@ pub(super) async fn read(
         .await?
         .filter(|lease| lease.number < before);
     let rows = sqlx::query(
-        "select * from history left join history_time using (id)
+        "select * from history left join history_time using (id) left join history_force using (id)
               where fence = $1 and number < $2 order by number desc limit $3",
     )
     .bind(fence.as_str())
@@ -333,6 +369,8 @@ fn read_holding(row: &SqliteRow) -> Result<Holding, Error> {
         ending: Ending::from_name(row.try_get("outcome")?)?,
         exit_code: row.try_get("exit_code")?,
         is_job: row.try_get("job")?,
+        forced_by: row.try_get("forced_by")?,
+        force_reason: row.try_get("force_reason")?,
         taken_over_at: taken_over_at.map(read_time).transpose()?,
         scheduled_for: schedule::read_time(row.try_get("scheduled_for")?)?,
     })

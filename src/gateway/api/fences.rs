@@ -150,6 +150,7 @@ async fn held_fences(
 )]
 pub(super) async fn show(
     State(gateway): State<Arc<Gateway>>,
+    client: Principal,
     ReadableFence(name): ReadableFence,
     NoQuery: NoQuery,
 ) -> Result<Response, ApiError> {
@@ -180,7 +181,10 @@ pub(super) async fn show(
             scheduled_for: None,
         },
     };
-    Ok(uncached(FenceStatus::new(fence, status)))
+    Ok(uncached(FenceStatus {
+        may_force_release: gateway.require_operator(&client, &fence.name).is_ok(),
+        ..FenceStatus::new(fence, status)
+    }))
 }
 
 /// Check whether a token may write

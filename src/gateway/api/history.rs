@@ -9,9 +9,9 @@ use utoipa::{IntoParams, ToSchema};
 use super::fences::uncached;
 use crate::{
     error::Error,
-    fence::TroubledFence,
+    fence::{TroubledFence, recent_times},
     gateway::{Gateway, auth::*, extract::*, openapi::*, problem::ApiError},
-    http_api::{HistoryEntry, milliseconds, rfc3339},
+    http_api::{HistoryEntry, ScheduledTimeList, milliseconds, rfc3339},
 };
 
 #[derive(Deserialize, IntoParams)]
@@ -90,6 +90,28 @@ pub(super) async fn list(
         next: next_page(&mut history, limit, |holding| &holding.number),
         history: history.into_iter().map(HistoryEntry::from).collect(),
         since_success_ms: since_success.map(milliseconds),
+    }))
+}
+
+/// List the scheduled times of a job
+///
+/// The latest 30, oldest first. Missing times are inferred from the usual interval between the others.
+#[utoipa::path(
+    get, path = "/v1/fences/{fence}/times", operation_id = "listScheduledTimes", tag = "fences",
+    params(parameters::Fence),
+    responses((status = 200, description = "Empty without runs of `once_for`", body = ScheduledTimeList),
+              responses::History),
+)]
+pub(super) async fn times(
+    State(gateway): State<Arc<Gateway>>,
+    ReadableFence(fence): ReadableFence,
+    NoQuery: NoQuery,
+) -> Result<Response, ApiError> {
+    let times = gateway
+        .read(recent_times::read(&**gateway.locks.fences(), &fence))
+        .await?;
+    Ok(uncached(ScheduledTimeList {
+        times: times.into_iter().map(Into::into).collect(),
     }))
 }
 

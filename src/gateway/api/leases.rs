@@ -16,7 +16,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::fences::uncached;
 use crate::{
     error::Error,
-    fence::{Outcome, RunRequest, ScheduledTime},
+    fence::{ForceNote, Outcome, RunRequest, ScheduledTime},
     gateway::{
         Gateway,
         auth::*,
@@ -24,8 +24,9 @@ use crate::{
         openapi::*,
         problem::{ApiError, types::*},
     },
-    http_api::{LeaseResponse, RUN_REASON, RUN_SUCCEEDED, milliseconds},
+    http_api::{LOCK_MAY_REMAIN, LeaseResponse, RUN_REASON, RUN_SUCCEEDED, milliseconds},
     lease::{AcquireOptions, LeaseGrant, LeaseKind},
+    name::FenceName,
     token::Nonce,
 };
 
@@ -114,6 +115,10 @@ pub(super) struct ReleaseQuery {
     /// End the lease without its token, for operators.
     #[serde(default)]
     force: bool,
+    /// With `force`: why. The history keeps the first 200 characters, and the name of the client.
+    reason: Option<String>,
+    /// With `force`: fail with `lease-lost` unless the fence's token still has this number.
+    number: Option<i64>,
     /// The job has not begun: do not leave the fence reserved.
     #[serde(default)]
     unused: bool,
@@ -298,7 +303,9 @@ pub(super) async fn renew(
                headers(("Run-Succeeded" = bool, description = "With `exit_code` or `failed`: whether the database has \
                         the job's success. For a run of `once_for`, a repeated request gets the same value"),
                        ("Run-Reason" = String, description = "The reason for `Run-Succeeded`: `completed`, `returned`, \
-                        `work-failed`, `lease-lost`, `not-completed` or `open-transaction`"))),
+                        `work-failed`, `lease-lost`, `not-completed` or `open-transaction`"),
+                       ("Lock-May-Remain" = String, description = "With `force`: the holder's lock service, if the \
+                        gateway uses another one. The lock may block that service's clients until it expires"))),
               responses::Release),
 )]
 pub(super) async fn release(
@@ -309,25 +316,12 @@ pub(super) async fn release(
     token: Result<LeaseToken, ApiError>,
 ) -> Result<Response, ApiError> {
     let StrictQuery(query) = query?;
-    let (force, unused, outcome) = (query.force, query.unused, query.outcome());
-    client.require(&[if force { Right::Admin } else { Right::Lease }], &fence)?;
-    let shared = gateway.clone();
-    if force {
-        if client.is_anonymous() && !gateway.config.allow_force_release {
-            let detail = "force releases are for operators: start the gateway with --allow-force-release, or with authentication";
-            return Err(ApiError::new(NOT_ALLOWED, detail));
-        }
-        let release = async move {
-            let released = shared.locks.force_release(&fence).await;
-            if released.is_ok() {
-                shared.telemetry.lease_force_released(&client, &fence);
-            }
-            released
-        };
-        let advice = "see who holds the fence before you repeat the request";
-        gateway.run_to_completion(release, advice).await??;
-        return Ok(StatusCode::NO_CONTENT.into_response());
+    if query.force {
+        return force_release(gateway, client, fence, query).await;
     }
+    client.require(&[Right::Lease], &fence)?;
+    let (unused, outcome) = (query.unused, query.outcome());
+    let shared = gateway.clone();
     let LeaseToken(token) = token?;
     let release = async move {
         let (was_held, verdict) = match outcome {
@@ -358,6 +352,40 @@ pub(super) async fn release(
             Err(ApiError::new(LOCK_SERVICE_UNAVAILABLE, detail).cause(error))
         }
         Err(error) => Err(ApiError::of_lease(error)),
+    }
+}
+
+async fn force_release(
+    gateway: Arc<Gateway>,
+    client: Principal,
+    fence: FenceName,
+    query: ReleaseQuery,
+) -> Result<Response, ApiError> {
+    gateway.require_operator(&client, &fence)?;
+    let shared = gateway.clone();
+    let release = async move {
+        let note = ForceNote {
+            by: client.name().to_owned(),
+            reason: query.reason,
+        };
+        let released = shared.locks.force_release_with(&fence, query.number, note).await;
+        released.inspect(|_| shared.telemetry.lease_force_released(&client, &fence))
+    };
+    let advice = "see who holds the fence before you repeat the request";
+    let other_service = gateway.run_to_completion(release, advice).await??;
+    let header = other_service.map(|service| [(LOCK_MAY_REMAIN, service)]);
+    Ok((StatusCode::NO_CONTENT, header, ()).into_response())
+}
+
+impl Gateway {
+    /// Fails unless the client may release this fence by force.
+    pub(super) fn require_operator(&self, client: &Principal, fence: &FenceName) -> Result<(), ApiError> {
+        client.require(&[Right::Admin], fence)?;
+        if client.is_anonymous() && !self.config.allow_force_release {
+            let detail = "force releases are for operators: start the gateway with --allow-force-release, or with authentication";
+            return Err(ApiError::new(NOT_ALLOWED, detail));
+        }
+        Ok(())
     }
 }
 

@@ -44,6 +44,7 @@ fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
         .routes(routes!(fences::show))
         .routes(routes!(fences::check))
         .routes(routes!(history::list))
+        .routes(routes!(history::times))
         .routes(routes!(history::troubles))
         .routes(routes!(
             records::read,

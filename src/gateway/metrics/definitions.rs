@@ -65,6 +65,8 @@ metrics! {
         "Leases that were acquired or renewed through this gateway and have not ended since, as far as it knows.";
     WAITING, Gauge, "lease_requests_waiting", [],
         "Lease requests that are waiting.";
+    JOB_LAST_SUCCESS, Gauge, "job_last_success_timestamp_seconds", ["fence"],
+        "When a run of the job last succeeded, in seconds since 1970, or 0 if the history has no success. Only for the fences in `--monitor-job`.";
     WRITES, Counter, "writes_total", ["kind", "outcome"],
         "Writes of records and rows. `kind`: `put`, `patch`, `delete`, `insert`, `bulk-insert`, `bulk-upsert`, `call`, `transaction`. `outcome`: `written`; `replayed`, for a repeated Idempotency-Key; `refused`, for a stale token; `condition`, if the record or row had another version; `unknown`; `failed`.";
     REFUSALS, Counter, "refusals_total", ["reason"],

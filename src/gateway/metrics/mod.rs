@@ -4,6 +4,7 @@
 //! clients choose, so the number of time series is bounded.
 
 mod definitions;
+pub(super) mod jobs;
 mod lease_tracker;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};

@@ -4,10 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use fencegate::{
     AcquireOptions, Error, FenceName, Locks, Outcome, RecordKey, ScheduledTime, Token,
-    client::{Client, FenceInfo, FenceStatus, HistoryEntry, RecordEntry, RejectionInfo, WriteOptions},
+    client::{
+        Client, FenceInfo, FenceStatus, HistoryEntry, RecordEntry, RejectionInfo, ScheduledTimeInfo,
+        WriteOptions,
+    },
     internal::{
         fence::{
-            ProtectedTable, Verdict,
+            ForceNote, ProtectedTable, Verdict, recent_times,
             rejections::{RejectionLog, RejectionSource},
         },
         lease::{LeaseGrant, LeaseKind, LeaseProvider},
@@ -109,10 +112,21 @@ impl Backend {
         Ok(())
     }
 
-    pub async fn force_release(&self, fence: &FenceName) -> anyhow::Result<()> {
+    /// Ends a lease without its token. Returns the lock service in which the holder's lock may remain.
+    pub async fn force_release(
+        &self,
+        fence: &FenceName,
+        reason: Option<&str>,
+    ) -> anyhow::Result<Option<String>> {
         match self {
-            Self::Gateway(client) => Ok(client.force_release(fence).await?),
-            Self::Servers { locks, .. } => self.answer(locks.force_release(fence)).await,
+            Self::Gateway(client) => Ok(client.force_release_with(fence, reason).await?),
+            Self::Servers { locks, .. } => {
+                let note = ForceNote {
+                    by: super::user_and_host(),
+                    reason: reason.map(str::to_owned),
+                };
+                self.answer(locks.force_release_with(fence, None, note)).await
+            }
         }
     }
 
@@ -351,6 +365,17 @@ impl Backend {
             Self::Servers { locks, .. } => {
                 let history = self.answer(locks.history(fence, limit)).await?;
                 Ok(history.into_iter().map(HistoryEntry::from).collect())
+            }
+        }
+    }
+
+    /// Returns the latest scheduled times of a job, oldest first.
+    pub async fn scheduled_times(&self, fence: &FenceName) -> anyhow::Result<Vec<ScheduledTimeInfo>> {
+        match self {
+            Self::Gateway(client) => Ok(client.scheduled_times(fence).await?),
+            Self::Servers { locks, .. } => {
+                let times = self.answer(recent_times::read(&**locks.fences(), fence)).await?;
+                Ok(times.into_iter().map(ScheduledTimeInfo::from).collect())
             }
         }
     }

@@ -12,7 +12,12 @@ use sha2::{Digest, Sha256};
 use crate::gateway::openapi::responses;
 
 const STYLE: &str = include_str!("page.css");
-const SCRIPT: &str = concat!(include_str!("page.js"), include_str!("timeline.js"));
+const SCRIPT: &str = concat!(
+    include_str!("page.js"),
+    include_str!("timeline.js"),
+    include_str!("scheduled-times.js"),
+    include_str!("force-release.js")
+);
 
 static PAGE: LazyLock<String> =
     LazyLock::new(|| format!(include_str!("page.html"), style = STYLE, script = SCRIPT));

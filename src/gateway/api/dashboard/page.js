@@ -29,6 +29,15 @@ async function get(path) {
   return { body, status: response.status, error, date: Date.parse(response.headers.get('Date')) };
 }
 
+/** Adds their holders to the first troubled fences, if the list of held fences is too long to have them all. */
+async function addHolders({ held, troubles }) {
+  if (!held?.body.next || troubles.error) return;
+  await Promise.all(troubles.body.troubles.slice(0, FIRST_TROUBLES).map(async (fence) => {
+    const { body, error } = await get('/v1/fences/' + encodeURIComponent(fence.fence));
+    if (!error) Object.assign(fence, body);
+  }));
+}
+
 /** Requests all that the page shows. */
 async function refresh() {
   if (signIn) return;
@@ -41,6 +50,7 @@ async function refresh() {
     served: '/v1/served',
     fence: '/v1/fences/' + name,
     records: '/v1/fences/' + name + '/records?limit=' + MAX_ROWS,
+    times: '/v1/fences/' + name + '/times',
     history: '/v1/fences/' + name + '/history?limit=' + MAX_HOLDERS,
     rejections: '/v1/rejections?limit=' + MAX_REFUSALS + '&fence=' + name,
   } : {
@@ -53,9 +63,11 @@ async function refresh() {
   };
   try {
     const received = await Promise.all(Object.entries(paths).map(async ([part, path]) => [part, await get(path)]));
+    const parts = Object.fromEntries(received);
+    await addHolders(parts);
     // The user may have moved on meanwhile.
     if (fence === selectedFence()) {
-      answers = Object.fromEntries(received);
+      answers = parts;
       answeredAt = performance.now();
     }
     isOutdated = false;
@@ -158,7 +170,6 @@ function time(at) {
   return isToday ? date.toLocaleTimeString() : date.toLocaleString([], { dateStyle: 'short', timeStyle: 'short' });
 }
 
-const quote = (name) => /^[\w.:@-]+$/.test(name) ? name : "'" + name.replaceAll("'", "'\\''") + "'";
 const link = (fence) => make('a', { href: '#' + encodeURIComponent(fence) }, make('b', {}, fence));
 const note = (...children) => make('p', { class: 'faint' }, ...children);
 const problem = (text) => make('p', { class: 'bad' }, text);
@@ -172,10 +183,6 @@ function command(text) {
     make('span', { class: 'faint right' }, copiedCommand === text ? 'Copied' : 'Copy'));
 }
 
-function acquireCommand(fence) {
-  return command('fencegate run ' + quote(fence) + ' --gateway ' + location.origin + ' -- sleep 60');
-}
-
 /** A row with a text, a time, and details below. */
 function entry(text, at, details) {
   return make('div', { class: 'row entry' }, make('span', {}, text), make('span', { class: 'faint number' }, time(at)),
@@ -186,10 +193,10 @@ const TROUBLES = {
   failed: 'job failed', expired: 'lease expired', forced: 'released by force', refused: 'write refused',
 };
 
-/** A row for a fence. Of a free fence with a trouble, nothing else may be known. */
+/** A row for a fence. If only its trouble is known, `held` is undefined. */
 function fenceRow(fence) {
   const { held, trouble } = fence, waiting = fence.waiting ? ', ' + fence.waiting + ' waiting' : '';
-  const holder = held ? fence.label || 'a client without a label' : 'free';
+  const holder = held ? fence.label || 'a client without a label' : held === false ? 'free' : 'select it to see its holder';
   return make('a', { class: 'row fence', href: '#' + encodeURIComponent(fence.fence) },
     make('span', { class: held ? 'dot held' : trouble ? 'dot troubled' : 'dot' }),
     make('b', {}, fence.fence),
@@ -219,16 +226,21 @@ function fencesSection({ fences, held, troubles }) {
   const error = fences.error || held.error;
   if (error) return section(title(), problem(error));
   const found = mergeFences(troubles.body.troubles ?? [], held.body.fences, fences.body.fences);
+  // Only a complete list of held fences shows that the others are free.
+  if (!held.body.next) for (const fence of found) fence.held ??= false;
   if (!found.length && prefix) {
     return section(title(), note('No fence has a name that begins with “' + prefix + '”.'));
   }
   if (!found.length) {
     const text = 'No lock was acquired yet. This acquires one for a minute:';
-    return section(title(), make('p', {}, text, acquireCommand('billing')));
+    // Never a real fence: the command would count as a successful run of its job.
+    const example = 'fencegate run example --gateway ' + location.origin + ' -- sleep 60';
+    return section(title(), make('p', {}, text, command(example)));
   }
   const shown = showsAll ? found : found.slice(0, MAX_ROWS), heldCount = found.filter((it) => it.held).length;
+  const freeCount = found.filter((it) => it.held === false).length;
   const amount = (count, list) => count + (list.body.next ? '+' : '');
-  const counts = amount(heldCount, held) + ' held, ' + amount(found.length - heldCount, fences) + ' free';
+  const counts = amount(heldCount, held) + ' held, ' + amount(freeCount, fences) + ' free';
   return section(title(counts),
     troubles.error && problem(troubles.error),
     make('div', { class: 'fences' }, shown.map(fenceRow)),
@@ -236,13 +248,14 @@ function fencesSection({ fences, held, troubles }) {
     fences.body.next && note('There are more fences. Type the beginning of a name to see them.'));
 }
 
-function fenceSection(fence, { body, status, error }) {
+function fenceSection({ body, status, error }) {
   const title = heading('Lease');
-  if (status === 404) return section(title, make('p', {}, 'No client ever acquired this lock. This acquires it for a minute:', acquireCommand(fence)));
+  if (status === 404) return section(title, note('No client ever acquired this lock.'));
   if (error) return section(title, problem(error));
   const { holder, waiting } = body;
   const label = holder && (holder.label || (holder.external ? 'a program without fencegate' : 'a client without a label'));
-  const state = !body.lock_service_answers ? 'Unknown: the lock service does not answer' : holder ? 'Held by ' + label : 'Free';
+  const state = !body.lock_service_answers ? 'Unknown: the lock service does not answer'
+    : holder ? 'Held by ' + label : body.reserved_for_ms ? 'Reserved for ' + duration(body.reserved_for_ms) : 'Free';
   const expires = typeof holder?.expires_in_ms === 'number' && timeLeft(holder.expires_in_ms) + ', unless it is renewed';
   const fact = (term, value) => value && [make('dt', { class: 'faint' }, term), make('dd', {}, value)];
   return section(title,
@@ -254,7 +267,7 @@ function fenceSection(fence, { body, status, error }) {
       fact('To', !holder && body.label),
       fact('Waiting', waiting !== null && waiting + (waiting === 1 ? ' client' : ' clients')),
       fact('Lock service', body.lock_service)),
-    !holder && make('p', {}, 'This acquires it for a minute:', acquireCommand(fence)));
+    forceReleaseControls(body));
 }
 
 function timelineSection({ history: { body, error, date }, rejections }) {
@@ -271,11 +284,9 @@ function timelineSection({ history: { body, error, date }, rejections }) {
       && make('p', {}, make('button', { id: 'all' }, 'Show ' + body.history.length + ' holders')));
 }
 
-function recordsSection(fence, { body, error }) {
-  const name = quote(fence);
-  const write = 'export FENCEGATE_GATEWAY=' + location.origin + '\nfencegate run ' + name + ' -- fencegate write ' + name + ' greeting hello';
+function recordsSection({ body, error }) {
   if (error) return section(heading('Records'), problem(error));
-  if (!body.records.length) return section(heading('Records'), make('p', {}, 'No record is stored under this lock. This writes one:', command(write)));
+  if (!body.records.length) return section(heading('Records'), note('No record is stored under this lock.'));
   const row = (record) => entry(make('b', {}, record.key), record.updated_at, [record.content_type, record.length + ' bytes', 'version ' + record.version]);
   return section(heading('Records'), body.records.map(row), body.next && note('These are the first ' + MAX_ROWS + '.'));
 }
@@ -299,7 +310,8 @@ function rejectionsSection(fence, { body, status, error }) {
   if (!body.rejections.length) return section(title, note('None is recorded.'), protectedTables);
   return section(title, body.rejections.slice(0, MAX_ROWS).map((it) => entry(
     [!fence && [link(it.fence), ' '], bad(refusalText(it.reason, it.presented, it.current, it.source === 'report'))], it.at,
-    [it.late_ms !== null && duration(it.late_ms) + ' too late', it.table && 'table ' + it.table, it.source === 'report' && 'accepted in report mode',
+    [it.late_ms !== null && duration(it.late_ms) + ' too late', it.table && 'table ' + it.table, it.key && 'key ' + it.key,
+      it.source === 'report' && 'accepted in report mode',
       it.client !== 'anonymous' && it.client, it.count > 1 && it.count + ' times'])), protectedTables);
 }
 
@@ -347,7 +359,7 @@ function eventsSection(fence) {
 
 function signInSection() {
   return section(heading('Sign in'),
-    make('form', {},
+    make('form', { id: 'sign-in' },
       make('input', { id: 'credential', type: 'password', placeholder: 'API key or JWT', 'aria-label': 'API key or JWT', autocomplete: 'current-password' }),
       make('button', {}, 'Sign in')),
     signIn.error && problem('The gateway does not accept this key: ' + signIn.error + '.'),
@@ -360,10 +372,10 @@ function content(fence) {
   const refusalsAndEvents = () => column(rejectionsSection(fence, answers.rejections), eventsSection(fence),
     servedSection(fence, answers.served));
   if (fence && answers.fence) {
-    const state = column(fenceSection(fence, answers.fence), recordsSection(fence, answers.records));
+    const state = column(fenceSection(answers.fence), recordsSection(answers.records));
     const back = make('a', { href: '#', 'aria-label': 'All fences' }, '←');
     const title = make('h2', { class: 'wide title' }, back, ' ', fence);
-    return [title, timelineSection(answers), state, refusalsAndEvents()];
+    return [title, scheduledTimesSection(answers.times), timelineSection(answers), state, refusalsAndEvents()];
   }
   if (!fence && answers.fences) return [fencesSection(answers), refusalsAndEvents()];
   return [];
@@ -399,6 +411,7 @@ addEventListener('input', ({ target }) => {
 });
 addEventListener('submit', (event) => {
   event.preventDefault();
+  if (event.target.id !== 'sign-in') return;
   credential = document.getElementById('credential').value.trim();
   signIn = null;
   refresh();

@@ -79,7 +79,9 @@ function timelineRow({ holder, refusals }, axis, now) {
     shape('svg', { class: 'track' }, '',
       holder && holderBar(holder, axis, now), refusals.map((refusal) => refusalMark(refusal, axis))),
     caption(holder && make('span', { class: 'outcome ' + holder.outcome }, outcomeText(holder)),
-      [length, length && count > 0 && ' · ', count > 0 && bad(writes)]));
+      [length, length && count > 0 && ' · ', count > 0 && bad(writes)]),
+    holder?.forced_by && make('span', { class: 'wide faint small' },
+      'Forced by ' + holder.forced_by + (holder.force_reason ? ': ' + holder.force_reason : '')));
 }
 
 /** Returns the rows and the axis for these holders, of which there is at least one. */

@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::Args;
 use fencegate::{
     FenceName,
-    client::HistoryEntry,
+    client::{HistoryEntry, ScheduledTimeInfo},
     internal::{lease::MAX_SLOTS, text::for_terminal},
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -29,6 +29,9 @@ pub struct HistoryCommand {
     #[arg(long, value_name = "NUMBER", default_value_t = 20, allow_negative_numbers = true,
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
+    /// Show the job's latest 30 scheduled times instead, and list the failed and missing ones
+    #[arg(long, conflicts_with_all = ["expect", "limit"])]
+    times: bool,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -38,6 +41,10 @@ pub struct HistoryCommand {
 impl HistoryCommand {
     pub async fn run(self) -> anyhow::Result<()> {
         let backend = self.backend.connect_existing().await?;
+        if self.times {
+            let times = backend.scheduled_times(&self.fence).await?;
+            return self.output.print(&times, || format_times(&self.fence, &times));
+        }
         let history = read_with_slots(&backend, &self.fence, self.limit).await?;
         let text = self
             .output
@@ -123,6 +130,10 @@ fn format_history(name: &FenceName, history: &[HistoryEntry]) -> String {
             held_for(entry).map(format_span).unwrap_or_default(),
             outcome,
             entry.label.clone(),
+            match (&entry.forced_by, &entry.force_reason) {
+                (Some(by), Some(reason)) => format!("{by}: {reason}"),
+                (by, _) => by.clone().unwrap_or_default(),
+            },
         ]
     };
     table_without_empty(
@@ -134,10 +145,33 @@ fn format_history(name: &FenceName, history: &[HistoryEntry]) -> String {
             "FOR",
             "OUTCOME",
             "HELD BY",
+            "FORCED BY",
         ],
-        &["FENCE", "SCHEDULED FOR"],
+        &["FENCE", "SCHEDULED FOR", "FORCED BY"],
         history.iter().map(row),
     )
+}
+
+/// Formats a strip with a mark for each time, and a line for each time that has not succeeded.
+fn format_times(fence: &FenceName, times: &[ScheduledTimeInfo]) -> String {
+    let (Some(first), Some(last)) = (times.first(), times.last()) else {
+        return format!("the recent history of {fence} has no run with a scheduled time");
+    };
+    let mark = |time: &ScheduledTimeInfo| match time.outcome.as_str() {
+        "succeeded" => '.',
+        "running" => '>',
+        "failed" => 'X',
+        _ => '?',
+    };
+    let strip: String = times.iter().map(mark).collect();
+    let mut lines = vec![format!(
+        "{} [{strip}] {}",
+        first.scheduled_for, last.scheduled_for
+    )];
+    for time in times.iter().filter(|time| time.outcome != "succeeded") {
+        lines.push(format!("{} {} {}", mark(time), time.scheduled_for, time.outcome));
+    }
+    lines.join("\n")
 }
 
 fn parse_time(time: Option<&str>) -> Option<OffsetDateTime> {

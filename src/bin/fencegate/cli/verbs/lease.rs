@@ -94,6 +94,9 @@ pub struct ReleaseCommand {
     /// End the lease without its token, for operators. A gateway has to allow it
     #[arg(long, conflicts_with_all = ["token", "token_file"])]
     force: bool,
+    /// Why you force the release. The history keeps it with your name
+    #[arg(long, value_name = "TEXT", requires = "force")]
+    reason: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -209,7 +212,7 @@ impl ReleaseCommand {
         let holder = holder.as_ref().map(describe_holder);
         if self.force {
             // Its lock may be held all the same, if the holder died before it had a token.
-            backend.force_release(fence).await?;
+            let other_service = backend.force_release(fence, self.reason.as_deref()).await?;
             if is_unknown {
                 let message = format!("there is no fence {fence}");
                 return Err(Failure::error(ExitStatus::NotFound, message));
@@ -229,7 +232,10 @@ impl ReleaseCommand {
                      programs notice at their next renewal or write"
                 ));
             }
-            return self.print_released();
+            return match other_service {
+                Some(service) => self.print_remaining_lock(&service),
+                None => self.print_released(),
+            };
         }
         let hint = holder.map_or_else(String::new, |holder| {
             format!("; {fence} is held by {holder}: --force ends that lease without its token")
@@ -239,6 +245,17 @@ impl ReleaseCommand {
         };
         let message = format!("the lease of {fence} with token {token} was over already{hint}");
         Err(Failure::error(ExitStatus::LeaseLost, message))
+    }
+
+    fn print_remaining_lock(&self, service: &str) -> anyhow::Result<()> {
+        let fence = self.fence.as_str();
+        let result = json!({"fence": fence, "released": true, "lock_may_remain": service});
+        self.output.print(&result, || {
+            format!(
+                "the token of {fence} is revoked, but its lock in {service} may still block other clients until \
+                 it expires. To delete the lock, repeat this command with the holder's --store and --locks"
+            )
+        })
     }
 
     fn print_released(&self) -> anyhow::Result<()> {

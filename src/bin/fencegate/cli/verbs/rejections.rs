@@ -7,7 +7,7 @@ use fencegate::{FenceName, client::RejectionInfo};
 
 use crate::cli::{
     args::BackendArgs,
-    output::{OutputArgs, format_time, note, table},
+    output::{OutputArgs, format_time, note, table_without_empty},
 };
 
 /// A protected table raises an error, which undoes all that the transaction has stored.
@@ -46,12 +46,12 @@ impl RejectionsCommand {
 
 pub fn format_rejections(rejections: &[RejectionInfo]) -> String {
     let headings = [
-        "AT", "FENCE", "TOKEN", "CURRENT", "LATE", "REASON", "SOURCE", "CLIENT", "COUNT",
+        "AT", "FENCE", "TOKEN", "CURRENT", "LATE", "REASON", "SOURCE", "CLIENT", "COUNT", "KEY",
     ];
-    table(headings, rejections.iter().map(row))
+    table_without_empty(headings, &["KEY"], rejections.iter().map(row))
 }
 
-fn row(rejection: &RejectionInfo) -> [String; 9] {
+fn row(rejection: &RejectionInfo) -> [String; 10] {
     let late = rejection.late_ms.map(|late| {
         // Milliseconds matter for the first seconds only.
         let late = Duration::from_millis(if late < 10_000 { late } else { late / 1000 * 1000 });
@@ -75,5 +75,6 @@ fn row(rejection: &RejectionInfo) -> [String; 9] {
         rejection.source.clone(),
         rejection.client.clone(),
         rejection.count.to_string(),
+        rejection.key.clone().unwrap_or_default(),
     ]
 }

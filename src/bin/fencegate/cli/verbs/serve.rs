@@ -5,7 +5,7 @@ use std::{collections::HashSet, io, net::SocketAddr, path::Path, sync::Arc, time
 use anyhow::Context;
 use clap::Args;
 use fencegate::{
-    DatabaseError,
+    DatabaseError, FenceName,
     internal::{
         connect, gateway,
         gateway::Config,
@@ -41,6 +41,9 @@ pub struct ServeCommand {
     /// Create or upgrade fencegate's schema before starting
     #[arg(long, env)]
     migrate: bool,
+    /// Export the time of this job's last success as a metric; repeat it for more jobs
+    #[arg(long, value_name = "FENCE,...", env, value_delimiter = ',')]
+    monitor_job: Vec<FenceName>,
     /// Serve the rows of this table in Postgres; repeat it for more tables
     ///
     /// A protected table needs only its name. For another one, add the fence that guards it, or the column
@@ -83,6 +86,7 @@ impl ServeCommand {
         self.authentication.apply(&mut config)?;
         self.limits.apply(&mut config);
         self.check_served_names()?;
+        config.monitored_jobs.clone_from(&self.monitor_job);
         config.tables = self.table.iter().cloned().map(Arc::new).collect();
         config.functions = self.function.iter().cloned().map(Arc::new).collect();
         // An empty variable counts as unset. Parsed here, since clap's error would show the value, which may

@@ -1,0 +1,117 @@
+//! What became of a job's latest scheduled times.
+//!
+//! fencegate is no scheduler, and sees only the times for which a run began. It infers the missing ones from
+//! the usual interval between those.
+
+use std::collections::BTreeMap;
+
+use time::OffsetDateTime;
+
+use super::{Ending, Fences, RunState, ScheduledTime};
+use crate::{error::Error, name::FenceName};
+
+const MAX_TIMES: usize = 30;
+
+/// So many of the newest leases are in the history, whatever their outcomes.
+const MAX_LEASES: u32 = 100;
+
+/// What became of a scheduled time. If it had several runs, the greatest value counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TimeOutcome {
+    /// No run is recorded.
+    Missing,
+    /// Its runs failed, expired, or were released by force.
+    Failed,
+    /// A run holds the fence.
+    Running,
+    /// A run has succeeded.
+    Succeeded,
+}
+
+impl TimeOutcome {
+    /// The name in responses.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Missing => "missing",
+            Self::Failed => "failed",
+            Self::Running => "running",
+            Self::Succeeded => "succeeded",
+        }
+    }
+}
+
+/// Returns the latest scheduled times of a job, oldest first.
+///
+/// # Errors
+/// As the database fails.
+pub async fn read(
+    fences: &dyn Fences,
+    fence: &FenceName,
+) -> Result<Vec<(ScheduledTime, TimeOutcome)>, Error> {
+    let history = fences.history(fence, None, MAX_LEASES).await?;
+    let mut outcomes = BTreeMap::new();
+    for lease in &history {
+        let Some(time) = lease.scheduled_for else { continue };
+        let outcome = match lease.ending {
+            Ending::Released => TimeOutcome::Succeeded,
+            Ending::Held => TimeOutcome::Running,
+            Ending::Failed | Ending::Expired | Ending::Forced => TimeOutcome::Failed,
+        };
+        let best = outcomes.entry(time).or_insert(outcome);
+        *best = outcome.max(*best);
+    }
+    // Counted from when the latest time began to run, because a job may always run for the day before.
+    let latest = history.iter().max_by_key(|lease| lease.scheduled_for);
+    let idle = latest.map_or(0, |run| {
+        (OffsetDateTime::now_utc() - run.granted_at).whole_microseconds()
+    });
+    let known: Vec<_> = outcomes
+        .keys()
+        .map(|time| i128::from(time.microseconds()))
+        .collect();
+    let missing = missing_times(&known, idle)
+        .into_iter()
+        .flat_map(ScheduledTime::from_microseconds);
+    outcomes.extend(missing.map(|time| (time, TimeOutcome::Missing)));
+
+    let older = outcomes.len().saturating_sub(MAX_TIMES);
+    let mut times = Vec::new();
+    for (time, outcome) in outcomes.into_iter().skip(older) {
+        if outcome != TimeOutcome::Missing {
+            times.push((time, outcome));
+            continue;
+        }
+        // The records of successes reach further back than the history.
+        match fences.run_state(fence, time.into()).await? {
+            RunState::Done => times.push((time, TimeOutcome::Succeeded)),
+            RunState::Unknown => {}
+            _ => times.push((time, outcome)),
+        }
+    }
+    Ok(times)
+}
+
+/// Returns the times that are missing between these sorted ones, and in the `idle` time after the last.
+fn missing_times(known: &[i128], idle: i128) -> Vec<i128> {
+    let mut gaps: Vec<_> = known.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    if gaps.len() < 2 {
+        return Vec::new();
+    }
+    gaps.sort_unstable();
+    let interval = gaps[(gaps.len() - 1) / 2];
+    let steps_after = |time: i128, count: i128| {
+        (1..=count)
+            .rev()
+            .take(MAX_TIMES)
+            .map(move |step| time + step * interval)
+    };
+    // Rounded, because days and months differ in length.
+    let between = known
+        .windows(2)
+        .flat_map(|pair| steps_after(pair[0], (pair[1] - pair[0] - interval / 2) / interval));
+    // A run may begin a little later than the previous one did.
+    let overdue = (idle - interval / 8) / interval;
+    between
+        .chain(steps_after(known[known.len() - 1], overdue))
+        .collect()
+}

@@ -1,0 +1,113 @@
+//! Ends a lease without its token, for operators.
+
+use super::{Locks, label::default_label};
+use crate::{
+    error::Error,
+    fence::{Ending, ForceNote},
+    name::FenceName,
+};
+
+/// The most characters of a reason.
+const MAX_REASON_LENGTH: usize = 200;
+
+/// The services whose locks a forced release can delete, if it is connected to them.
+const LOCK_SERVICES: [&str; 4] = ["etcd", "zookeeper", "redis", "redlock"];
+
+impl Locks {
+    /// Ends the lease of a fence without its token, for operators. The holder learns of it when it next writes
+    /// or renews. Waiting clients keep their places. The history names this process.
+    ///
+    /// If the holder uses another lock service, its token stops writing, but its lock stays in that service
+    /// until it is released or expires.
+    ///
+    /// # Errors
+    /// [`Error::ExternalLock`] if a program holds the lock that does not use fencegate; otherwise as the
+    /// database and the lock service fail.
+    ///
+    /// # Cancel safety
+    /// The lease may or may not be released; release again.
+    pub async fn force_release(&self, fence: &FenceName) -> Result<(), Error> {
+        let note = ForceNote {
+            by: default_label(),
+            reason: None,
+        };
+        if let Some(service) = self.force_release_with(fence, None, note).await? {
+            tracing::warn!(%fence, service, "lease ended by force, but its lock may remain in another service");
+        }
+        Ok(())
+    }
+
+    /// Like [`Locks::force_release`]. Returns the service in which the holder's lock may remain.
+    ///
+    /// # Errors
+    /// Also [`Error::LeaseLost`] if the fence's token does not have the `expected` number.
+    #[doc(hidden)]
+    pub async fn force_release_with(
+        &self,
+        fence: &FenceName,
+        expected: Option<i64>,
+        mut note: ForceNote,
+    ) -> Result<Option<String>, Error> {
+        // An unusual reason must not keep an operator from freeing the fence.
+        note.reason = note.reason.filter(|reason| !reason.is_empty()).map(|reason| {
+            let line = reason.replace(char::is_control, " ");
+            line.chars().take(MAX_REASON_LENGTH).collect()
+        });
+        let fence = fence.clone();
+        self.call(move |locks| async move {
+            let other_service = locks.other_service_with_lock(&fence).await?;
+            locks.end_by_force(&fence, expected, &note).await?;
+            Ok(other_service)
+        })
+        .await
+    }
+
+    async fn end_by_force(
+        &self,
+        fence: &FenceName,
+        expected: Option<i64>,
+        note: &ForceNote,
+    ) -> Result<(), Error> {
+        if let Some(service) = &self.service {
+            let number = self.fences.state(fence).await?.number;
+            if expected.is_some_and(|expected| expected != number) {
+                return Err(Error::LeaseLost);
+            }
+            // The lock first: an acquisition that is under way then fails, because the fence's generation
+            // changes after it. The next holder may have acquired the fence by then, and keeps it.
+            service
+                .force_release(fence, &self.fences.database_id().await?)
+                .await?;
+            self.fences.force_release(fence, Some(number), note).await?;
+        } else if !self.fences.force_release(fence, expected, note).await?
+            && let Some(expected) = expected
+            && self.fences.state(fence).await?.number != expected
+        {
+            return Err(Error::LeaseLost);
+        }
+        self.queues.released(fence);
+        Ok(())
+    }
+
+    /// Returns the lock service of the fence's last holder, if that is not ours and may still have the lock.
+    async fn other_service_with_lock(&self, fence: &FenceName) -> Result<Option<String>, Error> {
+        let Some(found) = self.fences.fence(fence).await? else {
+            return Ok(None);
+        };
+        let service = if found.is_held {
+            Some(found.service)
+        } else {
+            // An earlier forced release may have left the lock, too. The oldest schemas have no history.
+            let last = self
+                .fences
+                .history(fence, None, 1)
+                .await
+                .unwrap_or_default()
+                .pop();
+            last.filter(|last| last.number == found.number && last.ending == Ending::Forced)
+                .map(|last| last.service)
+        };
+        Ok(service
+            .filter(|service| service != self.service_name() && LOCK_SERVICES.contains(&service.as_str())))
+    }
+}
