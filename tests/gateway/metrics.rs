@@ -122,7 +122,9 @@ async fn clients_cannot_create_time_series() {
 #[tokio::test]
 async fn every_documented_metric_exists_and_no_other() {
     let backend = GatewayBackend::postgres().await;
-    let client = backend.client().await;
+    let jobs = vec!["nightly".parse().unwrap()];
+    let gateway = backend.gateway_with(|config| config.monitored_jobs = jobs).await;
+    let client = gateway.client();
     client.get("/nowhere").await.expect(404);
     let lines = include_str!("../../docs/metrics.md").lines();
     let documented = lines.filter_map(|line| line.strip_prefix("| `fencegate_")?.split_once('`'));
