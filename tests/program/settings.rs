@@ -143,6 +143,7 @@ fn every_field_of_the_configuration_has_a_flag() {
             "authentication" => "clients",
             "tables" => "table",
             "functions" => "function",
+            "monitored_jobs" => "monitor_job",
             "tls" => "tls_certificate",
             field => field,
         };
