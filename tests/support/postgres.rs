@@ -144,6 +144,17 @@ impl Postgres {
         self.settings.push((name.into(), value.to_string()));
     }
 
+    /// Restarts with these languages, such as `de`, as values for `lc_messages`. Only the name of a locale
+    /// selects a translation, so each of them is a link to `C.utf8`.
+    pub async fn add_languages(&mut self, languages: &[&str]) {
+        let locales = self.folder.path().join("locales");
+        run(command("mkdir").arg(&locales));
+        for language in languages {
+            std::os::unix::fs::symlink("/usr/lib/locale/C.utf8", locales.join(language)).unwrap();
+        }
+        self.restart().await;
+    }
+
     /// Disconnects all clients and shuts down in order.
     pub async fn shut_down(&mut self) {
         self.process.end_by(Signal::INT).await;
@@ -222,6 +233,10 @@ fn spawn(folder: &TempDir, port: &Port, settings: &[(String, String)]) -> Proces
     }
     for (name, value) in settings {
         command.arg("-c").arg(format!("{name}={value}"));
+    }
+    let locales = folder.path().join("locales");
+    if locales.exists() {
+        command.env("LOCPATH", locales).env_remove("LANGUAGE");
     }
     let log = folder.path().join("log");
     // On SIGQUIT it ends at once, with its backends and its shared memory.

@@ -17,19 +17,17 @@ pub(crate) fn is_dead_connection(error: &sqlx::Error) -> bool {
 pub(crate) fn is_from_read_only_server(error: &sqlx::Error) -> bool {
     match SqlState::of(error) {
         Some(SqlState::ReadOnlyTransaction) => true,
-        Some(SqlState::NotInPrerequisiteState) => error
-            .as_database_error()
-            .is_some_and(|cause| cause.message() == "recovery is in progress"),
+        // "Recovery is in progress", in any language. `fencegate.timeline` calls this function.
+        Some(SqlState::NotInPrerequisiteState) => {
+            of_postgres(error).and_then(PgDatabaseError::routine) == Some("pg_current_wal_lsn")
+        }
         _ => false,
     }
 }
 
 /// Returns whether a connection can be used after this error.
 pub(crate) fn is_usable_after(error: &sqlx::Error) -> bool {
-    let cause = error
-        .as_database_error()
-        .and_then(|cause| cause.try_downcast_ref());
-    cause.map(PgDatabaseError::severity) == Some(PgSeverity::Error) && !is_dead_connection(error)
+    of_postgres(error).map(PgDatabaseError::severity) == Some(PgSeverity::Error) && !is_dead_connection(error)
 }
 
 /// Returns whether the server closed the connection before it was ready.
@@ -47,4 +45,8 @@ pub(super) fn is_cut_off(error: &sqlx::Error) -> bool {
 pub(super) fn is_login_rejected(error: &sqlx::Error) -> bool {
     // PgBouncer reports it as a protocol violation.
     SqlClass::of(error) == Some(SqlClass::Authorization) || SqlState::ProtocolViolation.matches(error)
+}
+
+fn of_postgres(error: &sqlx::Error) -> Option<&PgDatabaseError> {
+    error.as_database_error()?.try_downcast_ref()
 }

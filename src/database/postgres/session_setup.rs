@@ -4,7 +4,7 @@ use sqlx::{PgConnection, Row};
 
 use super::{
     pooler::{self, Pooler},
-    sqlx_gaps::replication_warning,
+    sqlx_gaps::{replication_warning, warning_languages},
 };
 
 /// Engines with the protocol of Postgres whose advisory locks or sessions work differently, by a part of their `version()`.
@@ -71,6 +71,8 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFact
     }
     if row.try_get("has_standby")? {
         replication_warning::expect_standby();
+        let sample = sqlx::raw_sql(warning_languages::SAMPLE_QUERY).fetch_one(&mut *connection);
+        warning_languages::note_sample(sample.await?.try_get(0)?);
     }
     if row.try_get("has_citus")? {
         check_citus_node(connection).await?;

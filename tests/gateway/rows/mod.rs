@@ -12,6 +12,8 @@ mod outcomes;
 mod requests;
 mod round_trips;
 mod served_tables;
+#[cfg(target_os = "linux")]
+mod server_languages;
 mod table_rules;
 mod values;
 

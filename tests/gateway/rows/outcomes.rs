@@ -232,11 +232,11 @@ async fn success_that_changes_nothing_waits_for_the_standby(triggers: &str) {
     }
 }
 
-const CANCEL_WAITING_COMMIT: &str =
+pub const CANCEL_WAITING_COMMIT: &str =
     "select bool_or(pg_cancel_backend(pid)) from pg_stat_activity where wait_event = 'SyncRep'";
 
 /// Returns when commits wait for a standby that does not exist.
-async fn require_missing_standby(admin: &mut Session, url: &str) {
+pub async fn require_missing_standby(admin: &mut Session, url: &str) {
     admin
         .must("alter system set synchronous_standby_names = 'missing'")
         .await;

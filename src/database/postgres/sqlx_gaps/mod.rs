@@ -5,3 +5,4 @@ pub(super) mod encryption_fallback;
 pub(super) mod replication_warning;
 pub(super) mod settings;
 pub(super) mod time_types;
+pub(super) mod warning_languages;

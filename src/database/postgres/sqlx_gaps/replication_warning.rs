@@ -21,8 +21,9 @@ use tracing::{
     subscriber::{Interest, NoSubscriber},
 };
 
+use super::warning_languages::may_be_about_standby;
+
 const NOTICE_TARGET: &str = "sqlx::postgres::notice";
-const WARNING_MESSAGE: &str = "canceling wait for synchronous replication";
 
 /// One for the whole process: registering a subscriber is expensive.
 ///
@@ -153,13 +154,13 @@ struct WarningVisitor;
 
 impl Visit for WarningVisitor {
     fn record_str(&mut self, _: &Field, value: &str) {
-        if value.starts_with(WARNING_MESSAGE) {
+        if may_be_about_standby(value) {
             IS_DETECTED.set(true);
         }
     }
 
     fn record_debug(&mut self, _: &Field, value: &dyn std::fmt::Debug) {
-        if format!("{value:?}").contains(WARNING_MESSAGE) {
+        if may_be_about_standby(&format!("{value:?}")) {
             IS_DETECTED.set(true);
         }
     }
