@@ -15,7 +15,6 @@
 //! The clock decides only whether a holder is displaced needlessly, never whether two may write.
 
 use std::{
-    ops::RangeInclusive,
     sync::{Arc, Once},
     time::Duration,
 };
@@ -24,8 +23,10 @@ use futures::StreamExt;
 use tracing::Instrument;
 
 use super::{
-    LeaseGrant, LeaseKind, Locks,
+    AcquireOptions, LeaseGrant, Locks,
     database_request::{DatabaseRequest, Response},
+    kind::Acquire,
+    options::TTL_RANGE,
 };
 use crate::{
     SPAN_TARGET, background_release,
@@ -39,22 +40,8 @@ use crate::{
     token::{Nonce, Secret, Token},
 };
 
-/// The TTL of a lease if the caller names none: 30 seconds.
-pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
-
-/// The TTLs that a lease can have.
-pub(super) const TTL_RANGE: RangeInclusive<Duration> =
-    Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
-
-/// How long a fence can be reserved.
-const ONCE_RANGE: RangeInclusive<Duration> =
-    Duration::from_millis(100)..=Duration::from_secs(365 * 24 * 3600);
-
 /// The longest pause before the next attempt while a fence is reserved: an operator may end that.
 const MAX_RESERVATION_PAUSE: Duration = Duration::from_secs(5);
-
-/// The most bytes of a label.
-const MAX_LABEL_LENGTH: usize = 200;
 
 /// The longest additional pause between two attempts while each of them has to open a connection.
 const MAX_CONNECTION_PAUSE: Duration = Duration::from_secs(10);
@@ -67,76 +54,6 @@ const MAX_RESTARTS: u32 = 2;
 
 /// How often a lock is offered for the fence's token, while other clients change the fence.
 const MAX_TAKE_ATTEMPTS: u32 = 4;
-
-/// Options of an acquisition.
-#[derive(Debug, Clone)]
-pub struct AcquireOptions {
-    /// How long the lease lasts after its last renewal. Defaults to [`DEFAULT_TTL`].
-    pub ttl: Duration,
-    /// How long to wait while other clients hold the fence. Defaults to zero: try once.
-    pub wait: Duration,
-    /// Describes the holder to people, in [`LockHolder::label`](crate::LockHolder::label) and in logs. Defaults to an empty text,
-    /// for which [`Locks`] names program, host and process.
-    pub label: String,
-    /// Identifies the acquisition, so that it can be repeated when its answer was lost. Defaults to a random one.
-    pub nonce: Option<Nonce>,
-}
-
-impl Default for AcquireOptions {
-    fn default() -> Self {
-        Self {
-            ttl: DEFAULT_TTL,
-            wait: Duration::ZERO,
-            label: String::new(),
-            nonce: None,
-        }
-    }
-}
-
-impl AcquireOptions {
-    pub(crate) fn new(ttl: Duration, wait: Duration) -> Self {
-        Self {
-            ttl,
-            wait,
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn check(&self) -> Result<(), Error> {
-        if !TTL_RANGE.contains(&self.ttl) {
-            let ttl = humantime::format_duration(self.ttl);
-            return Err(Error::Option(format!(
-                "the TTL must be from 100ms to 24h, not {ttl}"
-            )));
-        }
-        if self.label.len() > MAX_LABEL_LENGTH || self.label.chars().any(char::is_control) {
-            return Err(Error::Option(format!(
-                "the label must have at most {MAX_LABEL_LENGTH} bytes and no control characters"
-            )));
-        }
-        Ok(())
-    }
-}
-
-/// What a client asks for.
-#[derive(Debug, Clone)]
-pub(super) struct Acquire {
-    pub(super) options: AcquireOptions,
-    pub(super) kind: LeaseKind,
-}
-
-impl Acquire {
-    pub(super) fn check(&self) -> Result<(), Error> {
-        self.options.check()?;
-        if let Some(once) = self.kind.reservation().filter(|once| !ONCE_RANGE.contains(once)) {
-            let once = humantime::format_duration(once);
-            return Err(Error::Option(format!(
-                "the period of once must be from 100ms to 365days, not {once}"
-            )));
-        }
-        Ok(())
-    }
-}
 
 impl Locks {
     /// Acquires the fence itself, and reserves it if that was requested.

@@ -7,10 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 
-use super::{
-    LeaseGrant, Locks,
-    acquisition::{Acquire, TTL_RANGE},
-};
+use super::{LeaseGrant, Locks, kind::Acquire, options::TTL_RANGE};
 use crate::{
     background_release::{self, UndoGuard},
     clock::Moment,

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 
-use super::{DEFAULT_TTL, Lease, LeaseGrant, Locks, acquisition::Acquire, context, default_label};
+use super::{DEFAULT_TTL, Lease, LeaseGrant, Locks, context, default_label, kind::Acquire};
 use crate::{
     clock::Moment,
     error::{Error, RefusalReason},

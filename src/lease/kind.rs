@@ -1,9 +1,13 @@
 //! The kinds of leases, and which protocol acquires each of them.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
-use super::{AcquireOptions, LeaseGrant, Locks, Skip, acquisition::Acquire};
+use super::{AcquireOptions, LeaseGrant, Locks, Skip};
 use crate::{error::Error, fence::RunRequest, name::FenceName};
+
+/// How long a fence can be reserved.
+const ONCE_RANGE: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(365 * 24 * 3600);
 
 /// What an acquisition requests beside its options. It is not among the options, because a new field would
 /// break programs that name all of them.
@@ -41,6 +45,26 @@ impl LeaseKind {
 }
 
 #[doc(hidden)]
+/// What a client asks for.
+#[derive(Debug, Clone)]
+pub(super) struct Acquire {
+    pub(super) options: AcquireOptions,
+    pub(super) kind: LeaseKind,
+}
+
+impl Acquire {
+    pub(super) fn check(&self) -> Result<(), Error> {
+        self.options.check()?;
+        if let Some(once) = self.kind.reservation().filter(|once| !ONCE_RANGE.contains(once)) {
+            let once = humantime::format_duration(once);
+            return Err(Error::Option(format!(
+                "the period of once must be from 100ms to 365days, not {once}"
+            )));
+        }
+        Ok(())
+    }
+}
+
 impl Locks {
     /// Acquires a plain lease without automatic renewal.
     ///

@@ -5,10 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
-    AcquireOptions, Lease, LeaseKind,
-    acquisition::{Acquire, noted_ttl},
-    context,
-    keeper::Keeper,
+    AcquireOptions, Lease, LeaseKind, acquisition::noted_ttl, context, keeper::Keeper, kind::Acquire,
     state_cache::StateCache,
 };
 use crate::{

@@ -14,6 +14,7 @@ mod leader;
 mod locks;
 #[cfg(feature = "postgres-base")]
 mod loss;
+mod options;
 mod outages;
 #[cfg(feature = "postgres-base")]
 mod pool;
@@ -33,7 +34,6 @@ use std::{
 use tokio::{runtime::Handle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-pub use acquisition::{AcquireOptions, DEFAULT_TTL};
 pub use group::LeaseGroup;
 pub use jobs::{Run, RunOptions, Skip, SkipReason};
 pub use kind::LeaseKind;
@@ -41,6 +41,7 @@ pub use label::default_label;
 #[cfg(feature = "client-base")]
 pub(crate) use locks::UNLIMITED_WAIT;
 pub use locks::{LeaseGrant, Locks};
+pub use options::{AcquireOptions, DEFAULT_TTL};
 pub use renewal::LeaseProvider;
 use renewal::RenewedLease;
 pub use slots::MAX_SLOTS;

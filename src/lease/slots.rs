@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use super::{AcquireOptions, Lease, LeaseGrant, LeaseKind, Locks, acquisition::Acquire};
+use super::{AcquireOptions, Lease, LeaseGrant, LeaseKind, Locks, kind::Acquire};
 use crate::{
     clock::Moment,
     database::DatabaseError,
