@@ -93,7 +93,7 @@ impl PartialEq for MergePatch {
 
 impl Eq for MergePatch {}
 
-type Members<'a> = BTreeMap<String, &'a RawValue>;
+type RawObject<'a> = BTreeMap<String, &'a RawValue>;
 
 /// The algorithm of RFC 7396, section 2. It recurses as deep as the patch, not as the target.
 fn merge<'a>(target: Option<&RawValue>, patch: &'a RawValue) -> Result<Cow<'a, RawValue>, serde_json::Error> {
@@ -102,14 +102,14 @@ fn merge<'a>(target: Option<&RawValue>, patch: &'a RawValue) -> Result<Cow<'a, R
     }
     let mut merged = BTreeMap::new();
     if let Some(target) = target.filter(|target| is_object(target)) {
-        let members: Members = serde_json::from_str(target.get())?;
+        let members: RawObject = serde_json::from_str(target.get())?;
         merged.extend(
             members
                 .into_iter()
                 .map(|(name, value)| (name, Cow::Borrowed(value))),
         );
     }
-    for (name, patch) in serde_json::from_str::<Members>(patch.get())? {
+    for (name, patch) in serde_json::from_str::<RawObject>(patch.get())? {
         let stored = merged.remove(&name);
         if patch.get() != "null" {
             merged.insert(name, merge(stored.as_deref(), patch)?);

@@ -30,7 +30,7 @@ use self::{
     group_commit::GroupCommit,
     rows::{ListRequest, ReadRequest},
     runner::Runner,
-    transaction::TransactionRequest,
+    transaction::PendingTransaction,
 };
 use super::{
     BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Record, RecordInfo, RowKey, RowPage, RowQuery,
@@ -93,7 +93,7 @@ impl PostgresStore {
             // Boxed, because otherwise every write would allocate memory for it.
             return Box::pin(
                 self.runner
-                    .run(&TransactionRequest::new(transaction, key), timeout),
+                    .run(&PendingTransaction::new(transaction, key), timeout),
             )
             .await;
         };

@@ -86,7 +86,7 @@ pub(super) fn literal(text: Option<&str>) -> String {
 
 /// Why a statement has rolled itself back with `fencegate.reject_request`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rejection {
+pub(super) enum RequestRejection {
     /// A token may not write.
     Token,
     /// A column has another type than the cached definition says.
@@ -109,7 +109,7 @@ pub(super) enum Rejection {
     FenceArgument,
 }
 
-impl Rejection {
+impl RequestRejection {
     const ALL: [Self; 10] = [
         Self::Token,
         Self::AlteredTable,
@@ -162,7 +162,7 @@ pub(super) fn enter_fences(parameters: &mut Parameters, transaction: &Transactio
             }
         }
     });
-    Rejection::Token.unless(&all_of(conditions), "")
+    RequestRejection::Token.unless(&all_of(conditions), "")
 }
 
 /// Returns the condition that all of these hold.
@@ -173,10 +173,12 @@ pub(super) fn all_of(conditions: impl IntoIterator<Item = String>) -> Cow<'stati
 
 /// Returns the error of a statement that touches only fencegate's tables.
 pub(super) fn classify_own(error: sqlx::Error) -> StoreError {
-    match Rejection::of(&error) {
+    match RequestRejection::of(&error) {
         // The transaction looks the refusal up. If there is none, the lease has just been renewed, and the
         // next attempt succeeds.
-        Some((Rejection::Token, _)) => DatabaseError::Conflict("a token was not admitted".into()).into(),
+        Some((RequestRejection::Token, _)) => {
+            DatabaseError::Conflict("a token was not admitted".into()).into()
+        }
         _ => error.into(),
     }
 }

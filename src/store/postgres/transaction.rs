@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-pub(super) struct TransactionRequest<'a> {
+pub(super) struct PendingTransaction<'a> {
     transaction: &'a Transaction,
     key: Option<&'a IdempotencyKey>,
     /// Whether the last attempt has found that no earlier request has used the key.
@@ -36,7 +36,7 @@ pub(super) struct TransactionRequest<'a> {
 }
 
 #[async_trait]
-impl Request for TransactionRequest<'_> {
+impl Request for PendingTransaction<'_> {
     type Output = TransactionOutcome;
 
     const WRITES: bool = true;
@@ -108,7 +108,7 @@ impl Request for TransactionRequest<'_> {
     }
 }
 
-impl<'a> TransactionRequest<'a> {
+impl<'a> PendingTransaction<'a> {
     pub(super) fn new(transaction: &'a Transaction, key: Option<&'a IdempotencyKey>) -> Self {
         Self {
             transaction,

@@ -12,7 +12,7 @@ use crate::{
     name::FenceName,
     store::{
         RowError, RowKey, TableFence, Violation,
-        postgres::statement::{Parameters, Rejection, Statement, all_of, constant, literal},
+        postgres::statement::{Parameters, RequestRejection, Statement, all_of, constant, literal},
     },
 };
 
@@ -274,7 +274,7 @@ impl<'a> StatementBuilder<'a> {
     /// Returns a condition that rejects the request unless `t` is under the fence.
     pub(super) fn require_own(&mut self) -> String {
         match self.scope.table.fence_column() {
-            Some(_) => Rejection::OtherFence.unless(&self.is_own(), ""),
+            Some(_) => RequestRejection::OtherFence.unless(&self.is_own(), ""),
             None => "true".into(),
         }
     }
@@ -287,7 +287,7 @@ impl<'a> StatementBuilder<'a> {
             // Citus sends a `regtype` to its workers by name. Their OIDs for the user's types differ.
             format!("pg_catalog.pg_typeof({}) = '{oid}'::regtype", self.null_of(name))
         });
-        Rejection::AlteredTable.unless(&all_of(conditions), "")
+        RequestRejection::AlteredTable.unless(&all_of(conditions), "")
     }
 
     /// Returns the texts of the key of `t`, separated by commas.
@@ -316,6 +316,6 @@ impl<'a> StatementBuilder<'a> {
 /// Returns an expression for a text that rejects the request if the text has more bytes.
 pub(super) fn at_most(max_length: usize, text: &str) -> String {
     let fits = format!("coalesce(pg_catalog.octet_length(result.text), 0) <= {max_length}");
-    let fits = Rejection::TooLong.unless(&fits, &max_length.to_string());
+    let fits = RequestRejection::TooLong.unless(&fits, &max_length.to_string());
     format!("(select result.text from (select {text} as text offset 0) result where {fits})")
 }

@@ -5,7 +5,7 @@ use sqlx::Row;
 use super::{RowWriter, builder::at_most, catalog::Returns, failure};
 use crate::store::{
     FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult,
-    postgres::statement::{Parameters, Rejection},
+    postgres::statement::{Parameters, RequestRejection},
 };
 
 impl RowWriter<'_> {
@@ -43,7 +43,8 @@ impl RowWriter<'_> {
                 // Otherwise the holders of `7` and of `07` would both work for tenant 7.
                 let fence = parameters.text(call.fence.to_string());
                 let subject = parameters.text(name.to_owned());
-                is_allowed = Rejection::FenceArgument.unless(&format!("{value}::text = {fence}"), &subject);
+                is_allowed =
+                    RequestRejection::FenceArgument.unless(&format!("{value}::text = {fence}"), &subject);
             }
             let variadic = if argument.is_variadic { "variadic " } else { "" };
             arguments.push(format!("{variadic}{} => {value}", argument.identifier));

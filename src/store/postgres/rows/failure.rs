@@ -12,7 +12,7 @@ use crate::{
         RowError, RowKey, StoreError, Violation,
         postgres::{
             session::RequestSession,
-            statement::{Rejection, Statement, classify_own},
+            statement::{RequestRejection, Statement, classify_own},
         },
     },
 };
@@ -58,13 +58,13 @@ pub(super) fn is_same(one: &sqlx::Error, other: &sqlx::Error) -> bool {
 
 /// Returns whether a trigger or a function of the user's has raised the error.
 pub(super) fn is_raised(error: &sqlx::Error) -> bool {
-    Rejection::of(error).is_none()
+    RequestRejection::of(error).is_none()
         && of_postgres(error).is_some_and(|error| error.routine() == Some(RAISE_ROUTINE))
 }
 
 /// Returns the error for the caller.
 pub(in crate::store::postgres) fn classify(error: sqlx::Error) -> StoreError {
-    if let Some((rejection, subject)) = Rejection::of(&error) {
+    if let Some((rejection, subject)) = RequestRejection::of(&error) {
         return of_rejection(rejection, subject).map_or_else(|| classify_own(error), StoreError::from);
     }
     let (Some(class), Some(violation)) = (SqlClass::of(&error), violation(&error)) else {
@@ -94,32 +94,36 @@ pub(in crate::store::postgres) fn classify(error: sqlx::Error) -> StoreError {
     row_error.into()
 }
 
-fn of_rejection(rejection: Rejection, subject: Vec<String>) -> Option<RowError> {
+fn of_rejection(rejection: RequestRejection, subject: Vec<String>) -> Option<RowError> {
     let first = subject.first().map_or("", String::as_str);
     let of_column = |reason| RowError::Invalid(Violation::of_column(first, reason));
     Some(match rejection {
-        Rejection::Token => return None,
-        Rejection::AlteredTable => {
+        RequestRejection::Token => return None,
+        RequestRejection::AlteredTable => {
             RowError::Invalid(Violation::new("the table has just been altered: try again"))
         }
-        Rejection::Skipped => RowError::Skipped,
-        Rejection::OtherFence => RowError::OtherFence(Violation::new(
+        RequestRejection::Skipped => RowError::Skipped,
+        RequestRejection::OtherFence => RowError::OtherFence(Violation::new(
             "the row would leave its fence: its fence column must still name the request's fence after the \
              table's triggers have run",
         )),
-        Rejection::Incomplete => RowError::Constraint(Violation::new(
+        RequestRejection::Incomplete => RowError::Constraint(Violation::new(
             "a row was skipped: a trigger or a policy has left it out or changed its key, or its key is in use \
              under a different fence",
         )),
-        Rejection::FenceArgument => RowError::OtherFence(Violation::of_named(
+        RequestRejection::FenceArgument => RowError::OtherFence(Violation::of_named(
             "argument",
             first,
             "must be the fence of the path, in the spelling of its type: leave it out, and check the fence's name",
         )),
-        Rejection::KeyInBody => of_column("differs from the row's key, which cannot change: leave it out"),
-        Rejection::Generated => of_column("is generated, and has another value in the row: leave it out"),
-        Rejection::TooLong => RowError::TooLong(first.parse().unwrap_or_default()),
-        Rejection::StoredKey => RowError::Invalid(Violation::new(format!(
+        RequestRejection::KeyInBody => {
+            of_column("differs from the row's key, which cannot change: leave it out")
+        }
+        RequestRejection::Generated => {
+            of_column("is generated, and has another value in the row: leave it out")
+        }
+        RequestRejection::TooLong => RowError::TooLong(first.parse().unwrap_or_default()),
+        RequestRejection::StoredKey => RowError::Invalid(Violation::new(format!(
             "the table would store the key {first} as {}: write that in the path",
             RowKey(subject.get(1..).unwrap_or_default().to_vec())
         ))),
@@ -146,7 +150,7 @@ pub(super) async fn explain_by(
     conversions: Vec<(&str, Statement)>,
     error: sqlx::Error,
 ) -> StoreError {
-    let violation = violation(&error).filter(|_| Rejection::of(&error).is_none());
+    let violation = violation(&error).filter(|_| RequestRejection::of(&error).is_none());
     let error = classify(error);
     // The input functions of extensions report a malformed value with any code.
     let may_be_of_value = matches!(

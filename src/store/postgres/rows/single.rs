@@ -14,7 +14,7 @@ use crate::{
     database::SqlState,
     store::{
         Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Version, Violation, WriteResult,
-        postgres::statement::{Rejection, Statement, all_of},
+        postgres::statement::{RequestRejection, Statement, all_of},
     },
 };
 
@@ -30,7 +30,7 @@ struct RowRequest<'a> {
 }
 
 /// The parts in which the statements of a row differ.
-struct Write {
+struct WriteParts {
     /// Returns the written row `t`.
     statement: String,
     /// Conditions on that row, which reject the request.
@@ -41,7 +41,7 @@ struct Write {
 }
 
 /// The result of a statement.
-enum Outcome {
+enum RowOutcome {
     Written {
         version: Version,
         key: Option<RowKey>,
@@ -67,12 +67,12 @@ impl<'a> RowWriter<'a> {
         if scope.table.has_citus {
             self.enter().await?;
         }
-        let mut outcome = Outcome::Unwritten(None);
+        let mut outcome = RowOutcome::Unwritten(None);
         if change.key().is_some() {
             outcome = self.change(&request, change, *condition).await?;
         }
-        let existed = matches!(outcome, Outcome::Written { .. });
-        if let Outcome::Unwritten(current) = outcome {
+        let existed = matches!(outcome, RowOutcome::Written { .. });
+        if let RowOutcome::Unwritten(current) = outcome {
             if current.is_some() || !condition.holds(None) {
                 return Err(RowError::Condition { current }.into());
             }
@@ -82,7 +82,7 @@ impl<'a> RowWriter<'a> {
                 RowChange::Insert(_) | RowChange::Put(..) => Box::pin(self.insert(&request)).await?,
             };
         }
-        let Outcome::Written { version, key, json } = outcome else {
+        let RowOutcome::Written { version, key, json } = outcome else {
             return Err(RowError::Skipped.into());
         };
         let is_deleted = matches!(change, RowChange::Delete(_));
@@ -106,7 +106,7 @@ impl<'a> RowWriter<'a> {
         request: &RowRequest<'a>,
         change: &RowChange,
         condition: Condition,
-    ) -> Result<Outcome, StoreError> {
+    ) -> Result<RowOutcome, StoreError> {
         let mut sql = StatementBuilder::new(request.scope);
         if !request.scope.table.has_citus {
             let write = request.change(&mut sql, change, condition);
@@ -116,27 +116,27 @@ impl<'a> RowWriter<'a> {
         // needed. So the row is locked and checked first.
         let lock = request.lock(&mut sql);
         let current = match Box::pin(self.execute(request, sql, lock)).await? {
-            Outcome::Written { version, .. } => Some(version),
-            Outcome::Unwritten(_) => None,
+            RowOutcome::Written { version, .. } => Some(version),
+            RowOutcome::Unwritten(_) => None,
         };
         if !condition.holds(current) {
-            return Ok(Outcome::Unwritten(current));
+            return Ok(RowOutcome::Unwritten(current));
         }
         if current.is_none() {
             self.session
                 .control("select fencegate.require_durable_commit()")
                 .await?;
-            return Ok(Outcome::Unwritten(None));
+            return Ok(RowOutcome::Unwritten(None));
         }
         let mut sql = StatementBuilder::new(request.scope);
-        let write = Write {
+        let write = WriteParts {
             otherwise: reject_as_skipped(),
             ..request.change(&mut sql, change, Condition::Always)
         };
         Box::pin(self.execute(request, sql, write)).await
     }
 
-    async fn insert(&mut self, request: &RowRequest<'a>) -> Result<Outcome, StoreError> {
+    async fn insert(&mut self, request: &RowRequest<'a>) -> Result<RowOutcome, StoreError> {
         let mut sql = StatementBuilder::new(request.scope);
         let write = request.insert(&mut sql);
         self.execute(request, sql, write)
@@ -156,8 +156,8 @@ impl<'a> RowWriter<'a> {
         &mut self,
         request: &RowRequest<'a>,
         sql: StatementBuilder<'a>,
-        write: Write,
-    ) -> Result<Outcome, StoreError> {
+        write: WriteParts,
+    ) -> Result<RowOutcome, StoreError> {
         let statement = self.statement(request, sql, write);
         let rows = match self.session.write(statement.into_query()).await {
             Ok(rows) => rows,
@@ -178,12 +178,12 @@ impl<'a> RowWriter<'a> {
             return Err(RowError::Constraint(Violation::new("several rows have this key")).into());
         };
         Ok(match row.try_get::<Option<i64>, _>("version")? {
-            Some(version) => Outcome::Written {
+            Some(version) => RowOutcome::Written {
                 version: Version(version),
                 key: row.try_get::<Option<_>, _>("key")?.map(RowKey),
                 json: row.try_get("json")?,
             },
-            None => Outcome::Unwritten(row.try_get::<Option<i64>, _>("current")?.map(Version)),
+            None => RowOutcome::Unwritten(row.try_get::<Option<i64>, _>("current")?.map(Version)),
         })
     }
 
@@ -193,9 +193,9 @@ impl<'a> RowWriter<'a> {
         &mut self,
         request: &RowRequest<'a>,
         mut sql: StatementBuilder<'a>,
-        write: Write,
+        write: WriteParts,
     ) -> Statement {
-        let Write {
+        let WriteParts {
             statement,
             checks,
             otherwise,
@@ -279,19 +279,19 @@ impl<'a> RowRequest<'a> {
     fn require_as_in_path(&self, sql: &mut StatementBuilder<'a>, value: &ColumnValue<'a>) -> String {
         let (name, given) = (value.name, sql.value(value));
         if self.scope.table.fence_column() == Some(name) {
-            return Rejection::OtherFence.unless(&sql.is_fence(&given), "");
+            return RequestRejection::OtherFence.unless(&sql.is_fence(&given), "");
         }
         let text = sql.text(self.text_in_path(name));
         let (null, equals, in_path) = (sql.null_of(name), sql.operator(name, "="), sql.cast(name, &text));
         let is_same = format!("coalesce({null}, {given}) {equals} {in_path}");
-        Rejection::KeyInBody.unless(&is_same, &sql.text(Some(name)))
+        RequestRejection::KeyInBody.unless(&is_same, &sql.text(Some(name)))
     }
 
     /// Locks the row, and changes nothing.
-    fn lock(&self, sql: &mut StatementBuilder<'a>) -> Write {
+    fn lock(&self, sql: &mut StatementBuilder<'a>) -> WriteParts {
         let table = &self.scope.table.identifier;
         let is_row = format!("{} and {}", sql.is_own(), sql.has_key(&self.key));
-        Write {
+        WriteParts {
             statement: format!("select t.* from {table} t where {is_row} for no key update"),
             checks: Vec::new(),
             otherwise: "null::bigint".into(),
@@ -300,7 +300,7 @@ impl<'a> RowRequest<'a> {
     }
 
     /// Updates or deletes the row, if it exists and meets the condition.
-    fn change(&self, sql: &mut StatementBuilder<'a>, change: &RowChange, condition: Condition) -> Write {
+    fn change(&self, sql: &mut StatementBuilder<'a>, change: &RowChange, condition: Condition) -> WriteParts {
         let table = &self.scope.table.identifier;
         let is_row = format!("{} and {}", sql.is_own(), sql.has_key(&self.key));
         let holds = match condition {
@@ -313,7 +313,7 @@ impl<'a> RowRequest<'a> {
         };
         let filter = format!("where {is_row} and {holds}");
         // A row that meets the condition and was not written has been skipped.
-        let is_unmet = Rejection::Skipped.unless(&format!("not ({holds})"), "");
+        let is_unmet = RequestRejection::Skipped.unless(&format!("not ({holds})"), "");
         // Postgres prepares an expression at each execution, even one that it cannot reach.
         let current = match condition {
             Condition::Always | Condition::Present => "0::bigint",
@@ -353,7 +353,7 @@ impl<'a> RowRequest<'a> {
                 format!("select t.* from {table} t {filter}{lock}")
             }
         };
-        Write {
+        WriteParts {
             statement,
             checks,
             otherwise,
@@ -401,10 +401,10 @@ impl<'a> RowRequest<'a> {
                 self.scope.table.identifier
             )
         });
-        Rejection::Generated.unless(&format!("{is_same} or {was_same}"), &sql.text(Some(value.name)))
+        RequestRejection::Generated.unless(&format!("{is_same} or {was_same}"), &sql.text(Some(value.name)))
     }
 
-    fn insert(&self, sql: &mut StatementBuilder<'a>) -> Write {
+    fn insert(&self, sql: &mut StatementBuilder<'a>) -> WriteParts {
         let table = self.scope.table;
         let is_generated = |value: &&ColumnValue<'a>| table.columns[value.name].is_generated;
         let (generated, values): (Vec<_>, Vec<_>) = self.values.iter().partition(is_generated);
@@ -431,9 +431,9 @@ impl<'a> RowRequest<'a> {
                 sql.parameters.text(table.key.join("/")),
                 sql.key_texts()
             );
-            checks.push(Rejection::StoredKey.unless(&sql.has_key(&self.key), &subject));
+            checks.push(RequestRejection::StoredKey.unless(&sql.has_key(&self.key), &subject));
         }
-        Write {
+        WriteParts {
             statement: format!("insert into {} as t {source} returning t.*", table.identifier),
             checks,
             otherwise: reject_as_skipped(),
@@ -442,10 +442,10 @@ impl<'a> RowRequest<'a> {
     }
 }
 
-/// Returns the [`Write::otherwise`] of a statement that has to write its row.
+/// Returns the [`WriteParts::otherwise`] of a statement that has to write its row.
 fn reject_as_skipped() -> String {
     format!(
         "case when {} then 0::bigint end",
-        Rejection::Skipped.unless("false", "")
+        RequestRejection::Skipped.unless("false", "")
     )
 }

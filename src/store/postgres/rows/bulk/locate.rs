@@ -10,14 +10,14 @@ use crate::{
         StoreError,
         postgres::{
             rows::{RowWriter, failure},
-            statement::Rejection,
+            statement::RequestRejection,
         },
     },
 };
 
 /// What happened when some of the rows were written again.
 #[derive(PartialEq)]
-enum Trial {
+enum Replay {
     Written,
     SameError,
     OtherError,
@@ -51,12 +51,15 @@ impl<'a> RowWriter<'a> {
         mut indexes: Vec<usize>,
         error: &sqlx::Error,
     ) -> Option<usize> {
-        let may_be_of_row = match Rejection::of(error) {
-            Some((rejection, _)) => !matches!(rejection, Rejection::AlteredTable | Rejection::TooLong),
+        let may_be_of_row = match RequestRejection::of(error) {
+            Some((rejection, _)) => !matches!(
+                rejection,
+                RequestRejection::AlteredTable | RequestRejection::TooLong
+            ),
             None => failure::is_about_values(error),
         };
         // An error that needs no row, such as a missing privilege, is that of the statement.
-        if !may_be_of_row || indexes.is_empty() || self.try_rows(bulk, &[], error).await? == Trial::SameError
+        if !may_be_of_row || indexes.is_empty() || self.try_rows(bulk, &[], error).await? == Replay::SameError
         {
             return None;
         }
@@ -67,10 +70,10 @@ impl<'a> RowWriter<'a> {
         while failing - passing > 1 {
             let middle = usize::midpoint(passing, failing);
             match self.try_rows(bulk, &indexes[..middle], error).await? {
-                Trial::SameError => failing = middle,
-                trial => {
+                Replay::SameError => failing = middle,
+                replay => {
                     passing = middle;
-                    has_other_error = trial == Trial::OtherError;
+                    has_other_error = replay == Replay::OtherError;
                 }
             }
         }
@@ -81,19 +84,19 @@ impl<'a> RowWriter<'a> {
         let index = indexes.remove(passing);
         // A trigger that sees all rows, such as one that checks a sum, may reject any part of the body.
         if failure::is_raised(error) && bulk.scope.table.has_late_effects {
-            return (self.try_rows(bulk, &indexes, error).await? == Trial::Written).then_some(index);
+            return (self.try_rows(bulk, &indexes, error).await? == Replay::Written).then_some(index);
         }
         Some(index)
     }
 
     /// Rolls back, and writes these rows. Returns `None` if the search cannot go on, as after a cancel.
-    async fn try_rows(&mut self, bulk: &Bulk<'a>, indexes: &[usize], error: &sqlx::Error) -> Option<Trial> {
+    async fn try_rows(&mut self, bulk: &Bulk<'a>, indexes: &[usize], error: &sqlx::Error) -> Option<Replay> {
         self.session.control("rollback to savepoint bulk").await.ok()?;
         let first = bulk.next_source(indexes).await.ok()?;
         match self.write_rows(bulk, indexes, first).await {
-            Ok(_) => Some(Trial::Written),
-            Err(BulkError::Postgres(own)) if failure::is_same(&own, error) => Some(Trial::SameError),
-            Err(BulkError::Postgres(own)) if failure::is_about_values(&own) => Some(Trial::OtherError),
+            Ok(_) => Some(Replay::Written),
+            Err(BulkError::Postgres(own)) if failure::is_same(&own, error) => Some(Replay::SameError),
+            Err(BulkError::Postgres(own)) if failure::is_about_values(&own) => Some(Replay::OtherError),
             Err(_) => None,
         }
     }

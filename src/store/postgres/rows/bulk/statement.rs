@@ -12,7 +12,7 @@ use crate::store::{
     Resolution,
     postgres::{
         rows::{builder::StatementBuilder, catalog::TableDefinition},
-        statement::{Rejection, Statement, all_of},
+        statement::{RequestRejection, Statement, all_of},
     },
 };
 
@@ -60,10 +60,10 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         let mut checks = vec![self.sql.require_cached_types()];
         if self.bulk.operation.resolution != Some(Resolution::Ignore) {
             let count = self.sql.parameters.text(self.source.count.to_string());
-            checks.push(Rejection::Incomplete.unless(&format!("count(*) = {count}::int8"), ""));
+            checks.push(RequestRejection::Incomplete.unless(&format!("count(*) = {count}::int8"), ""));
         }
         let has_strays = format!("bool_or(({}) is not true)", self.sql.is_own());
-        checks.push(Rejection::OtherFence.unless(&format!("{has_strays} is not true"), ""));
+        checks.push(RequestRejection::OtherFence.unless(&format!("{has_strays} is not true"), ""));
         let order = if self.updates_first() { "order by w.n" } else { "" };
         let keys = if self.bulk.needs_keys {
             format!(
@@ -154,7 +154,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
             // Postgres rejects an insert that names such a column, even if all rows that have it were updated.
             if self.table.columns[name].is_always_identity && self.updates_first() {
                 let subject = self.sql.text(Some(name));
-                checks.push(Rejection::Generated.unless(&format!("not s.has{number}"), &subject));
+                checks.push(RequestRejection::Generated.unless(&format!("not s.has{number}"), &subject));
                 continue;
             }
             names.push(self.sql.identifier(name));
