@@ -107,6 +107,10 @@ begin
     @file install/advance_sequences.sql
     @file install/follow_tables.sql
     call fencegate.renew_protections(timeout => '0');
+    if dumped is not null then
+        @file install/restore_protections.sql
+    end if;
+    perform fencegate.note_protected_schemas();
     @file install/warn_of_missing_grant.sql
 
     -- The caller's transaction may go on.

@@ -36,6 +36,7 @@ begin
         loop
             perform fencegate.check_write(changed.fence, null, false);
             update fencegate.protected_schema p set name = changed.new_name where p.name = changed.name;
+            perform fencegate.note_protected_schemas();
         end loop;
         for changed in
             select p.fence, max(c.objid) filter (where c.classid = 'pg_class'::regclass) as relation

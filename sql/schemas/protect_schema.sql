@@ -27,5 +27,6 @@ begin
     end if;
     insert into fencegate.protected_schema (name, fence, schema) values (target::name, fence, target)
     on conflict (name) do update set fence = excluded.fence, schema = excluded.schema;
+    perform fencegate.note_protected_schemas();
 end;
 $$;

@@ -4,6 +4,7 @@ create or replace function fencegate.unprotect_schema(target regnamespace) retur
 as $$
 begin
     delete from fencegate.protected_schema p where p.name = target::name;
+    perform fencegate.note_protected_schemas();
     if not exists (select from fencegate.protected_schema) then
         drop event trigger if exists fencegate_ddl_command_start;
         drop event trigger if exists fencegate_ddl_command_end;

@@ -8,6 +8,8 @@ declare
 begin
     if tg_argv[0] = 'fence' then
         is_done := fencegate.check_write(tg_argv[1], tg_relid, tg_argv[2] = 'report') is null;
+    elsif fencegate.is_lifted(tg_relid) then
+        return null;
     elsif tg_argv[2] = 'report' then
         perform fencegate.report_refusal('truncate', null, null, null, tg_relid::regclass::text);
     else

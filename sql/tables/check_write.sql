@@ -36,6 +36,9 @@ begin
         -- Null if the lease was renewed meanwhile.
         reason := coalesce(reason, 'not-renewed');
     end if;
+    if fencegate.is_lifted(relation) then
+        return;
+    end if;
     if reason = 'not-renewed' and not is_report and fencegate.wait_for_renewal(fence, fencegate.token_hash(presented))
        and fencegate.admits(fence, fencegate.token_hash(presented)) then
         return;

@@ -2,6 +2,7 @@
 grant execute on function
     fencegate.protect(regclass, text, name, text, text),
     fencegate.unprotect(regclass),
+    fencegate.lift_protection(regclass, text),
     fencegate.remember_protection(regclass, text, name, text, text[]),
     fencegate.broken_protections(),
     fencegate.is_fence_column(oid, name),
@@ -21,3 +22,5 @@ grant execute on function
     fencegate.check_statement()
 to public;
 grant execute on procedure fencegate.renew_protections(interval) to public;
+grant insert on fencegate.lift_request to public;
+grant select on fencegate.lifted_protection to public;

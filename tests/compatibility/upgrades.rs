@@ -23,6 +23,8 @@ fn definitions(url: &str) -> String {
         .lines()
         .filter(|line| !line.starts_with('\\') && !line.ends_with(" TO app;"));
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("--"));
+    // This comment is a copy of the table's rows.
+    let lines = lines.filter(|line| !line.starts_with("COMMENT ON COLUMN fencegate.protected_schema.name "));
     lines.collect::<Vec<_>>().join("\n")
 }
 

@@ -33,6 +33,7 @@ mod jobs;
 mod lease_batches;
 mod lease_groups;
 mod leases;
+mod lifted_protections;
 mod local_queue;
 mod lock_to_token;
 mod merge_patches;

@@ -167,6 +167,45 @@ async fn dump_without_data_is_migrated() {
     assert!(session.acquire("f").await.number() > first.number());
 }
 
+/// Rails creates its test database from such a dump.
+#[tokio::test]
+async fn dump_without_data_keeps_all_protections() {
+    let server = Postgres::start().await;
+    let (original, copy) = (server.create_database().await, server.create_database().await);
+    psql(&original, SCRIPT);
+    psql(
+        &original,
+        "create table whole (n int); create table child () inherits (whole);
+         create table updated (n int); create table job (name text);
+         create table tree (name text) partition by list (name); create table leaf partition of tree default;
+         create schema old; create schema free;
+         select fencegate.protect('whole', 'f'), fencegate.protect('updated', 'f', operations => 'update'),
+                fencegate.protect('job', null, 'name', 'report', 'insert, update'),
+                fencegate.protect('tree', null, 'name', operations => 'update, delete'),
+                fencegate.protect_schema('old', 'it''s'), fencegate.protect_schema('free', 'f'),
+                fencegate.unprotect_schema('free');
+         select set_config('fencegate.token', fencegate.acquire('it''s'), false);
+         alter schema old rename to app",
+    );
+    let dump = run(command("pg_dump").args(["--schema-only", "--no-owner", "--no-privileges", &original]));
+    psql(&copy, &dump);
+    assert_eq!(psql(&copy, SCRIPT), "");
+
+    let tables = "select jsonb_agg(to_jsonb(p) - 'relation' order by table_name)::text
+                    from fencegate.protected_table p";
+    let expected = Session::open(&original).await.text(tables).await;
+    let mut session = Session::open(&copy).await;
+    assert_eq!(session.text(tables).await, expected);
+    assert_eq!(
+        session.must("select from fencegate.broken_protections()").await,
+        0
+    );
+    for sql in ["insert into child values (1)", "create table app.t ()"] {
+        assert_eq!(session.run(sql).await, Err("ZF003".into()), "{sql}");
+    }
+    session.must("create table free.t ()").await;
+}
+
 /// The text of a changed function is applied to databases that have an older one.
 #[tokio::test]
 async fn functions_are_applied_again() {

@@ -29,6 +29,11 @@ defects! {
         fails "moved .. left: Ok(())";
     "row can move to another fence" check_row: "if after <> before and" => "if false and",
         "protected_tables::column_names_the_fence_of_each_row" fails "where id = 2 left: Ok(())";
+    "any role lifts a protection" lift_request: "with check option" => "",
+        "lifted_protections::other_role_cannot_forge_a_lift" fails "lift_protection('t') left: Ok(1)";
+    "lift outlasts its transaction" is_lifted:
+        "l.at = now() and l.transaction = pg_current_xact_id_if_assigned()" => "true",
+        "lifted_protections::lift_covers_one_table_in_one_transaction" fails "left: Ok(0)";
     "disabled trigger goes unnoticed" broken_protections: "and t.tgenabled <> 'A'" => "and false",
         "protected_tables::broken_protections_are_listed"
         fails "disable trigger fencegate_statement left: \"\"";
