@@ -18,6 +18,15 @@ class Invoice < ActiveRecord::Base
   self.table_name = "invoice"
 end
 require "./controller"
+# An earlier filter has cached the invoice as paid, and the last holder has changed it since.
+InvoicesController.prepend_around_action do |_, action|
+  Invoice.cache do
+    Invoice.update_all(paid: true)
+    Invoice.find(7)
+    Invoice.connection.raw_connection.exec("update invoice set paid = false")
+    action.call
+  end
+end
 require "rackup" unless defined?(Rack::Handler)
 handler = defined?(Rackup) ? Rackup::Handler::WEBrick : Rack::Handler::WEBrick
 handler.run(InvoicesController.action(:pay), Host: "127.0.0.1", Port: ARGV[0])
