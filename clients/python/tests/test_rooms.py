@@ -40,7 +40,8 @@ def imports(name, *, with_types):
 
 
 def test_each_room_imports_only_those_below_it():
-    assert {name.partition(".")[0] for name in FILES if "." in name} == MAY_IMPORT.keys() - BASE
+    folders = {name.partition(".")[0] for name in FILES if "." in name}
+    assert folders - {"django_testing"} == MAY_IMPORT.keys() - BASE  # That one is an integration.
     wrong = [
         f"{name} imports {other}"
         for name in FILES

@@ -13,6 +13,7 @@ from django.db.backends.signals import connection_created
 from .._connection.connection import CONNECTION_DEFAULTS, BlockingConnection, Connection
 from .._guard.install import guard_connection, instances
 from .._guard.methods import replace_method
+from .._lease.enter import is_in_test_case
 from .._service.database import Database
 
 guarded_aliases: dict[str, GuardedAlias] = {}
@@ -47,10 +48,7 @@ class GuardedAlias(Database):
 
     def is_guarded(self) -> bool:
         """Not in the transaction that django.test.TestCase begins around a test: no lock outlives that."""
-        if not getattr(transaction.Atomic, "_ensure_durability", True):  # Until Django 4.0
-            return False
-        blocks: list[Any] = getattr(connections[self._alias], "atomic_blocks", [])
-        return not any(getattr(block, "_from_testcase", False) for block in blocks[:1])
+        return not is_in_test_case(connections[self._alias])
 
     def is_transaction_unknown(self) -> bool:
         return bool(connections[self._alias].autocommit)

@@ -51,3 +51,15 @@ def driver_connection(connection: Any) -> Any:
     if hasattr(connection, "exec_driver_sql"):
         return unwrap(connection.connection.driver_connection)
     return unwrap(getattr(connection, "connection", connection))  # Django
+
+
+def is_in_test_case(connection: Any) -> bool:
+    """Whether this is a connection of Django, in the transaction that a TestCase begins around a test."""
+    if not hasattr(connection, "settings_dict"):
+        return False
+    from django.db import transaction
+
+    if not getattr(transaction.Atomic, "_ensure_durability", True):  # Until Django 4.0
+        return True
+    blocks: list[Any] = getattr(connection, "atomic_blocks", [])
+    return any(getattr(block, "_from_testcase", False) for block in blocks[:1])

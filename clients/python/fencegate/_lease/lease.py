@@ -19,7 +19,7 @@ from .._drivers import is_in_transaction
 from .._threads import clock, wait_in_thread
 from .commits import LeaseLostAndOutcomeUnknown
 from .context import held, holding
-from .enter import AsyncConnection, call, driver_connection
+from .enter import AsyncConnection, call, driver_connection, is_in_test_case
 from .errors import AlreadyCompleted, LeaseLost, message, sqlstate
 from .grant import Grant, RunReport, State, Store
 from .refusal_reasons import refusal_reason
@@ -196,6 +196,10 @@ class Lease:
         Raises AlreadyCompleted if an earlier transaction of this run has committed its call.
         """
         self._has_called_complete = True
+        if is_in_test_case(connection):
+            raise RuntimeError(
+                "complete needs a commit, but Django's TestCase never commits: use a TransactionTestCase"
+            )
         if hasattr(connection, "run_sync"):
             return connection.run_sync(self.complete)
         if entering := self._enter(connection):
