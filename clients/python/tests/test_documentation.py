@@ -70,6 +70,18 @@ def test_block(heading, sql):
     assert sql("select paid from invoice where id = 7")
 
 
+def test_session_that_is_older_than_the_lock_sees_the_last_holders_update(sql: Sql) -> None:
+    def lock_after_another_holder(name: str) -> fencegate.Lock:
+        sql("update invoice set paid = false")
+        return fencegate.Client(ENGINE).lock(name)
+
+    sql("update invoice set paid = true")
+    recipe = PAGE["SQLAlchemy"][PAGE["SQLAlchemy"].index("with Session() as") :]
+    locks = Mock(lock=lock_after_another_holder)
+    run(recipe, Invoice=test_sqlalchemy.Invoice, Session=sessionmaker(ENGINE), locks=locks)
+    assert sql("select paid from invoice where id = 7")
+
+
 def test_semaphore(sql):
     sql("update invoice set paid = false")
     locks = fencegate.Client(test_django.connection)

@@ -1,0 +1,39 @@
+/** Runs the recipe of docs/application-tests.md in a small project with an empty database. */
+import assert from 'node:assert/strict'
+import { spawnSync } from 'node:child_process'
+import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises'
+import { test } from 'node:test'
+import { fileURLToPath } from 'node:url'
+import { fence, other, url } from './setup.js'
+
+const SHOP = `
+import { Client } from 'fencegate'
+import pg from 'pg'
+
+export const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
+export const locks = new Client(pool)
+export const createTables = () =>
+  pool.query("create table invoice (id int, paid bool); select fencegate.protect('invoice', 'billing')")
+export const bill = (day, charge) =>
+  locks.onceFor('billing', day, async () => {
+    await charge()
+    await pool.query('update invoice set paid = true')
+  })
+`
+
+test('the recipe for the tests of an application', async (t) => {
+  const page = await readFile(new URL('../../../../docs/application-tests.md', import.meta.url), 'utf8')
+  const recipe = /```js\n(.*?)```/s.exec(page)?.[1] ?? assert.fail('the page has no recipe')
+  // Here the project finds the packages of these tests.
+  const cwd = await mkdtemp(fileURLToPath(new URL('shop-', import.meta.url)))
+  t.after(() => rm(cwd, { recursive: true }))
+  await writeFile(`${cwd}/shop.js`, SHOP)
+  await writeFile(`${cwd}/billing.js`, recipe)
+  const database = fence()
+  await other.query(`create database "${database}"`)
+  const env = { ...process.env, DATABASE_URL: new URL(database, url).href, NODE_TEST_CONTEXT: undefined }
+  const command = ['--test-reporter=tap', 'billing.js']
+  const { status, stdout, stderr } = spawnSync(process.execPath, command, { cwd, env, encoding: 'utf8' })
+  assert.equal(status, 0, stdout + stderr)
+  assert.match(stdout, /^# pass 1$/m)
+})
