@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 39;
+    revision constant int := 40;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -141,6 +141,7 @@ as $$
         ('is_guarded', 'fence'),
         ('is_held', 't'),
         ('is_held_elsewhere', 't,service'),
+        ('is_lifted', 'relation'),
         ('is_lone_enter', 'message'),
         ('is_renewable', 't,run'),
         ('is_reserved', 'seen,nonce'),
@@ -160,6 +161,9 @@ as $$
         ('leave_queues', 'queues,nonce'),
         ('leave_session', 'fence,token'),
         ('left_open', 'fence,token,waits_for_readers'),
+        ('lift_protection', 'target,reason'),
+        ('lift_request', null),
+        ('lifted_protection', null),
         ('limit_idle_time', 'longest'),
         ('lock_token', 'holder'),
         ('longest_lock_wait', ''),
@@ -167,6 +171,7 @@ as $$
         ('migration', null),
         ('missing_grant', ''),
         ('new_version', ''),
+        ('note_protected_schemas', ''),
         ('number_floor', null),
         ('open_access', 'hash'),
         ('other_fence', 'tokens'),
@@ -219,6 +224,7 @@ as $$
         ('require_token', 'fence,token'),
         ('require_ttl', 'ttl'),
         ('reserved_until', 't'),
+        ('reset_for_tests', ''),
         ('revision', ''),
         ('row_json', 'value'),
         ('row_version', 'row_json'),
@@ -934,6 +940,24 @@ create sequence fencegate.last_open_write minvalue -9223372036854775808 owned by
 comment on sequence fencegate.last_open_write is
     'The key of the token of the last run that ended with an open transaction which had written.';
 $file$)
+,(20261231000400, 'record lifted protections',
+  'd21ed85d1167efa64708dd0c5712f2c441394ba005317bd0160f3b37443f50953910c2bdd3d5a042009a47d1887147c1', $file$
+-- A row both lifts the protection of a table and records that. Owners insert it through the view
+-- fencegate.lift_request, so they cannot set the columns that have a default.
+create table fencegate.lifted_protection (
+    -- These two identify the transaction. After a restore, its ID alone can come again.
+    at          timestamptz not null default now(),
+    transaction xid8 not null default pg_current_xact_id(),
+    relation    oid not null,
+    table_name  text not null,
+    role        name not null default current_user,
+    login       name not null default session_user,
+    reason      text check (length(reason) <= 1000),
+    primary key (at, transaction, relation)
+);
+
+comment on table fencegate.lifted_protection is 'The calls of fencegate.lift_protection.';
+$file$)
 ,(20261231000500, 'record incident details',
   'de6717442773a145c8d7230c299648823899163151f7c7d929e9ac37faeb6e9f7772980dfe4ed9b80ae42b906f559f20', $file$
 -- Who released a lease by force, and why.
@@ -984,7 +1008,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 39$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 40$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1886,6 +1910,24 @@ begin
             using errcode = 'invalid_parameter_value',
                   hint = 'Pass the time for which the run was scheduled: date_trunc(''hour'', now()).';
     end if;
+end;
+$$;
+$file$;
+
+-- sql/jobs/reset_for_tests.sql
+execute $file$
+-- Frees every fence, and forgets every job's successes, so that each scheduled time is due again. Only for a
+-- test database, and for the schema's owner. Protections, records and the history stay.
+create or replace function fencegate.reset_for_tests() returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+begin
+    -- First, so that no job of the last test can still store a success.
+    perform fencegate.force_release(t.name) from fencegate.current_token t
+      where t.holder is not null or fencegate.reserved_until(t) > fencegate.clock();
+    delete from fencegate.scheduled_run;
+    delete from fencegate.schedule;
+    delete from fencegate.latest_run;
 end;
 $$;
 $file$;
@@ -4267,6 +4309,7 @@ begin
         loop
             perform fencegate.check_write(changed.fence, null, false);
             update fencegate.protected_schema p set name = changed.new_name where p.name = changed.name;
+            perform fencegate.note_protected_schemas();
         end loop;
         for changed in
             select p.fence, max(c.objid) filter (where c.classid = 'pg_class'::regclass) as relation
@@ -4280,6 +4323,23 @@ begin
         loop
             perform fencegate.check_write(changed.fence, changed.relation, false);
         end loop;
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/schemas/note_protected_schemas.sql
+execute $file$
+-- Copies the rows of fencegate.protected_schema into a comment, which `pg_dump --schema-only` keeps.
+-- sql/install/restore_protections.sql reads it.
+create or replace function fencegate.note_protected_schemas() returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    fences text := (select jsonb_object_agg(p.name, p.fence) from fencegate.protected_schema p);
+begin
+    if fences is distinct from col_description('fencegate.protected_schema'::regclass, 1) then
+        execute format('comment on column fencegate.protected_schema.name is %L', fences);
     end if;
 end;
 $$;
@@ -4316,6 +4376,7 @@ begin
     end if;
     insert into fencegate.protected_schema (name, fence, schema) values (target::name, fence, target)
     on conflict (name) do update set fence = excluded.fence, schema = excluded.schema;
+    perform fencegate.note_protected_schemas();
 end;
 $$;
 $file$;
@@ -4328,6 +4389,7 @@ create or replace function fencegate.unprotect_schema(target regnamespace) retur
 as $$
 begin
     delete from fencegate.protected_schema p where p.name = target::name;
+    perform fencegate.note_protected_schemas();
     if not exists (select from fencegate.protected_schema) then
         drop event trigger if exists fencegate_ddl_command_start;
         drop event trigger if exists fencegate_ddl_command_end;
@@ -4613,6 +4675,8 @@ declare
 begin
     if tg_argv[0] = 'fence' then
         is_done := fencegate.check_write(tg_argv[1], tg_relid, tg_argv[2] = 'report') is null;
+    elsif fencegate.is_lifted(tg_relid) then
+        return null;
     elsif tg_argv[2] = 'report' then
         perform fencegate.report_refusal('truncate', null, null, null, tg_relid::regclass::text);
     else
@@ -4990,6 +5054,9 @@ begin
         -- Null if the lease was renewed meanwhile.
         reason := coalesce(reason, 'not-renewed');
     end if;
+    if fencegate.is_lifted(relation) then
+        return;
+    end if;
     if reason = 'not-renewed' and not is_report and fencegate.wait_for_renewal(fence, fencegate.token_hash(presented))
        and fencegate.admits(fence, fencegate.token_hash(presented)) then
         return;
@@ -5156,6 +5223,73 @@ begin
 end;
 $$;
 $file$;
+
+-- sql/tables/is_lifted.sql
+execute $file$
+-- Returns whether this transaction has called fencegate.lift_protection for a table. The triggers call it
+-- only for a write that they would otherwise refuse.
+create or replace function fencegate.is_lifted(relation oid) returns boolean
+    language plpgsql volatile set enable_seqscan = off
+as $$
+begin
+    perform from fencegate.lifted_protection l
+      where l.at = now() and l.transaction = pg_current_xact_id_if_assigned()
+        and l.relation = is_lifted.relation;
+    if not found then
+        return false;
+    end if;
+    -- In a protected schema, the owner needs the schema's token to disable a trigger, and so for this, too.
+    -- That also keeps fencegate.check_schema_change from accepting a change of the lifted table's definition.
+    perform fencegate.check_write(p.fence, null, false) from fencegate.protected_schema p
+      where p.name = (pg_identify_object_as_address('pg_class'::regclass, relation, 0)).object_names[1];
+    return true;
+end;
+$$;
+$file$;
+
+-- sql/tables/lift_protection.sql
+execute $file$
+-- Lets this transaction write to a protected table without a token, and also to its partitions and the tables
+-- that inherit from it. For their owner. It takes no lock on them, and other transactions are still checked.
+--
+--   begin; select fencegate.lift_protection('invoice', 'undo a double payment'); update invoice ...; commit;
+create or replace function fencegate.lift_protection(target regclass, reason text default null) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+begin
+    if not exists (select from pg_class c where c.oid = target and c.relkind in ('r', 'p', 'f')) then
+        raise exception 'cannot lift the protection of %: it is not a table', coalesce(target::text, 'null')
+            using errcode = 'wrong_object_type', hint = 'For a view, name the tables under it.';
+    end if;
+    with recursive tree (id) as (
+        select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
+    insert into fencegate.lift_request (relation, table_name, reason)
+    select tree.id, (pg_identify_object('pg_class'::regclass, tree.id, 0)).identity, left(reason, 1000)
+      from tree
+    on conflict do nothing;
+exception when with_check_option_violation then
+    raise exception 'cannot lift the protection of %: the role % must own the table and all its partitions',
+        target, current_user
+        using errcode = 'insufficient_privilege', hint = 'Connect as the owner, or acquire the fence.';
+end;
+$$;
+$file$;
+
+if is_upgrade or to_regclass('fencegate.lift_request') is null then
+-- sql/tables/lift_request.sql
+execute $file$
+-- The only way for other roles to insert into fencegate.lifted_protection. The check option admits only the
+-- table's owner. A `security definer` function could not check that, because it sees only `session_user`,
+-- and another role's code can run in the owner's session, for example to refresh a materialized view.
+create or replace view fencegate.lift_request as
+    select l.relation, l.table_name, l.reason from fencegate.lifted_protection l
+     where exists (select from pg_class c where c.oid = l.relation and pg_has_role(c.relowner, 'usage'))
+       -- An old snapshot may show a former owner. This function reads the present state.
+       and has_table_privilege(l.relation, 'trigger with grant option')
+       and l.table_name = (pg_identify_object('pg_class'::regclass, l.relation, 0)).identity
+    with check option;
+$file$;
+end if;
 
 -- sql/tables/protect.sql
 execute $file$
@@ -6100,6 +6234,7 @@ execute $file$
 grant execute on function
     fencegate.protect(regclass, text, name, text, text),
     fencegate.unprotect(regclass),
+    fencegate.lift_protection(regclass, text),
     fencegate.remember_protection(regclass, text, name, text, text[]),
     fencegate.broken_protections(),
     fencegate.is_fence_column(oid, name),
@@ -6119,6 +6254,8 @@ grant execute on function
     fencegate.check_statement()
 to public;
 grant execute on procedure fencegate.renew_protections(interval) to public;
+grant insert on fencegate.lift_request to public;
+grant select on fencegate.lifted_protection to public;
 $file$;
 
 -- sql/tokens/grants.sql
@@ -6182,6 +6319,42 @@ update fencegate.protected_table p set relation = t.tgrelid
 delete from fencegate.protected_table p where to_regclass(format('%I.%I', p.schema_name, p.table_name)) is null;
 $file$;
     call fencegate.renew_protections(timeout => '0');
+    if dumped is not null then
+
+-- sql/install/restore_protections.sql
+execute $file$
+-- A dump without data has the triggers, but not the rows that list the protected tables and schemas.
+insert into fencegate.protected_table
+       (schema_name, table_name, relation, fence, fence_column, mode, operations)
+select n.nspname, c.relname, c.oid, p.fence, p.fence_column, p.mode,
+       -- Where deletes are free, their trigger is only for rows that move: see fencegate.wanted_triggers.
+       case when exists (select from fencegate.own_triggers(c.oid) t
+                          where pg_get_triggerdef(t.oid) ~ ' WHEN \(+pg_partition_root\(')
+            then array_remove(p.operations, 'delete') else p.operations end
+  from fencegate.present_protections() p
+  join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
+ where p.mode in ('enforce', 'report')
+on conflict do nothing;
+
+insert into fencegate.protected_schema (name, fence, schema)
+select noted.key, noted.value, n.oid
+  from jsonb_each_text(col_description('fencegate.protected_schema'::regclass, 1)::jsonb) noted
+  left join pg_namespace n on n.nspname = noted.key
+on conflict do nothing;
+
+-- Earlier releases wrote no such comment, and `pg_dump --schema` leaves out event triggers.
+do $$
+begin
+    if exists (select from fencegate.protected_schema)
+       <> exists (select from pg_event_trigger t where t.evtname = 'fencegate_ddl_command_end') then
+        raise warning 'this database is from a dump that has lost the protection of a schema: '
+                      'call fencegate.protect_schema again';
+    end if;
+end;
+$$;
+$file$;
+    end if;
+    perform fencegate.note_protected_schemas();
 
 -- sql/install/warn_of_missing_grant.sql
 execute $file$
