@@ -1,5 +1,7 @@
 //! `fencegate prove` finds the update that a lock with a timeout loses, and none where Postgres keeps two copies apart.
 
+mod applications;
+
 use rustix::process::Signal;
 
 use crate::{

@@ -13,7 +13,7 @@ pub enum ExitStatus {
     Failed = 1,
     /// `doctor` found something to improve, or `prove` could not decide.
     Warnings = 3,
-    /// `doctor` found something unsafe, or `prove` a lost update.
+    /// `doctor` or `prove` found something unsafe.
     Unsafe = 4,
     /// There is no such fence or record.
     NotFound = 66,

@@ -1,7 +1,6 @@
 //! A trial: two copies of the command, the first of which is stopped before one of its writes.
 
 use std::{
-    collections::BTreeSet,
     io,
     os::fd::AsFd,
     process::{ExitStatus, Stdio},
@@ -9,101 +8,142 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use tokio::{
-    process::Command,
-    time::{sleep, timeout},
-};
+use tokio::{process::Command, time::sleep};
 
 use super::{
     ProveCommand,
-    database::{TestDatabase, WaitingWrite},
-    lost_update::{LostUpdate, RowChange, find_lost_update, without_strings},
+    database::{Blocker, Commits, POLL_INTERVAL, StoppedSession, StoppedWrite, TestDatabase, WaitingWrite},
+    late_writes::{CommittedRow, find_lost_update},
+    statement::WriteStatement,
 };
 use crate::cli::{args::values::format_duration, job::Job, output::note};
 
-pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// If the second copy waits in Postgres for so long, it will not get further. A takeover by fencegate waits
+/// for two seconds at most.
+const BLOCKED_TIME: Duration = Duration::from_secs(3);
 
-/// If the second copy waits for the transaction of the first one for so long, Postgres keeps the two apart.
-const BLOCKED_TIME: Duration = Duration::from_secs(1);
+/// How long a copy that does not exit gets to finish the piece of work that it has begun.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 
+/// What was observed in a trial.
 pub struct Trial {
     /// The write before which the first copy was stopped.
-    pub write: WaitingWrite,
+    pub write: WriteStatement,
     /// How long the first copy was stopped.
     pub pause: Duration,
-    /// Tables in which the second copy has updated rows.
-    pub updated_tables: BTreeSet<String>,
-    /// Tables in which updates by the first copy were tested: that of the stopped write, and others that its transaction changed later.
-    pub tested_tables: BTreeSet<String>,
+    /// How often all tables had been read when the first copy started.
+    pub initial_scans: i64,
     pub progress: Progress,
-    /// How the second copy failed, if it did.
-    pub failure: Option<ExitStatus>,
-    pub lost_update: Option<LostUpdate>,
+    pub during_pause: Commits,
+    /// The stopped session at the end of the pause.
+    pub before_write: StoppedSession,
+    /// The stopped session after Postgres has run the write, and before the first copy knows the result.
+    pub after_write: StoppedSession,
+    pub after_pause: Commits,
+    /// Whether the second copy has exited by itself, which a worker or a leader does not.
+    pub has_exited: bool,
 }
 
 /// How far the second copy came while the first one was stopped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// It has written to the same table.
-    Written,
-    /// It waited for the transaction of the first one, before it read the table.
-    KeptApart,
-    /// It has read the table, and then waited for a row that the first one had changed in another table.
-    BlockedElsewhere,
-    /// It did neither.
+    /// It has done its work.
+    TookOver,
+    /// It waited in Postgres for the first copy.
+    Blocked(Blocker),
+    /// Its last attempt failed.
+    Failed(ExitStatus),
     None,
 }
 
+impl Trial {
+    /// Returns the rows that the stopped transaction has committed.
+    pub fn stopped_rows(&self) -> impl Iterator<Item = &CommittedRow> {
+        self.after_pause
+            .rows
+            .iter()
+            .filter(|row| row.is_from_stopped_transaction())
+    }
+
+    pub fn late_writes(&self) -> impl Iterator<Item = &CommittedRow> {
+        self.stopped_rows()
+            .filter(|_| self.progress == Progress::TookOver)
+    }
+
+    pub fn harmful_writes(&self) -> impl Iterator<Item = &CommittedRow> {
+        self.late_writes()
+            .filter(|row| !row.is_harmless(self.initial_scans))
+    }
+
+    fn has_lost_update(&self) -> bool {
+        let rows = self
+            .stopped_rows()
+            .filter(|row| !row.is_harmless(self.initial_scans));
+        find_lost_update(&rows.cloned().collect::<Vec<_>>(), &self.during_pause.rows).is_some()
+    }
+
+    /// Returns the writes of each transaction that has committed since the stop.
+    pub fn transactions(&self) -> impl Iterator<Item = &Vec<WriteStatement>> {
+        self.during_pause
+            .transactions
+            .values()
+            .chain(self.after_pause.transactions.values())
+    }
+
+    /// Returns whether a write is the stopped one, or follows it in the same transaction.
+    pub fn covers(&self, write: &WriteStatement) -> bool {
+        let mut following = self
+            .transactions()
+            .flat_map(|writes| writes.iter().skip_while(|other| !other.is_like(&self.write)));
+        write.is_like(&self.write) || following.any(|other| other.is_like(write))
+    }
+}
+
 impl ProveCommand {
-    /// Runs two copies of the command. Returns `None` if the first one has ended without a write that was not tested yet.
+    /// Runs two copies of the command. Returns `None` if the first one makes no write that is new.
     pub async fn run_trial(
         &self,
         database: &mut TestDatabase,
         trials: &[Trial],
     ) -> anyhow::Result<Option<Trial>> {
-        let scans = database.hold_writes().await?;
+        let initial_scans = database.hold_writes().await?;
         let mut first = self.start()?;
-        let Some(write) = next_write(&mut first, database, trials).await? else {
+        let Some(waiting) = self.next_write(&mut first, database, trials).await? else {
             return Ok(None);
         };
         first.suspend();
-        let stopped = Instant::now();
-        database.stop(&write).await?;
+        let started = Instant::now();
+        let stopped = database.stop(waiting).await?;
         note(&format!(
-            "one copy is stopped before it writes to {}, until the other one has finished: up to {}",
-            write.table,
+            "one copy is stopped before it writes to {}, until the other one has done its work: up to {}",
+            stopped.write.table,
             format_duration(self.pause)
         ));
         // What the first copy has committed before does not matter.
-        database.committed_changes().await?;
+        database.receive(&mut Commits::default()).await?;
         let mut second = self.start()?;
-        let (mut changes, progress) = self.run_second(&mut second, &write, database).await?;
-        let failure = second.child.try_wait()?.filter(|status| !status.success());
-        let updates = changes.iter().filter(|change| change.old_version.is_some());
-        let updated_tables = updates.map(|change| change.table.clone()).collect();
+        let (during_pause, progress) = self.run_second(&mut second, &stopped, database).await?;
 
-        let pause = stopped.elapsed();
-        database.resume(&write).await?;
-        first.wake();
-        // Copies that do not end by then are killed.
-        let _ = timeout(self.pause, async {
-            (first.child.wait().await, second.child.wait().await)
-        })
-        .await;
-        drop((first, second));
-        changes.extend(database.committed_changes().await?);
-        let tested = changes.iter().filter(|change| change.scans.is_some());
-        let tested_tables = tested.map(|change| change.table.clone()).collect();
-        let lost_update = find_lost_update(&changes, &scans);
-        Ok(Some(Trial {
-            write,
-            pause,
-            updated_tables,
-            tested_tables,
+        let mut trial = Trial {
+            pause: started.elapsed(),
+            initial_scans,
             progress,
-            failure,
-            lost_update,
-        }))
+            during_pause,
+            before_write: database.stopped_session(&stopped.write).await?,
+            // Postgres goes first, so that the copy cannot hide the result by cancelling the statement.
+            after_write: database.resume(&stopped.write, self.pause).await?,
+            after_pause: Commits::default(),
+            has_exited: false,
+            write: stopped.write,
+        };
+        first.wake();
+        self.finish([first, second], &mut trial, database, is_endless(trials))
+            .await?;
+        // The second copy may have done its work with other statements than the first one.
+        if trial.has_lost_update() {
+            trial.progress = Progress::TookOver;
+        }
+        Ok(Some(trial))
     }
 
     fn start(&self) -> anyhow::Result<Job> {
@@ -119,68 +159,133 @@ impl ProveCommand {
         Job::start_in_background(command)
     }
 
-    /// Runs the second copy while the first one is stopped. Returns its changes, and how far it came.
+    /// Waits until the first copy is about to run a statement that has had no trial yet.
+    async fn next_write(
+        &self,
+        first: &mut Job,
+        database: &mut TestDatabase,
+        trials: &[Trial],
+    ) -> anyhow::Result<Option<WaitingWrite>> {
+        let patience = if is_endless(trials) {
+            self.pause
+        } else {
+            self.limit.max(self.pause)
+        };
+        let started = Instant::now();
+        // Before its first write, the copy may have to wait for the lock of a copy that was killed.
+        let mut first_write = None;
+        let mut last_write = started;
+        while first_write.unwrap_or(started).elapsed() < patience {
+            let status = first.child.try_wait()?;
+            if let Some(waiting) = database.waiting_write().await? {
+                if !trials.iter().any(|trial| trial.write.is_like(&waiting.write)) {
+                    return Ok(Some(waiting));
+                }
+                database.let_pass(&waiting).await?;
+                last_write = Instant::now();
+                first_write.get_or_insert(last_write);
+            } else if let Some(status) = status {
+                let has_worked = status.success() || !trials.is_empty();
+                ensure!(has_worked, "the command failed before it wrote a row ({status})");
+                break;
+            } else {
+                // Each write waits for a poll, so poll often while the copy writes.
+                sleep(last_write.elapsed().min(POLL_INTERVAL)).await;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Runs the second copy while the first one is stopped. Returns its commits, and how far it came.
     async fn run_second(
         &self,
         second: &mut Job,
-        write: &WaitingWrite,
+        stopped: &StoppedWrite,
         database: &mut TestDatabase,
-    ) -> anyhow::Result<(Vec<RowChange>, Progress)> {
-        let (stopped, mut changes) = (Instant::now(), Vec::new());
-        let (mut blocked_progress, mut blocked_since) = (None, None);
+    ) -> anyhow::Result<(Commits, Progress)> {
+        let started = Instant::now();
+        let mut commits = Commits::default();
+        let mut last_status = None;
+        let mut progress = Progress::None;
+        let mut since = started;
         loop {
-            let has_ended = second.child.try_wait()?.is_some();
-            changes.extend(database.committed_changes().await?);
-            let has_written = changes.iter().any(|change| change.table == write.table);
-            let is_blocked = blocked_since.is_some_and(|since: Instant| since.elapsed() > BLOCKED_TIME);
-            if has_ended && has_written || is_blocked || stopped.elapsed() > self.pause {
-                let progress = match blocked_progress {
-                    _ if has_written => Progress::Written,
-                    Some(progress) if is_blocked => progress,
-                    _ => Progress::None,
-                };
-                return Ok((changes, progress));
+            let is_last = started.elapsed() > self.pause;
+            let status = second.child.try_wait()?;
+            last_status = status.or(last_status);
+            database.receive(&mut commits).await?;
+            let current = if has_taken_over(&commits, stopped) {
+                Progress::TookOver
+            } else {
+                database
+                    .blocker(stopped)
+                    .await?
+                    .map_or(Progress::None, Progress::Blocked)
+            };
+            if current != progress {
+                progress = current;
+                since = Instant::now();
             }
-            if has_ended {
-                // The lock may be taken. The time between attempts doubles.
-                let elapsed = stopped.elapsed();
-                sleep(elapsed.min(self.pause.saturating_sub(elapsed))).await;
+            let is_final = match progress {
+                Progress::TookOver => status.is_some() || is_last || since.elapsed() > SETTLE_TIME,
+                Progress::Blocked(_) => since.elapsed() > BLOCKED_TIME.min(self.pause / 2),
+                Progress::Failed(_) | Progress::None => false,
+            };
+            if is_final {
+                return Ok((commits, progress));
+            }
+            if is_last {
+                let failure = last_status.filter(|status| !status.success());
+                return Ok((commits, failure.map_or(Progress::None, Progress::Failed)));
+            }
+            if status.is_some() {
+                // The lock may be taken. The time between attempts doubles, but leaves time for a last one.
+                let elapsed = started.elapsed();
+                sleep(elapsed.min(self.pause.saturating_sub(elapsed) / 2)).await;
                 *second = self.start()?;
             }
-            blocked_progress = database.blocked_progress(write).await?;
-            blocked_since = blocked_progress.map(|_| blocked_since.unwrap_or_else(Instant::now));
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Lets both copies finish their work, and kills those that do not exit.
+    async fn finish(
+        &self,
+        [mut first, mut second]: [Job; 2],
+        trial: &mut Trial,
+        database: &mut TestDatabase,
+        is_endless: bool,
+    ) -> anyhow::Result<()> {
+        let started = Instant::now();
+        while started.elapsed() < self.pause {
+            trial.has_exited = second.child.try_wait()?.is_some();
+            if trial.has_exited && first.child.try_wait()?.is_some() {
+                break;
+            }
+            database.receive(&mut trial.after_pause).await?;
+            let is_decided = self.check.is_none() && trial.harmful_writes().next().is_some();
+            if (is_endless || is_decided)
+                && started.elapsed() > SETTLE_TIME
+                && !database.stopped_session(&trial.write).await?.is_open
+            {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        drop((first, second));
+        database.wait_for_disconnects().await?;
+        database.receive(&mut trial.after_pause).await
     }
 }
 
-/// Waits until the first copy is about to write in a way that was not tested yet.
-async fn next_write(
-    first: &mut Job,
-    database: &mut TestDatabase,
-    trials: &[Trial],
-) -> anyhow::Result<Option<WaitingWrite>> {
-    // Numbers and strings differ from run to run.
-    let kind = |write: &WaitingWrite| {
-        let statement = without_strings(&write.statement).replace(|c: char| c.is_ascii_digit(), "");
-        (write.table.clone(), statement)
-    };
-    loop {
-        let status = first.child.try_wait()?;
-        if let Some(write) = database.waiting_write().await? {
-            if trials.iter().all(|trial| kind(&trial.write) != kind(&write)) {
-                return Ok(Some(write));
-            }
-            database.let_pass(&write).await?;
-        } else if let Some(status) = status {
-            let has_worked = status.success() || !trials.is_empty();
-            ensure!(
-                has_worked,
-                "the command failed before it updated a row ({status})"
-            );
-            return Ok(None);
-        } else {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
+/// Returns whether the command appears to be a worker or a leader, which never exits.
+pub fn is_endless(trials: &[Trial]) -> bool {
+    !trials.is_empty() && !trials.iter().any(|trial| trial.has_exited)
+}
+
+/// Returns whether the second copy has changed rows, and has come as far as the stopped write. Other
+/// statements prove nothing: a copy that waits for the lock may write heartbeats.
+fn has_taken_over(commits: &Commits, stopped: &StoppedWrite) -> bool {
+    let mut writes = commits.transactions.values().flatten();
+    !commits.rows.is_empty()
+        && writes.any(|write| !stopped.writers.contains(&write.session) && write.is_like(&stopped.write))
 }

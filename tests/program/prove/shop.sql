@@ -1,0 +1,14 @@
+-- The tables of the applications in unsafe.txt and verdicts.txt.
+create table account (id int primary key, balance int, version int, data jsonb, updated_at timestamptz);
+insert into account values (1, 100, 0, '{"visits": 0}'), (2, 0, 0, '{}');
+
+create table invoice (id int primary key, paid bool default false);
+insert into invoice select generate_series(1, 50);
+
+create table payment (id serial, invoice int) partition by list (invoice);
+create table payment_default partition of payment default;
+
+create view paid_twice as select invoice from payment group by 1 having count(*) > 1;
+
+-- Tells the runs apart, and counts them.
+create sequence run;
