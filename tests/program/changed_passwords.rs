@@ -15,6 +15,12 @@ use crate::{
     terminal::Terminal,
 };
 
+/// The passwords `first` and `second`, hashed with one iteration. The usual 4,096 are slow in a debug build.
+const FIRST_VERIFIER: &str = "SCRAM-SHA-256$1:c2FsdA==$\
+    b6blYIadMDWG7OHeycu2fM2fzcepSqCnWWcZQLZa1Ws=:8rFMvdTpC1IBSuIoEjXZONv51WECKAhffkKWGIIlQ8A=";
+const SECOND_VERIFIER: &str = "SCRAM-SHA-256$1:c2FsdA==$\
+    kYR31404pO5gfdxTgu3sFpjQFyhGGbk6aldruYqmVEc=:d7l6qKFIj23048hVzZLLxAccKYPFxa3jsno+20bnBUA=";
+
 /// A Postgres whose role `app` needs the password `first`.
 struct Database {
     server: Postgres,
@@ -26,13 +32,14 @@ impl Database {
     async fn start() -> Self {
         let folder = postgres::folder();
         let file = folder.path().join("rules");
-        // Sent as it is, like an IAM token. SCRAM is slow in a build for tests.
-        let rules = "host all app 127.0.0.1/32 password\nhost all all 127.0.0.1/32 trust\n";
+        let rules = "host all app 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n";
         std::fs::write(&file, rules).unwrap();
         let server = Postgres::builder().set("hba_file", file.display()).start().await;
         let mut admin = Session::open(&server.url()).await;
         admin
-            .must("create role app superuser login password 'first'")
+            .must(&format!(
+                "create role app superuser login password '{FIRST_VERIFIER}'"
+            ))
             .await;
         fencegate::migrate(fencegate::PrimaryPool::open(&server.url()).unwrap())
             .await
@@ -50,7 +57,9 @@ impl Database {
 
     /// Changes the password to `second`, and closes the connections that used the first one.
     async fn change_password(&mut self) {
-        self.admin.must("alter role app password 'second'").await;
+        self.admin
+            .must(&format!("alter role app password '{SECOND_VERIFIER}'"))
+            .await;
         let terminate = "select pg_terminate_backend(pid, 5000) from pg_stat_activity where usename = 'app'";
         self.admin.must(terminate).await;
     }

@@ -14,12 +14,14 @@ use crate::{
 
 const CASES: &str = include_str!("connection_strings.txt");
 
-/// Only one database has SCRAM, which is slow in a build for tests.
+/// The password `s3 c+r:t'`, hashed with one iteration. The usual 4,096 are slow in a debug build.
+const VERIFIER: &str = "SCRAM-SHA-256$1:c2FsdA==$\
+    eYIzZO6r0sGInsxFS7vBrM/RG+sr9lgfMXY5eX6r7wo=:sQTc+MWSvVucykTuAVLTBK+VtMW4GYd6KCZFtWYcSZg=";
+
 const ACCESS_RULES: &str = "local all all trust
     host all postgres 127.0.0.1/32 trust
     hostssl all cert 127.0.0.1/32 trust clientcert=verify-ca
-    host app app 127.0.0.1/32 scram-sha-256
-    host all app 127.0.0.1/32 password\n";
+    host all app 127.0.0.1/32 scram-sha-256\n";
 
 /// The files that the cases name, beside the certificates.
 const FILES: &str = r#"
@@ -57,7 +59,9 @@ async fn start(terminal: &Terminal) -> (Postgres, TempDir) {
     let server = server.start().await;
     let mut session = Session::open(&server.url()).await;
     session
-        .must("create role app superuser login password 's3 c+r:t'''; create role cert superuser login")
+        .must(&format!(
+            "create role app superuser login password '{VERIFIER}'; create role cert superuser login"
+        ))
         .await;
     for database in ["shop", "app", "my shop"] {
         session.must(&format!("create database \"{database}\"")).await;
