@@ -73,7 +73,7 @@ pub async fn waiter_gets_the_fence_when_the_lease_expires_and_not_before(f: &Two
         "two clients believe that they hold the fence"
     );
     assert!(next.token.number() > held.token.number());
-    assert!(f.backend.put("f", &held.token, "k", "late").await.is_err());
+    f.backend.assert_stale("f", &held.token, "k").await;
     f.backend.put("f", &next.token, "k", "x").await.unwrap();
 }
 
@@ -313,7 +313,7 @@ pub async fn force_release_ends_the_lease_and_frees_the_fence(f: &TwoClients) {
     tokio::time::sleep(Duration::from_millis(300)).await;
     f.other.force_release(&held.fence).await.unwrap();
     let next = waiter.await.unwrap();
-    assert!(f.backend.put("f", &held.token, "k", "late").await.is_err());
+    f.backend.assert_stale("f", &held.token, "k").await;
     eventually(CONDITION_TIMEOUT, async || {
         matches!(f.one.renew(&held.fence, &held.token).await, Err(Error::LeaseLost))
     })

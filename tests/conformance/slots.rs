@@ -47,12 +47,7 @@ pub async fn slots_admit_their_number_of_holders(f: &TwoClients) {
     let next = next.unwrap();
     assert!(released.unwrap());
     assert_eq!(next.fence(), &second.fence);
-    assert!(
-        f.backend
-            .put("export.slot-2", &second.token, "k", "late")
-            .await
-            .is_err()
-    );
+    f.backend.assert_stale("export.slot-2", &second.token, "k").await;
     f.backend
         .put("export.slot-3", &third.token, "k", "x")
         .await

@@ -62,7 +62,7 @@ async fn excludes(f: &TwoClients, holder: &Locks, renewer: &Locks, waiter: &Lock
         "the fence was given away during a lease"
     );
     assert!(next.token.number() > held.token.number());
-    assert!(f.backend.put("f", &held.token, "k", "late").await.is_err());
+    f.backend.assert_stale("f", &held.token, "k").await;
     assert_eq!(f.backend.text("f", "k").await, None);
     // The lock may outlive the row. Then a renewal succeeds unless the database refuses it within 250 ms.
     eventually(CONDITION_TIMEOUT, async || {

@@ -36,7 +36,7 @@ async fn short_statement_timeout_leaves_time_to_end_a_stalled_writer() {
         matches!(acquired, Ok(Some(_)))
     })
     .await;
-    assert!(stalled.run("commit").await.is_err());
+    stalled.assert_terminated().await;
 }
 
 /// In Postgres it is read committed.

@@ -51,7 +51,7 @@ async fn number_belongs_to_its_first_client_while_the_lock_lasts() {
     assert_not_held(locks.take_external(&f, number, "alice").await);
     let lease = locks.acquire("f", LONG_TTL).await.unwrap();
     assert_not_held(locks.take_external(&f, number, "alice").await);
-    assert!(backend.put("f", &token, "k", "late").await.is_err());
+    backend.assert_stale("f", &token, "k").await;
     lease.release().await.unwrap();
 }
 
@@ -192,5 +192,5 @@ async fn external_lock_writes_after_a_restart_and_with_another_lock_service() {
     })
     .await;
     backend.put("f", &second.unwrap(), "k", "x").await.unwrap();
-    assert!(backend.put("f", &first, "k", "late").await.is_err());
+    backend.assert_stale("f", &first, "k").await;
 }

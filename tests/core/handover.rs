@@ -156,7 +156,7 @@ async fn stalled_writer_is_disconnected() {
         );
         assert_eq!(taken, Ok(1), "{activity:?}");
         let mut old = stalled.await.unwrap();
-        assert!(old.run("commit").await.is_err(), "{activity:?}");
+        old.assert_terminated().await;
         assert_eq!(next.run("select from entry").await, Ok(0), "{activity:?}");
     }
 }
@@ -327,7 +327,7 @@ async fn client_that_does_not_commit_its_acquisition_is_disconnected() {
             == Ok(1)
     })
     .await;
-    assert!(frozen.run("commit").await.is_err());
+    frozen.assert_terminated().await;
 }
 
 /// Its row lock would keep the fence from all others.
@@ -344,7 +344,7 @@ async fn client_that_does_not_commit_its_renewal_is_disconnected() {
     let started = Instant::now();
     next.acquire("f").await;
     assert!(started.elapsed() < MAX_HANDOVER, "{:?}", started.elapsed());
-    assert!(frozen.run("commit").await.is_err());
+    frozen.assert_terminated().await;
 }
 
 /// Another client has seen the lease expire, and waits for the holder's transaction.

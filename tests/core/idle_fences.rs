@@ -55,11 +55,11 @@ async fn old_requests_do_not_get_in_after_their_fence_was_deleted() {
             fences.renew(&fence, &first).await,
             Err(Error::LeaseLost)
         ));
-        assert!(backend.put("f", &first, "k", "old").await.is_err());
+        backend.assert_stale("f", &first, "k").await;
 
         let second = locks.acquire_grant(&fence, options).await.unwrap().token;
         assert!(second.number() > first.number(), "{first} {second}");
-        assert!(backend.put("f", &first, "k", "old").await.is_err());
+        backend.assert_stale("f", &first, "k").await;
         backend.put("f", &second, "k", "new").await.unwrap();
     }
 }

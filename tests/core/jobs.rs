@@ -136,7 +136,7 @@ async fn lease_is_lost_after_its_max_hold() {
         assert!(matches!(hangs.resume().await, Err(Error::LeaseLost)));
         // The holder lives, and has not released its lease.
         backend.grant("f").await;
-        assert!(backend.put("f", hangs.token(), "k", "late").await.is_err());
+        backend.assert_stale("f", hangs.token(), "k").await;
     }
 }
 

@@ -47,7 +47,7 @@ async fn lease_renews_itself_until_it_is_released() {
         let (token, cancelled) = (lease.token().clone(), lease.cancelled());
         lease.release().await.unwrap();
         assert!(cancelled.is_cancelled());
-        assert!(backend.put("f", &token, "a", "late").await.is_err());
+        backend.assert_stale("f", &token, "a").await;
         let next = backend.locks.try_acquire("f", backend.ttl).await.unwrap();
         assert!(next.token().number() > token.number());
     }
@@ -61,7 +61,7 @@ async fn dropped_lease_is_released_in_the_background() {
         drop(lease);
         wait_for_releases().await;
         drop(backend.locks.try_acquire("f", backend.ttl).await.unwrap());
-        assert!(backend.put("f", &token, "a", "late").await.is_err());
+        backend.assert_stale("f", &token, "a").await;
     }
 }
 
@@ -111,7 +111,7 @@ async fn lease_is_lost_at_its_next_renewal_after_a_force_release() {
     for backend in backends().await {
         let lease = backend.locks.acquire("f", Duration::from_secs(3)).await.unwrap();
         backend.locks.force_release(&name("f")).await.unwrap();
-        assert!(backend.put("f", lease.token(), "a", "late").await.is_err());
+        backend.assert_stale("f", lease.token(), "a").await;
         tokio::time::timeout(Duration::from_millis(2500), lease.lost())
             .await
             .expect("lost at the next renewal");
@@ -390,6 +390,6 @@ async fn leases_are_granted_where_transactions_are_serializable_by_default() {
     assert!(backend.locks.release(&name("f"), &first).await.unwrap());
     assert!(!backend.locks.release(&name("f"), &first).await.unwrap());
     let second = backend.grant("f").await;
-    assert!(backend.put("f", &first, "a", "2").await.is_err());
+    backend.assert_stale("f", &first, "a").await;
     backend.put("f", &second, "a", "3").await.unwrap();
 }

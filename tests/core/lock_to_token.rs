@@ -621,7 +621,7 @@ async fn force_release_ends_the_lock_before_the_token() {
         *token.lock().unwrap() = Some(grant.token.clone());
         locks.force_release(&name("f")).await.unwrap();
         assert_eq!(service.count(LockCall::ForceRelease), 1);
-        assert!(backend.put("f", &grant.token, "k", "late").await.is_err());
+        backend.assert_stale("f", &grant.token, "k").await;
     }
 }
 

@@ -322,7 +322,7 @@ async fn stalled_writer_is_ended_by_the_next_client_of_its_role() {
             "{call}: {:?}",
             started.elapsed()
         );
-        assert!(stalled.run("commit").await.is_err(), "{call}");
+        stalled.assert_terminated().await;
         assert_eq!(next.run("select from t").await, Ok(0), "{call}");
         Session::open(&url("owner"))
             .await
@@ -353,5 +353,5 @@ async fn stalled_writer_of_another_role_is_ended_with_the_right_to_signal() {
     Session::open(&server.url()).await.must(&grant).await;
     assert_eq!(session.value("select fencegate.missing_grant()").await, None);
     session.take("f").await;
-    assert!(stalled.run("commit").await.is_err());
+    stalled.assert_terminated().await;
 }

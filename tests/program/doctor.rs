@@ -534,7 +534,7 @@ async fn pgpool_survives_a_takeover_with_the_advised_settings() {
         .must(&format!("select fencegate.enter('f', '{token}')"))
         .await;
     terminal.run(&format!("fencegate lease acquire f --wait 1m {store}"));
-    assert!(writer.run("commit").await.is_err());
+    writer.assert_terminated().await;
     check(
         &terminal,
         &store,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use fencegate::{
-    AcquireOptions, FenceName, Locks, Token,
+    AcquireOptions, FenceName, Locks, RefusalReason, Token,
     internal::{
         connect,
         store::{Change, Condition, Store, StoreError, Value, Write, WriteResult},
@@ -128,6 +128,22 @@ impl Backend {
         text: &str,
     ) -> Result<WriteResult, StoreError> {
         self.store.write(put(fence, token, key, text)).await
+    }
+
+    /// Asserts that a write is refused because its token is stale, and that the record stays as it is.
+    pub async fn assert_stale(&self, fence: &str, token: &Token, key: &str) {
+        assert_eq!(self.refusal(fence, token, key).await, RefusalReason::Stale);
+    }
+
+    /// Asserts that a write is refused and that the record stays as it is. Returns the reason.
+    pub async fn refusal(&self, fence: &str, token: &Token, key: &str) -> RefusalReason {
+        let before = self.text(fence, key).await;
+        let result = self.put(fence, token, key, "late").await;
+        let Err(StoreError::Refused(refusal)) = &result else {
+            panic!("token {token} writes, and its lease is over: {result:?}");
+        };
+        assert_eq!(self.text(fence, key).await, before);
+        refusal.reason
     }
 
     /// Deletes a record under a token.

@@ -69,6 +69,17 @@ impl Session {
         self.must(&format!("begin isolation level {isolation}")).await;
     }
 
+    /// Asserts that the transaction cannot commit, because a takeover or the idle timeout has ended its session.
+    pub async fn assert_terminated(&mut self) {
+        let result = self.connection.execute("commit").await;
+        let error = result.expect_err("the stale transaction has committed");
+        // A reset of the connection can overtake the server's last message.
+        assert!(
+            matches!(error, sqlx::Error::Io(_)) || ["57P01", "25P03"].contains(&&*sqlstate(&error)),
+            "{error}"
+        );
+    }
+
     /// Calls a function of fencegate with a fence and a token as bind parameters, as programs do.
     pub async fn call(&mut self, function: &str, fence: &str, token: &Token) -> Result<bool, String> {
         let sql = format!("select fencegate.{function}($1, $2)");

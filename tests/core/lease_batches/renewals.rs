@@ -87,7 +87,7 @@ async fn client_that_does_not_commit_its_renewals_is_disconnected() {
     assert_eq!(renew(&mut holder, &[("f", &token)]).await, "{1}");
     let acquired = next.run("select where fencegate.acquire('f') is not null").await;
     assert_eq!(acquired, Ok(1), "the stalled client keeps the fence");
-    assert!(holder.run("commit").await.is_err());
+    holder.assert_terminated().await;
 }
 
 #[tokio::test]
