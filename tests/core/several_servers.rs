@@ -72,8 +72,8 @@ async fn standby_is_promoted_while_a_holder_renews() {
     })
     .await;
     lease.lost().await;
-    let refused = backend.put("held", lease.token(), "k", "late").await;
-    assert!(refused.is_err());
+    // The token is not renewed, or stale if the lost lease has been released by now.
+    backend.refusal("held", lease.token(), "k").await;
     let again = backend.locks.try_acquire("held", TTL).await.unwrap();
     backend.put("held", again.token(), "k", "after").await.unwrap();
     assert_eq!(backend.text("held", "k").await.as_deref(), Some("after"));

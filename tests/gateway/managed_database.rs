@@ -43,7 +43,7 @@ async fn roles_in_the_manual_are_enough() {
         .put("a", "k", &token, "late")
         .await
         .problem(412, "token-stale");
-    assert!(stalled.run("commit").await.is_err());
+    stalled.assert_terminated().await;
     eventually(CONDITION_TIMEOUT, async || {
         run(&format!("rejections --store {gateway}")).contains("stale")
     })

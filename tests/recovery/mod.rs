@@ -91,8 +91,8 @@ impl<'a> RecoveryScenario<'a> {
     }
 
     async fn is_refused(&self, token: &Token) {
-        let refused = self.backend.put("f", token, "k", "late").await;
-        assert!(refused.is_err(), "token {token} writes, and its lease is over");
+        // The token is stale or not renewed, depending on whether the restored row still has it.
+        self.backend.refusal("f", token, "k").await;
         assert!(
             self.backend
                 .locks

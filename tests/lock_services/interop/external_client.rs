@@ -6,7 +6,7 @@ use fencegate::{
     Error,
     internal::{
         lock::{LockRequest, LockService},
-        store::{Change, Condition, Value, Write},
+        store::{Change, Condition, StoreError, Value, Write},
         token::LockOwner,
     },
 };
@@ -236,6 +236,23 @@ pub async fn number_of_an_external_lock_writes_while_it_lasts(shared_lock: Share
             })
             .await
     };
+    let version = async || {
+        store
+            .read(&name("a"), &"k".parse().unwrap())
+            .await
+            .unwrap()
+            .unwrap()
+            .version
+    };
+    let assert_stale = async |token: &fencegate::Token| {
+        let before = version().await;
+        let result = write(token).await;
+        let Err(StoreError::Refused(refusal)) = &result else {
+            panic!("{result:?}");
+        };
+        assert_eq!(refusal.reason, fencegate::RefusalReason::Stale);
+        assert_eq!(version().await, before);
+    };
     let before = locks.try_acquire("a", LONG_TTL).await.unwrap();
     let old_token = before.token().clone();
     write(&old_token).await.unwrap();
@@ -248,14 +265,14 @@ pub async fn number_of_an_external_lock_writes_while_it_lasts(shared_lock: Share
         .await
         .unwrap();
     write(&token).await.unwrap();
-    assert!(write(&old_token).await.is_err());
+    assert_stale(&old_token).await;
     assert_eq!(theirs.ask("release").await, "released");
     let late = locks.take_external(&name("a"), number, "their program").await;
     assert!(matches!(late, Err(Error::ExternalLockNotHeld { .. })), "{late:?}");
 
     let after = locks.try_acquire("a", LONG_TTL).await.unwrap();
     write(after.token()).await.unwrap();
-    assert!(write(&token).await.is_err());
+    assert_stale(&token).await;
 }
 
 /// Waits until a client waits for the lock.
