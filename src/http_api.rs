@@ -88,6 +88,9 @@ pub struct FenceStatus {
     pub lock_service_answers: bool,
     /// The holder of the lock, if there is one.
     pub holder: Option<HolderInfo>,
+    /// Whether the holder has the lock, but no token. Left out if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holder_lacks_token: bool,
     /// Whether the gateway lets this client release the fence by force. Left out if it does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_force_release: bool,
@@ -498,10 +501,12 @@ impl From<&LockHolder> for HolderInfo {
 impl FenceStatus {
     /// Combines a fence with the state of its lock, which is `None` if the lock service did not answer.
     pub fn new(mut fence: Fence, lock: Option<LockStatus>) -> Self {
+        let has_token = fence.is_held || fence.expires_in.is_some();
         if let Some(lock) = &lock {
             fence.update_lock(lock.holder.as_ref(), lock.waiting);
         }
         Self {
+            holder_lacks_token: fence.is_held && !has_token,
             info: fence.into(),
             lock_service_answers: lock.is_some(),
             may_force_release: false,

@@ -67,6 +67,10 @@ async fn forced_release_says_that_the_lock_in_etcd_remains() {
             assert_contains(&terminal.run(release), "its lock in etcd may still block");
         }
         terminal.fail(75, &acquire);
+        assert_contains(
+            &terminal.run(&format!("fencegate lease show billing {servers}")),
+            "none: only a lock in the lock service",
+        );
         assert_eq!(
             terminal.run(&format!("{release} {servers}")),
             "billing is released\n"

@@ -281,11 +281,21 @@ fn format_status(status: &FenceStatus) -> String {
         None => "(free)".into(),
         Some(holder) => describe_holder(holder),
     };
-    let granted_at = status.holder.as_ref().map(|_| status.info.granted_at.as_deref());
+    // Without a token, the fence's row still describes an earlier lease.
+    let lease = (!status.holder_lacks_token).then_some(&status.info);
+    let token = lease.map_or(
+        "none: only a lock in the lock service blocks the fence",
+        |lease| &lease.number,
+    );
+    let granted_at = status
+        .holder
+        .as_ref()
+        .and(lease)
+        .map(|lease| lease.granted_at.as_deref());
     let expires_in = status.holder.as_ref().and_then(|holder| holder.expires_in_ms);
     fields([
         ("fence", Some(status.info.fence.clone())),
-        ("token", Some(status.info.number.clone())),
+        ("token", Some(token.into())),
         ("held by", Some(holder)),
         ("since", granted_at.map(format_time)),
         (
@@ -297,6 +307,6 @@ fn format_status(status: &FenceStatus) -> String {
             status.info.reserved_for_ms.map(format_milliseconds),
         ),
         ("waiting", status.info.waiting.map(|waiting| waiting.to_string())),
-        ("lock service", Some(status.info.lock_service.clone())),
+        ("lock service", lease.map(|lease| lease.lock_service.clone())),
     ])
 }

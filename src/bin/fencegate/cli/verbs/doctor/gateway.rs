@@ -54,7 +54,7 @@ pub async fn check(report: &mut Report, client: &Client) {
         }
     }
     match health.status.as_str() {
-        "ready" => report.ok("ready"),
+        "ready" => report.ok("ready for requests from a load balancer"),
         "draining" => {
             let draining = report.add(Note, "it is shutting down");
             draining.why("it stops accepting connections in a moment");
