@@ -98,7 +98,7 @@ test-python: program ## Run the tests and linters of the client for Python
 
 test-node: program node-client ## Run the tests and linters of the client for Node.js
 	@tools/install-dependencies gateways
-	@clients/servers.py npm --prefix clients/typescript test --silent
+	@clients/servers.py npm --prefix clients/typescript/test test --silent
 	@npm --prefix clients/typescript run --silent lint
 
 test-java: ## Run the tests, lints and the table of situations of the client for Java
@@ -231,7 +231,11 @@ all-tests:
 
 clients: node-client $(VENV)/.ready
 
-node-client: clients/typescript/node_modules/.ready
+node-client: clients/typescript/dist/schema.sql
+
+# The build writes this file last.
+clients/typescript/dist/schema.sql: clients/typescript/node_modules/.ready sql/schema.sql \
+		$(wildcard clients/typescript/*.json clients/typescript/*.mjs) $(shell find clients/typescript/src)
 	@npm --prefix clients/typescript run --silent build
 
 clients/typescript/node_modules/.ready: $(addprefix clients/typescript/,package-lock.json test/package-lock.json)
