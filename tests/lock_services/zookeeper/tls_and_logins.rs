@@ -25,7 +25,13 @@ async fn client_and_server_check_their_certificates() {
         format!("zookeepers://{endpoint}?ca={files}/ca.pem&cert={files}/client.pem&key={files}/client.key");
     let locks = ZookeeperLocks::new(&url).unwrap();
     let request = request();
-    // As on a busy machine, the server's first handshake takes longer than any request may.
+    // A status request opens no session. It loads the JVM's TLS code, whose time would add to the pause below.
+    eventually(
+        CONDITION_TIMEOUT,
+        async || matches!(&locks.servers().await[0].facts, Ok(facts) if facts.version.is_some()),
+    )
+    .await;
+    // As on a busy machine, the session's handshake takes longer than any request may.
     server.stop();
     let (acquired, ()) = tokio::join!(locks.acquire(&request), async {
         tokio::time::sleep(Duration::from_secs(6)).await;
