@@ -533,8 +533,12 @@ async fn pgpool_survives_a_takeover_with_the_advised_settings() {
     writer
         .must(&format!("select fencegate.enter('f', '{token}')"))
         .await;
+    let transaction = writer.text("select pg_current_xact_id()::text").await;
     terminal.run(&format!("fencegate lease acquire f --wait 1m {store}"));
-    writer.assert_terminated().await;
+    // Pgpool-II reports the termination with an error of its own, so ask Postgres what became of the transaction.
+    writer.run("commit").await.unwrap_err();
+    let status = format!("select pg_xact_status('{transaction}')");
+    assert_eq!(Session::open(&server.url()).await.text(&status).await, "aborted");
     check(
         &terminal,
         &store,
