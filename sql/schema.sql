@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 40;
+    revision constant int := 41;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1008,7 +1008,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 40$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 41$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1559,7 +1559,8 @@ create or replace function fencegate.end_run_as_owner(
     left_open text, out reason text, out lease text
 )
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
-    set enable_seqscan = off
+    -- A sequence has no index. The penalty for scanning it would make Postgres compile that query at each call.
+    set enable_seqscan = off set jit = off
 as $$
 declare
     hash bytea := fencegate.token_hash(token);

@@ -5,7 +5,8 @@ create or replace function fencegate.end_run_as_owner(
     left_open text, out reason text, out lease text
 )
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
-    set enable_seqscan = off
+    -- A sequence has no index. The penalty for scanning it would make Postgres compile that query at each call.
+    set enable_seqscan = off set jit = off
 as $$
 declare
     hash bytea := fencegate.token_hash(token);

@@ -378,3 +378,17 @@ def test_three_instances_succeed_once_for_each_tick(fence, sql):
     # No late message has begun a run.
     assert ticks("true") == sorted(ticks("true"))
     assert statuses == [-signal.SIGKILL] * 3
+
+
+def test_postgres_compiles_no_query_of_a_run(fence):
+    """A scan that `enable_seqscan = off` cannot avoid looks so costly that Postgres compiles it each time."""
+    plans = []
+    with psycopg.connect(URL, autocommit=True) as connection:
+        connection.add_notice_handler(lambda notice: plans.append(notice.message_primary))
+        connection.execute("load 'auto_explain'")
+        for setting in ("log_min_duration = 0", "log_nested_statements = on", "log_level = notice"):
+            connection.execute(f"set auto_explain.{setting}")
+        run = "select verdict from fencegate.end_run(%s, fencegate.acquire_once_for(%s, now()))"
+        assert connection.execute(run, [fence, fence]).fetchone() == ("succeeded",)
+    assert any("scheduled_run" in plan for plan in plans)
+    assert [plan for plan in plans if "JIT:" in plan] == []
