@@ -96,6 +96,33 @@ async fn grants_and_policies_apply_to_the_role_of_the_gateway(triggers: &str) {
 }
 
 #[tokio::test]
+async fn role_without_grants_on_functions_is_fenced() {
+    for isolation in ["read committed", "serializable"] {
+        let create = format!(
+            "create role gateway login; grant usage on schema fencegate to gateway;
+             grant all on all tables in schema fencegate, public to gateway;
+             alter role gateway set default_transaction_isolation = '{isolation}';
+             select fencegate.protect('invoice', fence => 'billing')"
+        );
+        let mut served = ServedTables::invoices(&create).await;
+        let url = served.backend.url.replace("postgres@", "gateway@");
+        let client = serve(&url, &["invoice:fence=billing"], Config::default()).await;
+        let (stale, current) = (
+            served.sql.take("billing").await.expose(),
+            served.sql.take("billing").await.expose(),
+        );
+        let requests = r#"
+            PATCH billing/tables/invoice/7 | token: $current | {"note": "new"} -> 200
+            PATCH billing/tables/invoice/7 | token: $stale | {"note": "late"} -> 412 token-stale
+        "#;
+        client
+            .exchange([("stale", &stale), ("current", &current)], requests)
+            .await;
+        assert_eq!(served.rows("invoice").await, "(7,f,new)");
+    }
+}
+
+#[tokio::test]
 async fn partitions_work_and_ambiguous_keys_change_nothing() {
     let create = "
         create table event (id int primary key, n int) partition by range (id);
