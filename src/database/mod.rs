@@ -25,13 +25,13 @@ pub enum DatabaseError {
     #[error("the database is unavailable: {0}")]
     Unavailable(String),
     /// The connection broke during the commit, which may have happened or not.
-    #[error("the database's response was lost, so a commit may have happened or not: {0}")]
+    #[error("the database's response was lost, so the transaction may or may not have committed: {0}")]
     OutcomeUnknown(String),
     /// The schema is missing, or older than this program.
     #[error("fencegate's tables are missing or too old: run `fencegate migrate --store URL` ({0})")]
     NotMigrated(String),
     /// The database role lacks a right. Nothing was changed.
-    #[error("the database role lacks a right: {0}")]
+    #[error("the database role lacks a privilege: {0}")]
     NotPermitted(String),
     /// Another transaction was in the way. Nothing was changed, and the same call may succeed.
     #[error("the transaction conflicted with another one, and nothing was changed: try again ({0})")]

@@ -164,9 +164,7 @@ impl SqliteFile {
         let pool = connected.map_err(
             |error| match File::options().append(true).create(true).open(path) {
                 // SQLite itself says only that it cannot open the file.
-                Err(cause) => unavailable(&format!(
-                    "{cause}: check that its folder exists and may be written"
-                )),
+                Err(cause) => unavailable(&format!("{cause}: check that its folder exists and is writable")),
                 Ok(_) => unavailable(&error),
             },
         )?;

@@ -14,8 +14,8 @@ use crate::{
     fence::postgres::{session, transaction::loss_behind},
 };
 
-const BEHIND_POOLER: &str = "behind a connection pooler, fencegate cannot guard a statement that spans \
-    transactions or allows none: use GuardedPool::begin, or connect to Postgres itself";
+const BEHIND_POOLER: &str = "behind a connection pooler, fencegate cannot guard a statement that commits by \
+    itself or cannot run in a transaction: use GuardedPool::begin, or connect to Postgres itself";
 
 const IS_IN_TRANSACTION: &str = "select transaction_timestamp() <> statement_timestamp()";
 

@@ -22,7 +22,7 @@ const REMEDIES: &[(&str, &str)] = &[
     ),
     (
         "CaUsedAsEndEntity",
-        "the server has an authority's certificate: give it one with basicConstraints=CA:FALSE",
+        "the server uses a CA certificate as its own: give it one with basicConstraints=CA:FALSE",
     ),
     (
         "not valid for name",

@@ -38,9 +38,11 @@ use crate::cli::{
         contains the token, too, so that an unchanged program that uses Postgres can write to protected \
         tables. All processes that can read its environment can write as the holder.\n\nExit status: that \
         of the command, or 128 plus the number of the signal that terminated it; 75 if the lock could not be \
-        acquired in time; 76 if the lease was lost, or --max-hold was over, before the command ended; 1 and 2 \
-        for errors before the command was started. With --once-for, after a command that exited with 0: 1 if \
-        the database recorded the run as failed, and 74 if its outcome is unknown.\n\nIf the command cannot \
+        acquired in time; 76 if the lease was lost, or --max-hold was over, before the command ended; 69 if \
+        a server is unreachable; 126 if the command cannot be executed, and 127 if it is not found; 1 and 2 \
+        for other errors before the command was started. With --once-for, after a command that exited with \
+        0: 1 if the database recorded the run as failed, and 74 if its outcome is unknown.\n\n\
+        If the command cannot \
         connect to Postgres through PgBouncer (unsupported startup parameter: options), start it without \
         PGOPTIONS: fencegate run billing -- env -u PGOPTIONS ./bill.sh. It then needs fencegate.enter() to \
         write to protected tables."
@@ -59,7 +61,7 @@ pub struct RunCommand {
     #[arg(long, value_name = "DURATION", default_value = values::format_duration(DEFAULT_TTL),
           value_parser = values::duration)]
     ttl: Duration,
-    /// How long to wait while another client holds the fence, or a server does not answer [default: as long as it takes. With --once-for: not at all for a holder, and 30s for a server]
+    /// How long to wait while another client holds the fence, or a server does not answer [default: as long as it takes for a holder, and 1h for a server. With --once-for: not at all for a holder, and 30s for a server]
     #[arg(long, value_name = "DURATION", value_parser = values::duration, alias = "timeout")]
     wait: Option<Duration>,
     /// Run the command unless a run for this scheduled time, or a later one, has succeeded: "$(date -I)", a time with its zone, or seconds since 1970. A skip exits with 0. With --wait, wait for a run elsewhere, repeat it if it fails, and exit with 0 only if this time is done

@@ -78,7 +78,7 @@ impl UrlParameters {
         let (login, rest) = match rest.strip_prefix("//") {
             Some(rest) => split_login(rest).map(|(login, rest)| (login, rest.to_owned()))?,
             None if rest.split('?').next().is_some_and(|path| path.contains('@')) => {
-                return Err("two slashes stand before the user: postgres://".into());
+                return Err("it must have exactly two slashes before the user: write postgres://".into());
             }
             None => (None, format!("/{rest}")),
         };

@@ -174,7 +174,9 @@ fn take_addresses(parameters: &mut UrlParameters) -> Result<Vec<Address>, String
         // The pool tells several servers apart by their hosts, and they may share a name.
         let is_named = ip.is_none() || count == 1 && !name.is_empty() && !name.starts_with('/');
         let host = match if is_named { name } else { address } {
-            host if host.is_empty() && count > 1 => return Err("a host is missing beside a comma".into()),
+            host if host.is_empty() && count > 1 => {
+                return Err("the list of hosts has an empty entry: remove the extra comma".into());
+            }
             host if host.is_empty() => default_host(port).to_owned(),
             host if !host.starts_with('/')
                 && host.contains(|c: char| c.is_whitespace() || c.is_control()) =>
@@ -217,7 +219,7 @@ fn take_connect_timeout(parameters: &mut UrlParameters) -> Result<Duration, Stri
         Some(Ok(..=0)) => Ok(MAX_CONNECT_TIMEOUT),
         Some(Ok(seconds)) => Ok(Duration::from_secs(seconds.unsigned_abs()).min(MAX_CONNECT_TIMEOUT)),
         Some(Err(_)) => Err(format!(
-            "{} is a number of seconds: write connect_timeout=30",
+            "{} must be a number of seconds: write connect_timeout=30",
             describe("connect_timeout")
         )),
     }

@@ -185,7 +185,7 @@ fn check_redis(report: &mut Report, service: &str, facts: &Facts) {
     if is_in_cluster && service == "redlock" {
         report
             .add(Unsafe, "it belongs to a Redis Cluster")
-            .why("the servers of a redlock are independent, and a cluster refuses its requests")
+            .why("Redlock needs independent servers, and a cluster refuses its requests")
             .remedy("name one server of the cluster with redis://");
     } else if is_in_cluster {
         report.ok("a server of a Redis Cluster, which leads to the others");
@@ -203,7 +203,7 @@ fn check_redis(report: &mut Report, service: &str, facts: &Facts) {
         report
             .add(Warning, "it has replicas")
             .why(
-                "the servers of a redlock are independent: after a failover to a replica, the last locks are \
+                "Redlock needs independent servers: after a failover to a replica, the last locks are \
                 lost",
             )
             .remedy("run the servers of a redlock without replicas");
@@ -227,7 +227,7 @@ fn check_redis(report: &mut Report, service: &str, facts: &Facts) {
         (_, None) => report
             .add(Note, "appendfsync cannot be read")
             .why(lost_locks)
-            .remedy("make sure that it is always"),
+            .remedy("make sure that appendfsync is set to always"),
     }
     let policy = facts.setting("maxmemory_policy").unwrap_or("noeviction");
     if policy != "noeviction" && facts.setting("maxmemory").is_some_and(|limit| limit != "0") {

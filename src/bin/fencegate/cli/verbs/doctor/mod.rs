@@ -79,8 +79,8 @@ impl DoctorCommand {
         }
         if !self.servers.are_given() {
             report
-                .add(Severity::Note, "no database was named, so this is the file of this user")
-                .why("all verbs use it if no setting names another one")
+                .add(Severity::Note, "no database was given, so this is your default SQLite file")
+                .why("all commands use it unless you set --store")
                 .remedy(
                     "to check the servers of a gateway: fencegate doctor with its --store and --locks, or its \
                         --config",

@@ -126,7 +126,7 @@ pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
         report
             .add(
                 Note,
-                "a connection pooler is in between, which does not keep prepared statements",
+                "connected through a pooler that does not keep prepared statements",
             )
             .why("each statement takes up to five round trips instead of one")
             .remedy("PgBouncer 1.21 or newer with max_prepared_statements");
@@ -172,7 +172,7 @@ async fn check_encryption(report: &mut Report, options: &PgConnectOptions) {
     {
         report
             .add(Warning, "connections are not encrypted, because TLS fails")
-            .why("readers of the network can write with the tokens that they see")
+            .why("anyone who can read the network traffic can write with the tokens in it")
             .remedy(match error.into() {
                 DatabaseError::Unavailable(cause_and_remedy) => cause_and_remedy,
                 other => other.to_string(),
@@ -238,7 +238,7 @@ async fn check_functions_and_triggers(report: &mut Report, pool: &PrimaryPool) -
                 Unsafe,
                 format!("these functions are not those of the schema's version: {replaced}"),
             )
-            .why("an earlier program has put its own back, or they were edited: they may accept stale writes")
+            .why("an older fencegate or a user has replaced them, so they may accept stale writes")
             .remedy("fencegate migrate, as the owner of the schema fencegate");
     }
     for (table, owner) in outdated_protections(pool).await? {
@@ -263,7 +263,8 @@ async fn check_program_role(report: &mut Report, pool: &PrimaryPool, error: &str
         return Ok(());
     }
     check_functions_and_triggers(report, pool).await?;
-    let finding = format!("the role {role} may acquire leases and write to protected tables, and not more");
+    let finding =
+        format!("the role {role} may acquire leases and write to protected tables, but nothing else");
     report.add(Note, finding).why(
         "gateways, records and rejections need the role that ran `fencegate migrate`, or a member of it",
     );
@@ -362,7 +363,7 @@ async fn check_settings(report: &mut Report, pool: &PrimaryPool) -> anyhow::Resu
     if prepared > 0 {
         report
             .add(Warning, format!("{prepared} prepared transactions are open"))
-            .why("one that writes under a token keeps all later holders out, and cannot be ended")
+            .why("a prepared transaction with a token blocks all later holders, and fencegate cannot end it")
             .remedy("select * from pg_prepared_xacts; then commit prepared or rollback prepared");
     }
     report.clock(row.try_get("now")?, duration);
