@@ -140,25 +140,13 @@ pub struct Pgbench {
 
 impl Pgbench {
     pub async fn start() -> Self {
-        let folder = postgres::folder();
-        let data = folder.path().join("data");
-        // The template of the tests has smaller log segments than a server in production.
-        let options = [
-            "--username=postgres",
-            "--auth=trust",
-            "--encoding=UTF8",
-            "--locale=C.UTF-8",
-        ];
-        postgres::run(postgres::command("initdb").args(options).arg("-D").arg(data));
-        let settings = [
-            ("fsync", "on"),
-            ("full_page_writes", "on"),
-            ("shared_buffers", "128MB"),
-            ("max_connections", "200"),
-        ];
-        let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let server = Postgres::start_on(folder, settings.into()).await;
-        let server = server.unwrap_or_else(|error| panic!("{}", error.text));
+        let server = Postgres::builder()
+            .durable()
+            .full_log_segments()
+            .set("shared_buffers", "128MB")
+            .set("max_connections", 200)
+            .start()
+            .await;
 
         let (_, store) = connect::open(&server.url(), None).await.unwrap();
         store.migrate().await.unwrap();

@@ -33,6 +33,7 @@ impl Backend {
         let folder = support::folder("store");
         let url = format!("sqlite:{}", folder.path().join("store.db").display());
         let backend = Self::open(&url, None, Duration::from_millis(600)).await;
+        backend.store.migrate().await.unwrap();
         Self {
             _folder: Some(folder),
             ..backend
@@ -41,7 +42,7 @@ impl Backend {
 
     /// Everything in one Postgres database.
     pub async fn postgres() -> Self {
-        Self::on(support::Postgres::start().await).await
+        Self::on_new_server(None, Duration::from_millis(600)).await
     }
 
     /// Everything in this Postgres server.
@@ -55,13 +56,23 @@ impl Backend {
 
     /// Everything in the Postgres database at this URL.
     pub async fn at(url: &str) -> Self {
-        Self::open(url, None, Duration::from_millis(600)).await
+        let backend = Self::open(url, None, Duration::from_millis(600)).await;
+        backend.store.migrate().await.unwrap();
+        if url.starts_with("postgres") {
+            apply_defect(url).await;
+        }
+        backend
     }
 
     /// Records in Postgres, locks in the service at this URL.
     pub async fn with_locks(locks: &str) -> Self {
-        let server = support::Postgres::start().await;
-        let backend = Self::open(&server.url(), Some(locks), Duration::from_secs(2)).await;
+        Self::on_new_server(Some(locks), Duration::from_secs(2)).await
+    }
+
+    async fn on_new_server(locks: Option<&str>, ttl: Duration) -> Self {
+        let server = support::Postgres::builder().migrated().start().await;
+        apply_defect(&server.url()).await;
+        let backend = Self::open(&server.url(), locks, ttl).await;
         Self {
             postgres: Some(server),
             ..backend
@@ -80,10 +91,6 @@ impl Backend {
 
     async fn open(url: &str, locks: Option<&str>, ttl: Duration) -> Self {
         let (locks, store) = connect::open(url, locks).await.unwrap();
-        store.migrate().await.unwrap();
-        if url.starts_with("postgres") {
-            apply_defect(url).await;
-        }
         Self {
             locks,
             store,

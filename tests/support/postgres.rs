@@ -16,6 +16,7 @@ mod installation;
 mod template;
 
 pub use installation::{command, folder, other_user, run};
+use template::Template;
 
 pub struct Postgres {
     process: Process,
@@ -28,6 +29,8 @@ pub struct Postgres {
 /// Settings of a server.
 #[derive(Default)]
 pub struct PostgresBuilder {
+    template: Template,
+    has_full_log_segments: bool,
     settings: Vec<(String, String)>,
 }
 
@@ -43,6 +46,19 @@ impl PostgresBuilder {
         self.set("fsync", "on").set("full_page_writes", "on")
     }
 
+    /// Uses log segments of 16 MB as in production, and not the small ones of the template.
+    pub fn full_log_segments(mut self) -> Self {
+        self.has_full_log_segments = true;
+        // `initdb` has scaled these defaults down with the segments.
+        self.set("min_wal_size", "80MB").set("max_wal_size", "1GB")
+    }
+
+    /// Begins with fencegate's schema. Such a server can have no standby, because its first log is gone.
+    pub fn migrated(mut self) -> Self {
+        self.template = Template::Migrated;
+        self
+    }
+
     /// Keeps the whole log, for [`Postgres::replay`].
     pub fn keep_log(self) -> Self {
         self.set("wal_keep_size", "1GB")
@@ -51,7 +67,11 @@ impl PostgresBuilder {
     pub async fn start(self) -> Postgres {
         with_free_ports(|| async {
             let folder = installation::folder();
-            template::copy_to(&folder.path().join("data"));
+            let data = folder.path().join("data");
+            self.template.copy_to(&data);
+            if self.has_full_log_segments {
+                run(command("pg_resetwal").arg("--wal-segsize=16").arg(data));
+            }
             Postgres::start_on(folder, self.settings.clone()).await
         })
         .await
@@ -67,8 +87,8 @@ impl Postgres {
         PostgresBuilder::default()
     }
 
-    /// Starts on `data` in this folder, which may be a copy of another server's.
-    pub async fn start_on(folder: TempDir, settings: Vec<(String, String)>) -> Result<Self, NotReady> {
+    /// Starts on `data` in this folder.
+    async fn start_on(folder: TempDir, settings: Vec<(String, String)>) -> Result<Self, NotReady> {
         let port = Port::reserve();
         let process = spawn(&folder, &port, &settings);
         let mut server = Self {
@@ -106,7 +126,7 @@ impl Postgres {
         with_free_ports(|| async {
             let folder = installation::folder();
             let data = folder.path().join("data");
-            template::copy_to(&data);
+            Template::Empty.copy_to(&data);
             run(command("touch").arg(data.join(signal)));
             std::fs::write(data.join("postgresql.auto.conf"), configuration).unwrap();
             Self::start_on(folder, Vec::new()).await

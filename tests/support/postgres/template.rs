@@ -1,7 +1,8 @@
-//! Template of the data folder. Each server starts on a copy: `initdb` takes several times as long as
-//! copying.
+//! Templates of the data folder. Each server starts on a copy, because `initdb` and `migrate` take several
+//! times as long as copying.
 
 use std::fs::File;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -19,19 +20,38 @@ const INITDB_OPTIONS: [&str; 7] = [
     "--no-instructions",
 ];
 
-/// Copies the template to `target`.
-pub fn copy_to(target: &Path) {
-    static TEMPLATE_FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    copy(TEMPLATE_FOLDER.get_or_init(template), target);
+const SCHEMA: &str = include_str!("../../../sql/schema.sql");
+
+/// What the database `postgres` contains.
+#[derive(Clone, Copy, Default)]
+pub enum Template {
+    #[default]
+    Empty,
+    Migrated,
 }
 
-/// The template, made once and kept in the target folder for later runs.
-fn template() -> PathBuf {
+impl Template {
+    pub fn copy_to(self, target: &Path) {
+        static EMPTY: OnceLock<PathBuf> = OnceLock::new();
+        static MIGRATED: OnceLock<PathBuf> = OnceLock::new();
+        let source = match self {
+            Self::Empty => EMPTY.get_or_init(|| cached("empty", initialize)),
+            Self::Migrated => MIGRATED.get_or_init(|| {
+                let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(SCHEMA);
+                cached(&format!("schema-{hash:x}"), migrate)
+            }),
+        };
+        copy(source, target);
+    }
+}
+
+/// Returns a template that is made once, and kept in the target folder for later runs.
+fn cached(content: &str, make: fn() -> PathBuf) -> PathBuf {
     let version = run(command("postgres").arg("--version"));
     let version = version.split_whitespace().nth(2).unwrap();
     let user = other_user().map_or(rustix::process::geteuid().as_raw(), |(uid, _)| uid);
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let name = format!("postgres-{version}-user-{user}");
+    let name = format!("postgres-{version}-user-{user}-{content}");
     let ready = cache.join(&name);
     if ready.exists() {
         return ready;
@@ -40,7 +60,7 @@ fn template() -> PathBuf {
     // cache, each process makes its own template.
     let _ = std::fs::create_dir_all(cache);
     let Ok(lock) = File::create(cache.join(format!("{name}.lock"))) else {
-        return initialize();
+        return make();
     };
     lock.lock().unwrap();
     if ready.exists() {
@@ -49,7 +69,7 @@ fn template() -> PathBuf {
     // A copy that was interrupted must not be taken for a complete one.
     let partial = cache.join(format!("{name}.partial"));
     let _ = std::fs::remove_dir_all(&partial);
-    copy(&initialize(), &partial);
+    copy(&make(), &partial);
     std::fs::rename(&partial, &ready).unwrap();
     ready
 }
@@ -59,6 +79,34 @@ fn template() -> PathBuf {
 fn initialize() -> PathBuf {
     let data = folder().keep().join("data");
     run(command("initdb").args(INITDB_OPTIONS).arg("-D").arg(&data));
+    data
+}
+
+/// Installs the schema in a copy of the empty template.
+fn migrate() -> PathBuf {
+    let folder = folder().keep();
+    let (data, input) = (folder.join("data"), folder.join("input.sql"));
+    Template::Empty.copy_to(&data);
+    // In single-user mode, a statement has only one line.
+    let script = hex::encode(SCHEMA);
+    std::fs::write(
+        &input,
+        format!(r"do $$ begin execute convert_from('\x{script}', 'UTF8'); end $$"),
+    )
+    .unwrap();
+    let mut postgres = command("postgres");
+    postgres
+        .args([
+            "--single",
+            "-F",
+            "-c",
+            "exit_on_error=on",
+            "-c",
+            "log_min_error_statement=panic",
+            "-D",
+        ])
+        .arg(&data);
+    run(postgres.arg("postgres").stdin(File::open(input).unwrap()));
     data
 }
 

@@ -2,7 +2,14 @@ use std::time::Duration;
 
 use sqlx::{Connection, Executor, PgConnection};
 
-use crate::support::Postgres;
+use crate::support::{Postgres, Session};
+
+#[tokio::test]
+async fn log_segments_can_have_their_full_size() {
+    let server = Postgres::builder().full_log_segments().start().await;
+    let mut session = Session::open(&server.url()).await;
+    assert_eq!(session.text("show wal_segment_size").await, "16MB");
+}
 
 #[tokio::test]
 async fn rows_survive_kill_9_and_restart() {
