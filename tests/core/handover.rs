@@ -236,7 +236,9 @@ async fn writer_whose_client_does_not_read_is_disconnected() {
     next.take("f").await;
     assert!(started.elapsed() < MAX_HANDOVER, "{:?}", started.elapsed());
     proxy.resume();
-    assert!(reading.await.unwrap().is_err());
+    // The server has no room to send its reason.
+    let error = reading.await.unwrap().unwrap_err();
+    assert!(error.starts_with("error communicating with database"), "{error}");
     assert_eq!(next.run("select from entry").await, Ok(0));
 }
 

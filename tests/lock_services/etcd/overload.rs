@@ -2,22 +2,21 @@
 
 use fencegate::internal::lock::LockService;
 use http::Response;
-use tokio::{
-    io::copy_bidirectional,
-    net::{TcpListener, TcpStream},
-};
+use tokio::net::TcpListener;
 
 use super::{connect, once};
-use crate::support::Etcd;
+use crate::support::{Etcd, Proxy};
 
 #[tokio::test]
 async fn refused_request_is_repeated() {
     let etcd = Etcd::builder().quick().start().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, endpoint) = (listener.local_addr().unwrap(), etcd.endpoint());
-    let serving = tokio::spawn(async move {
+    let mut proxy = Proxy::start(listener.local_addr().unwrap()).await;
+    let address = proxy.addr();
+    let refuse_first_connection = async {
         // A real server is overloaded only while it has thousands of requests to apply.
         let (stream, _) = listener.accept().await.unwrap();
+        proxy.lead_new_connections_to(etcd.endpoint()).await;
         let mut requests = h2::server::handshake(stream).await.unwrap();
         let mut refused = 0;
         while let Some(Ok((_, mut respond))) = requests.accept().await {
@@ -29,11 +28,9 @@ async fn refused_request_is_repeated() {
             requests.graceful_shutdown();
             refused += 1;
         }
-        let (mut client, _) = listener.accept().await.unwrap();
-        let mut server = TcpStream::connect(endpoint).await.unwrap();
-        tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
         refused
-    });
-    connect(address).await.acquire(&once()).await.unwrap();
-    assert!(serving.await.unwrap() > 0);
+    };
+    let acquire = async { connect(address).await.acquire(&once()).await.unwrap() };
+    let (refused, _) = tokio::join!(refuse_first_connection, acquire);
+    assert!(refused > 0);
 }
