@@ -231,7 +231,8 @@ impl GatewayWrites {
     fn wrk(&self, targets: &Path, method_and_body: [&str; 2], connections: usize, seconds: u64) -> f64 {
         let mut command = Command::new(installed_programs::find("wrk", "wrk", &[]));
         command.args([
-            format!("--threads={}", connections.min(2)),
+            // wrk would count the requests of a first thread while it still prepares a second, but not that time.
+            "--threads=1".into(),
             format!("--connections={connections}"),
             format!("--duration={seconds}s"),
             "--timeout=30s".into(),

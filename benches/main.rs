@@ -319,8 +319,8 @@ impl Bench {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
-    // Many short rounds, because the time that a disk takes to flush a commit changes from minute to minute.
-    let (rounds, seconds) = (setting("ROUNDS", 13), setting("SECONDS", 2));
+    // Several short rounds, because the time that a disk takes to flush a commit changes from minute to minute.
+    let (rounds, seconds) = (setting("ROUNDS", 5), setting("SECONDS", 3));
     let version = postgres::run(postgres::command("postgres").arg("--version"));
     let load_average = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let bench = Bench::start().await;

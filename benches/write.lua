@@ -2,29 +2,19 @@
 --
 --   wrk --script write.lua URL -- TARGETS METHOD BODY
 --
--- TARGETS is a file with a path and a token on each line, or a dash for no token. Each of two threads
--- requests half of them, in random order.
+-- TARGETS is a file with a path and a token on each line, or a dash for no token. They are requested in
+-- random order.
 
-local threads = 0
 local requests = {}
 local last = 0
 
-function setup(thread)
-  thread:set("id", threads)
-  threads = threads + 1
-end
-
 function init(args)
-  local number = 0
   for line in io.lines(args[1]) do
-    number = number + 1
-    if number % 2 == id then
-      local path, token = line:match("^(%S+) (%S+)$")
-      local headers = { ["Fencing-Token"] = token ~= "-" and token or nil, ["Content-Type"] = "application/json" }
-      requests[#requests + 1] = wrk.format(args[2], path, headers, args[3])
-    end
+    local path, token = line:match("^(%S+) (%S+)$")
+    local headers = { ["Fencing-Token"] = token ~= "-" and token or nil, ["Content-Type"] = "application/json" }
+    requests[#requests + 1] = wrk.format(args[2], path, headers, args[3])
   end
-  math.randomseed(4711 + id)
+  math.randomseed(4711)
   for i = #requests, 2, -1 do
     local j = math.random(i)
     requests[i], requests[j] = requests[j], requests[i]

@@ -25,7 +25,7 @@ from worker import PLAIN_TABLE  # noqa: E402
 
 from servers import Servers  # noqa: E402
 
-ROUNDS, SECONDS = int(os.environ.get("ROUNDS", "7")), float(os.environ.get("SECONDS", "1.5"))
+ROUNDS, SECONDS = int(os.environ.get("ROUNDS", "5")), float(os.environ.get("SECONDS", "3"))
 ROWS = os.environ.get("ROWS", "")
 PEERS = {"advisory": "an advisory lock", "plain": "a plain table of leases", "redis": "redis-py's lock"}
 
