@@ -42,7 +42,7 @@ async fn invalid_urls_are_explained() {
             "postgres://a,b/app?target_session_attrs=standby",
             "accepts writes",
         ),
-        ("postgres://a,,b/app", "a host is missing"),
+        ("postgres://a,,b/app", "has an empty entry"),
         ("postgres://a:1,b:x/app", "port"),
         ("postgres:///app?host=a,b&port=1,2,3", "one entry for each server"),
     ] {
