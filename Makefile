@@ -50,6 +50,9 @@ test-others: ## Run the other tests, on real servers (installs those that are mi
 	@tools/install-dependencies test
 	@tools/test others
 
+test-others-light test-others-heavy:
+	@NEXTEST_PROFILE=$(@:test-others-%=%) tools/test others
+
 # 17.6 leaves more rows out of transition tables than the versions around it.
 POSTGRES_VERSIONS ?= 14 17.6 18
 test-postgres-versions: ## Run the generated writes and orders on other versions of Postgres (POSTGRES_VERSIONS="14 18")
@@ -218,7 +221,7 @@ check: ## Run continuous integration with all versions and combinations, then th
 	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover \
 		RELEASES="dc9d976 09ff421 c57dc79" RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
-		.ci/run each-feature test-rust-libraries test-service-versions test-kubernetes test-failover
+		.ci/run model each-feature test-rust-libraries test-service-versions test-kubernetes test-failover
 
 program:
 	@tools/install-dependencies build
@@ -281,7 +284,7 @@ chaos: ## Inject faults into running clients and servers, and check their histor
 	@tools/install-dependencies test
 	cargo test --all-features --test chaos -- --nocapture --test-threads 1
 
-bench: ## Measure the speed of leases and fenced writes beside peers, in 40 minutes (ROUNDS=1 SECONDS=1 for a trial)
+bench: ## Measure the speed of leases and fenced writes beside peers, in 30 minutes (ROUNDS=1 SECONDS=1 for a trial)
 	@tools/install-dependencies bench
 	@cargo bench --profile dist --bench speed
 	@echo
