@@ -87,7 +87,9 @@ fn migrate() -> PathBuf {
     let folder = folder().keep();
     let (data, input) = (folder.join("data"), folder.join("input.sql"));
     Template::Empty.copy_to(&data);
-    // In single-user mode, a statement has only one line.
+    // Single-user mode would go on with the OIDs of the system's own objects.
+    run(command("pg_resetwal").arg("--next-oid=16384").arg(&data));
+    // It also ends a statement at the first line break.
     let script = hex::encode(SCHEMA);
     std::fs::write(
         &input,
