@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 42;
+    revision constant int := 41;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1008,7 +1008,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 42$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 41$$;
 
 
 -- sql/leases/lease_end.sql
@@ -6208,13 +6208,6 @@ grant execute on function
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
     fencegate.value_in_utc(text, anyelement)
-to public;
-
--- For a gateway whose role was granted only fencegate's tables. These also run with the rights of their caller.
-grant execute on function
-    fencegate.admits(text, bytea),
-    fencegate.require_recent_snapshot(text),
-    fencegate.token_lock(bytea)
 to public;
 $file$;
 

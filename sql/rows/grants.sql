@@ -6,10 +6,3 @@ grant execute on function
     fencegate.row_version(text),
     fencegate.value_in_utc(text, anyelement)
 to public;
-
--- For a gateway whose role was granted only fencegate's tables. These also run with the rights of their caller.
-grant execute on function
-    fencegate.admits(text, bytea),
-    fencegate.require_recent_snapshot(text),
-    fencegate.token_lock(bytea)
-to public;

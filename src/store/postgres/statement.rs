@@ -7,7 +7,6 @@ use sqlx::{AssertSqlSafe, postgres::PgDatabaseError};
 use crate::{
     database::{DatabaseError, postgres as database},
     store::{StoreError, Transaction},
-    token::Token,
 };
 
 /// The parameters of a statement that is being built.
@@ -16,7 +15,6 @@ pub(super) struct Parameters(Vec<Parameter>);
 
 enum Parameter {
     Text(Option<String>),
-    Hash([u8; 32]),
     List(Vec<Option<String>>),
 }
 
@@ -62,7 +60,6 @@ impl Statement {
             .iter()
             .fold(query, |query, parameter| match parameter {
                 Parameter::Text(text) => query.bind(text),
-                Parameter::Hash(hash) => query.bind(hash),
                 Parameter::List(texts) => query.bind(texts),
             })
     }
@@ -152,23 +149,22 @@ impl RequestRejection {
     }
 }
 
-/// Returns a condition that enters the fences of a transaction, or rejects it. It costs less than
-/// `fencegate.enter`, which has to switch to the owner's role and to hash the token.
+/// Returns a condition that enters the fences of a transaction, or rejects it. Triggers of protected tables
+/// need the whole token. Records need only its digest.
+///
+/// Rows must not call `admits` directly. Those triggers call it under another `search_path`, and Postgres
+/// plans a function's statements again whenever the path changes.
 pub(super) fn enter_fences(parameters: &mut Parameters, transaction: &Transaction) -> String {
-    let mut conditions = Vec::new();
-    for (fence, digest) in &transaction.tokens {
+    let conditions = transaction.tokens.iter().map(|(fence, digest)| {
         let name = parameters.text(fence.to_string());
-        let hash = parameters.add(Parameter::Hash(digest.hash));
-        conditions.push(format!("fencegate.admits({name}, {hash})"));
-    }
-    // For the triggers of protected tables. A transaction that has only records needs none.
-    if !transaction.whole_tokens.is_empty() {
-        let tokens: Vec<_> = transaction.whole_tokens.values().map(Token::expose).collect();
-        let tokens = parameters.text(tokens.join(" "));
-        conditions.push(format!(
-            "pg_catalog.set_config('fencegate.token', {tokens}, true) is not null"
-        ));
-    }
+        match transaction.whole_tokens.get(fence) {
+            Some(token) => format!("fencegate.try_enter({name}, {})", parameters.text(token.expose())),
+            None => {
+                let hash = parameters.text(hex::encode(digest.hash));
+                format!("fencegate.admits({name}, pg_catalog.decode({hash}, 'hex'))")
+            }
+        }
+    });
     RequestRejection::Token.unless(&all_of(conditions), "")
 }
 
