@@ -150,7 +150,7 @@ test-node-versions: ## After test-node: run its table of ways to write on other 
 test-released-clients: clients ## Run the released clients on this schema and through its upgrade, and these on a released one
 	@tools/test-released-clients $(PYTHON)
 
-test-api: ## Ask a running gateway what its OpenAPI description allows, and what it does not
+test-api: ## Ask a running gateway what its OpenAPI description allows, and what it does not (SEED=7 EXAMPLES=50)
 	@tools/install-dependencies api
 	@$(BUILD)
 	@tools/test-api
@@ -218,7 +218,7 @@ deny: ## Check the crates for advisories, licenses and sources
 	tools/with-version cargo-deny cargo deny --all-features check --config .config/deny.toml
 
 check: ## Run continuous integration with all versions and combinations, then the long tests
-	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover \
+	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover EXAMPLES=50 \
 		RELEASES="dc9d976 09ff421 c57dc79" RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
 		.ci/run model each-feature test-rust-libraries test-service-versions test-kubernetes test-failover
