@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     connection_share::{ConnectionPermit, ConnectionShare},
-    rows::{Catalog, Definitions},
+    rows::{Catalog, Definitions, PreparedBulk},
     session::RequestSession,
     session_marker::STOP_TIMEOUT,
 };
@@ -28,6 +28,12 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// How often a serialization failure or a deadlock is retried. A trigger may raise one every time.
 const MAX_CONFLICT_RETRIES: u32 = 3;
 
+const NO_ANSWER: &str = "the server did not answer in time";
+
+/// The encoded rows of a request that writes many. An error in them waits until the idempotency key and the
+/// token are checked, because those answers come first.
+pub(super) type Prepared<'a> = Option<Result<PreparedBulk<'a>, StoreError>>;
+
 /// A read or a transaction.
 #[async_trait]
 pub(super) trait Request: Sync {
@@ -42,11 +48,17 @@ pub(super) trait Request: Sync {
     /// The tables and functions that it uses.
     fn served(&self) -> Vec<Served<'_>>;
 
+    /// Does the slow work that needs no session. A session that waited for it would look lost, or be closed as idle.
+    async fn prepare<'a>(&'a self, _definitions: &'a Definitions) -> Prepared<'a> {
+        None
+    }
+
     /// Runs all statements. A transaction that it leaves open is rolled back.
     async fn attempt(
         &self,
         session: &mut RequestSession,
         definitions: &Definitions,
+        prepared: Prepared<'_>,
     ) -> Result<Self::Output, StoreError>;
 
     /// Returns the refusal of a token, if a new holder is the reason that the request has lost its session.
@@ -153,6 +165,8 @@ impl Runner {
     ) -> Result<R::Output, StoreError> {
         let mut may_replace_session = true;
         loop {
+            let prepared = timeout_at(deadline, request.prepare(definitions)).await;
+            let prepared = prepared.map_err(|_| StoreError::TimedOut)?;
             let session = async {
                 if R::WRITES {
                     self.pool.check_standby().await?;
@@ -163,7 +177,9 @@ impl Runner {
             if let Some(settings) = definitions.time_settings() {
                 session.use_time_settings(settings);
             }
-            let result = self.supervise(request, &mut session, definitions, deadline).await;
+            let result = self
+                .supervise(request, &mut session, definitions, prepared, deadline)
+                .await;
             let result = match result {
                 Some(result) if !session.may_be_running() => result,
                 unconfirmed => {
@@ -195,6 +211,7 @@ impl Runner {
         request: &R,
         session: &mut RequestSession,
         definitions: &Definitions,
+        prepared: Prepared<'_>,
         deadline: Instant,
     ) -> Option<Result<R::Output, StoreError>> {
         let marker = session.marker();
@@ -206,7 +223,7 @@ impl Runner {
         };
         let result = tokio::select! {
             biased;
-            result = request.attempt(session, definitions) => result,
+            result = request.attempt(session, definitions, prepared) => result,
             () = watch => return None,
         };
         Some(result.map_err(|error| match error.cause() {
@@ -230,7 +247,7 @@ impl Runner {
         let is_over = marker.terminate(&self.pool).await;
         let cause = error
             .as_ref()
-            .map_or_else(|| no_answer().to_string(), |error| error.to_string());
+            .map_or_else(|| NO_ANSWER.into(), |error| error.to_string());
         match (may_have_committed, is_over) {
             (true, true) => StoreError::Unconfirmed(cause),
             (true, false) => DatabaseError::OutcomeUnknown(cause).into(),
@@ -249,5 +266,5 @@ impl Runner {
 }
 
 fn no_answer() -> DatabaseError {
-    DatabaseError::Unavailable("the server did not answer in time".into())
+    DatabaseError::Unavailable(NO_ANSWER.into())
 }

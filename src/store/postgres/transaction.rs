@@ -11,7 +11,7 @@ use sqlx::Row;
 use super::{
     idempotency, records,
     rows::{self, Definitions, PreparedBulk, RowWriter},
-    runner::Request,
+    runner::{Prepared, Request},
     session::RequestSession,
 };
 use crate::{
@@ -59,12 +59,20 @@ impl Request for PendingTransaction<'_> {
         served.collect()
     }
 
+    async fn prepare<'a>(&'a self, definitions: &'a Definitions) -> Prepared<'a> {
+        let [Operation::Bulk(operation)] = &self.transaction.operations[..] else {
+            return None;
+        };
+        Some(PreparedBulk::new(definitions, operation, self.transaction.returns_rows).await)
+    }
+
     async fn attempt(
         &self,
         session: &mut RequestSession,
         definitions: &Definitions,
+        bulk: Prepared<'_>,
     ) -> Result<TransactionOutcome, StoreError> {
-        let error = match self.execute(session, definitions).await {
+        let error = match self.execute(session, definitions, bulk).await {
             Ok(outcome) => return Ok(outcome),
             Err(error) => error,
         };
@@ -127,23 +135,12 @@ impl<'a> PendingTransaction<'a> {
         &self,
         session: &mut RequestSession,
         definitions: &Definitions,
+        mut bulk: Prepared<'_>,
     ) -> Result<TransactionOutcome, StoreError> {
         let transaction = self.transaction;
         let has_records = transaction.record_operations().next().is_some();
         transaction.require_result_memory()?;
         self.has_inserted_key.store(false, Ordering::Relaxed);
-        // Its error waits until the key is checked, because a request that was committed gets its answer.
-        let mut bulk = None;
-        if let [Operation::Bulk(operation)] = &transaction.operations[..] {
-            bulk = Some(
-                Box::pin(PreparedBulk::new(
-                    definitions,
-                    operation,
-                    transaction.returns_rows,
-                ))
-                .await,
-            );
-        }
         if self.is_single_statement(definitions) {
             session.begin_if_pooled().await?;
         } else {

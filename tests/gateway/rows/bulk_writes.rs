@@ -1,6 +1,9 @@
 //! Many rows in one request: all are written, or none.
 
+use std::time::Duration;
+
 use fencegate::internal::gateway::Config;
+use serde_json::json;
 
 use super::{ServedTables, on_both_paths, serve};
 
@@ -218,4 +221,31 @@ async fn error_is_that_of_the_whole_body() {
     "#;
     served.as_holder(requests).await;
     assert_eq!(served.rows("node").await, "");
+}
+
+/// Encoding these rows takes the gateway six seconds. A session that waited for them would be closed as idle.
+#[tokio::test]
+async fn busy_gateway_writes_rows_that_take_long_to_encode() {
+    let mut served = ServedTables::start(&[ITEMS], &["item:fence=billing"]).await;
+    let url = format!("{}?options=-c%20idle_session_timeout%3D4s", served.backend.url);
+    let mut config = Config::default();
+    config.write_timeout = Duration::from_secs(60);
+    let client = serve(&url, &["item:fence=billing"], config).await;
+    let token = served.sql.take("billing").await.expose();
+    let rows = serde_json::Value::from_iter((1..=40_000).map(|id| json!({"id": id, "name": "new"})));
+    // The gateway shares this thread, and yields after every 128 rows.
+    tokio::spawn(async {
+        loop {
+            std::thread::sleep(Duration::from_millis(10));
+            tokio::task::yield_now().await;
+        }
+    });
+    let request = client.request("POST", TABLE).token(&token);
+    let request = request.header("prefer", "resolution=merge-duplicates");
+    request.body(rows.to_string()).await.expect(201);
+    let written = served
+        .sql
+        .text("select count(*) from item where name = 'new'")
+        .await;
+    assert_eq!(written, "40000");
 }

@@ -17,7 +17,7 @@ use crate::{
     store::{
         RowError, RowPage, RowQuery, Served, StoreError, Table,
         postgres::{
-            runner::Request,
+            runner::{Prepared, Request},
             session::RequestSession,
             statement::{Statement, all_of},
         },
@@ -53,6 +53,7 @@ impl Request for ListRequest<'_> {
         &self,
         session: &mut RequestSession,
         definitions: &Definitions,
+        _: Prepared<'_>,
     ) -> Result<RowPage, StoreError> {
         let scope = Scope::new(definitions.table(self.table), self.fence)?;
         let list = List::new(scope, self.query, self.max_length)?;

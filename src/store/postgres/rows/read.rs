@@ -13,7 +13,10 @@ use crate::{
     name::FenceName,
     store::{
         JsonRow, RowError, RowKey, Served, StoreError, Table, Version, Violation,
-        postgres::{runner::Request, session::RequestSession},
+        postgres::{
+            runner::{Prepared, Request},
+            session::RequestSession,
+        },
     },
 };
 
@@ -42,6 +45,7 @@ impl Request for ReadRequest<'_> {
         &self,
         session: &mut RequestSession,
         definitions: &Definitions,
+        _: Prepared<'_>,
     ) -> Result<Option<JsonRow>, StoreError> {
         let scope = Scope::new(definitions.table(self.table), self.fence)?;
         let key = scope.key(self.key)?;

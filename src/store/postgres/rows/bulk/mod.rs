@@ -50,8 +50,7 @@ impl From<sqlx::Error> for BulkError {
     }
 }
 
-/// A request whose first statement has its rows encoded. That can take long, and a transaction may be idle only
-/// briefly, so it happens before `begin`.
+/// A request whose first statement has its rows encoded.
 pub(in crate::store::postgres) struct PreparedBulk<'a> {
     bulk: Bulk<'a>,
     indexes: Vec<usize>,
