@@ -221,7 +221,8 @@ check: ## Run continuous integration with all versions and combinations, then th
 	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover EXAMPLES=50 \
 		RELEASES="dc9d976 09ff421 c57dc79" RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
-		.ci/run model each-feature test-rust-libraries test-service-versions test-kubernetes test-failover
+		.ci/run model each-feature test-dist-of-tests \
+		test-rust-libraries test-service-versions test-kubernetes test-failover
 
 program:
 	@tools/install-dependencies build
@@ -308,10 +309,9 @@ format-check:
 clippy:
 	cargo clippy --workspace --all-targets --test chaos --all-features -- -D warnings
 
-# The library with only Postgres, and the program without it.
+# The library with only Postgres.
 features:
 	cargo clippy --no-default-features --features postgres-base -- -D warnings
-	cargo clippy --no-default-features --features cli -- -D warnings
 
 # Each feature by itself, as somebody may take just that one, and none at all.
 FEATURES := etcd zookeeper zookeeper-tls redis postgres-base postgres sqlite-base sqlite axum gateway client-base client cli otel
