@@ -178,7 +178,7 @@ impl From<DatabaseError> for ApiError {
             DatabaseError::LockedElsewhere(text) => return Self::new(LOCK_EXTERNAL, text),
             DatabaseError::Overloaded => (
                 STORE_BUSY,
-                "too many writes are waiting for the database, and nothing was changed: try again later",
+                "the gateway or the database has too much work, and nothing was changed: try again later",
             ),
             DatabaseError::OutcomeUnknown(_) => (
                 OUTCOME_UNKNOWN,

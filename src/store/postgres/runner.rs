@@ -143,9 +143,13 @@ impl Runner {
         let permit = timeout_at(deadline, permit)
             .await
             .map_err(|_| DatabaseError::Overloaded)?;
-        // Neither the statement nor the database is to blame if the queue has taken most of the time.
+        let prepared = prepare(request, definitions, deadline).await?;
+        // Neither the statement nor the database is to blame if the gateway has taken most of the time.
         let has_queued = queued.elapsed() > (deadline - queued) / 2;
-        match self.attempt_with(permit, request, definitions, deadline).await {
+        match self
+            .attempt_with(permit, request, definitions, prepared, deadline)
+            .await
+        {
             Err(StoreError::TimedOut | StoreError::Database(DatabaseError::Unavailable(_)))
                 if has_queued && Instant::now() >= deadline =>
             {
@@ -156,17 +160,16 @@ impl Runner {
     }
 
     /// Runs a request once. If its connection turns out to be dead or read-only, a second one is tried.
-    async fn attempt_with<R: Request>(
+    async fn attempt_with<'a, R: Request>(
         &self,
         permit: ConnectionPermit<'_>,
-        request: &R,
-        definitions: &Definitions,
+        request: &'a R,
+        definitions: &'a Definitions,
+        mut prepared: Prepared<'a>,
         deadline: Instant,
     ) -> Result<R::Output, StoreError> {
         let mut may_replace_session = true;
         loop {
-            let prepared = timeout_at(deadline, request.prepare(definitions)).await;
-            let prepared = prepared.map_err(|_| StoreError::TimedOut)?;
             let session = async {
                 if R::WRITES {
                     self.pool.check_standby().await?;
@@ -193,6 +196,8 @@ impl Runner {
                 }
             };
             if result.is_err() && session.was_stale() && std::mem::take(&mut may_replace_session) {
+                drop(session);
+                prepared = prepare(request, definitions, deadline).await?;
                 continue;
             }
             // After the deadline a cancel may be on its way, and must not hit the next request.
@@ -263,6 +268,15 @@ impl Runner {
             }
         }
     }
+}
+
+async fn prepare<'a>(
+    request: &'a impl Request,
+    definitions: &'a Definitions,
+    deadline: Instant,
+) -> Result<Prepared<'a>, DatabaseError> {
+    let prepared = timeout_at(deadline, request.prepare(definitions)).await;
+    prepared.map_err(|_| DatabaseError::Overloaded)
 }
 
 fn no_answer() -> DatabaseError {

@@ -6,6 +6,7 @@ use fencegate::internal::gateway::Config;
 use serde_json::json;
 
 use super::{ServedTables, on_both_paths, serve};
+use crate::support::gateway::HttpResponse;
 
 on_both_paths! {
     rows_are_inserted_and_upserted_in_their_order
@@ -223,13 +224,11 @@ async fn error_is_that_of_the_whole_body() {
     assert_eq!(served.rows("node").await, "");
 }
 
-/// Encoding these rows takes the gateway six seconds. A session that waited for them would be closed as idle.
-#[tokio::test]
-async fn busy_gateway_writes_rows_that_take_long_to_encode() {
-    let mut served = ServedTables::start(&[ITEMS], &["item:fence=billing"]).await;
+/// Upserts 40,000 rows through a gateway that needs six seconds to encode them.
+async fn upsert_on_busy_gateway(served: &mut ServedTables, write_timeout: Duration) -> HttpResponse {
     let url = format!("{}?options=-c%20idle_session_timeout%3D4s", served.backend.url);
     let mut config = Config::default();
-    config.write_timeout = Duration::from_secs(60);
+    config.write_timeout = write_timeout;
     let client = serve(&url, &["item:fence=billing"], config).await;
     let token = served.sql.take("billing").await.expose();
     let rows = serde_json::Value::from_iter((1..=40_000).map(|id| json!({"id": id, "name": "new"})));
@@ -242,7 +241,27 @@ async fn busy_gateway_writes_rows_that_take_long_to_encode() {
     });
     let request = client.request("POST", TABLE).token(&token);
     let request = request.header("prefer", "resolution=merge-duplicates");
-    request.body(rows.to_string()).await.expect(201);
+    request.body(rows.to_string()).await
+}
+
+#[tokio::test]
+async fn timeout_while_rows_are_encoded_does_not_blame_a_statement() {
+    let mut served = ServedTables::start(&[ITEMS], &["item:fence=billing"]).await;
+    let answer = upsert_on_busy_gateway(&mut served, Duration::from_secs(2)).await;
+    answer.problem(503, "store-busy");
+    let written = served
+        .sql
+        .text("select count(*) from item where name = 'new'")
+        .await;
+    assert_eq!(written, "0");
+}
+
+/// A session that waited for the rows would be closed as idle.
+#[tokio::test]
+async fn busy_gateway_writes_rows_that_take_long_to_encode() {
+    let mut served = ServedTables::start(&[ITEMS], &["item:fence=billing"]).await;
+    let answer = upsert_on_busy_gateway(&mut served, Duration::from_secs(60)).await;
+    answer.expect(201);
     let written = served
         .sql
         .text("select count(*) from item where name = 'new'")
