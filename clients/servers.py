@@ -24,6 +24,11 @@ With --secure:
     GATEWAY_API_KEY     the key that both gateways demand, which has every right
     GATEWAY_CA          the file of the authority that signed their certificate
 
+With --locks and --production, the servers are those of docs/production.md: see production.py. Both URLs of
+gateways lead to the proxy, the key lacks the right `admin`, and there is one more variable:
+
+    APP_DATABASE_URL    the login of the role that owns the tables. PGBOUNCER_URL has this login, too
+
 FENCEGATE_TEST_POSTGRES=/path/to/bin chooses another Postgres, FENCEGATE_TEST_PROGRAM another `fencegate` than
 target/debug/fencegate.
 """
@@ -46,6 +51,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 ROOT = Path(__file__).resolve().parent.parent
 START_TIMEOUT = 120
@@ -135,6 +141,9 @@ class Servers(ExitStack):
             sys.exit(f"{shlex.join(command)} failed:\n{result.stdout}{result.stderr}")
         return result.stdout
 
+    def psql(self, url: str, *arguments: str) -> None:
+        self.run([program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", *arguments, url])
+
     def start(self, name: str, command: list[str], is_ready: Callable[[], bool], **variables: str) -> None:
         log = self.folder / f"{name}.log"
         # The settings of the user's own servers must not reach these.
@@ -158,12 +167,16 @@ class Servers(ExitStack):
             time.sleep(0.05)
 
     def create_postgres(self, data: Path, port: int, *settings: str) -> list[str]:
-        """Returns the command that takes `start`, `stop` or `restart`. The last two crash the server."""
+        """Returns the command of `control_postgres`."""
         initdb = [program("initdb"), "-D", str(data), "-A", "trust", "-U", "postgres", "--no-sync"]
         self.run(as_user([*initdb, "-E", "UTF8", "--no-locale"]))
         address = [f"port = {port}", "listen_addresses = '127.0.0.1'", "unix_socket_directories = ''"]
         with (data / "postgresql.conf").open("a") as file:
             print(*address, *settings, sep="\n", file=file)
+        return self.control_postgres(data)
+
+    def control_postgres(self, data: Path) -> list[str]:
+        """Returns the command that takes `start`, `stop` or `restart`. The last two crash the server."""
         control = as_user(
             [program("pg_ctl"), "-D", str(data), "-s", "-w", "-m", "immediate", "-l", f"{data}.log"]
         )
@@ -175,22 +188,22 @@ class Servers(ExitStack):
         control = self.create_postgres(self.folder / "data", port, f"max_connections = {connections}")
         self.run([*control, "start"])
         url = f"postgres://postgres@127.0.0.1:{port}/postgres"
-        psql = [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "--single-transaction"]
-        self.run([*psql, "-f", str(schema.resolve()), url])
+        self.psql(url, "--single-transaction", "-f", str(schema.resolve()))
         restart = shlex.join([*control, "restart"])
-        return {"DATABASE_URL": url, "RESTART_POSTGRES": restart, **self.pgbouncer(port)}
+        return {"DATABASE_URL": url, "RESTART_POSTGRES": restart, **self.pgbouncer(url)}
 
-    def pgbouncer(self, postgres_port: int) -> Variables:
+    def pgbouncer(self, url: str) -> Variables:
         port = self.free_port()
-        (self.folder / "users").write_text('"postgres" ""\n')
+        server = urlsplit(url)
+        (self.folder / "users").write_text(f'"{server.username}" "{server.password or ""}"\n')
         (self.folder / "pgbouncer.ini").write_text(
-            f"[databases]\npostgres = host=127.0.0.1 port={postgres_port}\n"
+            f"[databases]\n{server.path[1:]} = host=127.0.0.1 port={server.port}\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
             "auth_type = trust\nauth_file = users\npool_mode = transaction\ndefault_pool_size = 3\n"
         )
         command = as_user([program("pgbouncer"), "pgbouncer.ini"])
         self.start("pgbouncer", command, lambda: accepts_connections(port))
-        return {"PGBOUNCER_URL": f"postgres://postgres@127.0.0.1:{port}/postgres"}
+        return {"PGBOUNCER_URL": url.replace(f":{server.port}/", f":{port}/")}
 
     def redis(self) -> Variables:
         port = self.free_port()
@@ -198,7 +211,8 @@ class Servers(ExitStack):
         self.start("redis", command, lambda: accepts_connections(port))
         return {"REDIS_URL": f"redis://127.0.0.1:{port}"}
 
-    def etcd(self) -> Variables:
+    def etcd(self, *, is_quick: bool = True) -> Variables:
+        """A quick etcd grants a TTL of one second. The other one is as docs/production.md starts it."""
         port = self.free_port()
         client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{self.free_port()}"
         command = [
@@ -208,20 +222,23 @@ class Servers(ExitStack):
             f"--listen-peer-urls={peer}",
             f"--initial-advertise-peer-urls={peer}",
             f"--initial-cluster=default={peer}",
-            # With these, etcd grants a TTL of one second.
-            "--heartbeat-interval=50",
-            "--election-timeout=500",
         ]
+        if is_quick:
+            command += ["--heartbeat-interval=50", "--election-timeout=500"]
+        else:
+            command += ["--auto-compaction-mode=revision", "--auto-compaction-retention=10000"]
         self.start("etcd", command, lambda: answers(port, b"GET /health HTTP/1.0\r\n\r\n", b'"true"'))
         return {"LOCKS_URL": f"etcd://127.0.0.1:{port}"}
 
-    def zookeeper(self) -> Variables:
+    def zookeeper(self, *, is_quick: bool = True) -> Variables:
+        """A quick ZooKeeper has short ticks, and allows long sessions. The other one has the usual ones."""
         if not all(map(os.path.exists, ZOOKEEPER_JARS)):
             sys.exit("ZooKeeper is missing: tools/install-dependencies test")
         port = self.free_port()
+        timeouts = "tickTime=200\nmaxSessionTimeout=60000" if is_quick else "tickTime=2000"
         (self.folder / "zoo.cfg").write_text(
             f"clientPortAddress=127.0.0.1\nclientPort={port}\ndataDir={self.folder}/zookeeper\n"
-            "tickTime=200\nmaxSessionTimeout=60000\nadmin.enableServer=false\npreAllocSize=1024\n"
+            f"{timeouts}\nadmin.enableServer=false\npreAllocSize=1024\n"
         )
         java = [program("java"), "-Xmx128m", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
         server = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
@@ -239,7 +256,7 @@ class Servers(ExitStack):
             "[req]\ndistinguished_name = req\n"
             "[ca]\nbasicConstraints = critical, CA:true\nkeyUsage = keyCertSign\n"
             "subjectKeyIdentifier = hash\n"
-            "[gateway]\nsubjectAltName = IP:127.0.0.1\nauthorityKeyIdentifier = keyid\n"
+            "[gateway]\nsubjectAltName = IP:127.0.0.1, DNS:localhost\nauthorityKeyIdentifier = keyid\n"
         )
         request = "req -config tls.cnf -newkey rsa:2048 -nodes"
         for arguments in (
@@ -253,9 +270,7 @@ class Servers(ExitStack):
 
     def tables(self, store: str) -> list[str]:
         """Runs served.sql, and returns the flags for a gateway."""
-        self.run(
-            [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "-f", str(ROOT / "clients/served.sql"), store]
-        )
+        self.psql(store, "-f", str(ROOT / "clients/served.sql"))
         return SERVED
 
     def gateway(
@@ -271,10 +286,30 @@ class Servers(ExitStack):
         return {variable: url}
 
 
+def start_simple_setup(servers: Servers, options: argparse.Namespace) -> Variables:
+    variables = servers.postgres(options.schema)
+    if options.locks:
+        variables |= servers.etcd() if options.locks == "etcd" else servers.zookeeper()
+        variables |= servers.credentials() if options.secure else {}
+        store, locks = variables["DATABASE_URL"], variables["LOCKS_URL"]
+        flags = servers.tables(store) if options.tables else []
+        for name in ("GATEWAY_URL", "OTHER_GATEWAY_URL"):
+            variables |= servers.gateway(name, store, locks, options.secure, *flags)
+    return variables
+
+
+def start_production_setup(servers: Servers, options: argparse.Namespace) -> Variables:
+    from production import Production  # It imports this module.
+
+    variables = Production(servers).start(options.locks, options.tables)
+    return variables | servers.pgbouncer(variables["APP_DATABASE_URL"])
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--locks", choices=["etcd", "zookeeper"], help="start it, and two gateways")
     parser.add_argument("--secure", action="store_true", help="the gateways demand TLS and an API key")
+    parser.add_argument("--production", action="store_true", help="start the setup of docs/production.md")
     parser.add_argument("--tables", action="store_true", help="the gateways serve what served.sql creates")
     parser.add_argument("--schema", type=Path, default=ROOT / "sql/schema.sql", help="the script to install")
     parser.add_argument("--on-disk", action="store_true", help="keep no data in memory: for measurements")
@@ -282,18 +317,12 @@ def main() -> int:
     options = parser.parse_args()
     if not options.command:
         sys.exit(parser.format_help())
-    if options.secure and not options.locks:
-        parser.error("--secure is about the gateways, so it needs --locks")
+    if (options.secure or options.production) and not options.locks:
+        parser.error("--secure and --production are about the gateways, so they need --locks")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # Stops the servers, too.
     with Servers(on_disk=options.on_disk) as servers:
-        variables = servers.postgres(options.schema) | servers.redis()
-        if options.locks:
-            variables |= servers.etcd() if options.locks == "etcd" else servers.zookeeper()
-            variables |= servers.credentials() if options.secure else {}
-            store, locks = variables["DATABASE_URL"], variables["LOCKS_URL"]
-            flags = servers.tables(store) if options.tables else []
-            for name in ("GATEWAY_URL", "OTHER_GATEWAY_URL"):
-                variables |= servers.gateway(name, store, locks, options.secure, *flags)
+        start = start_production_setup if options.production else start_simple_setup
+        variables = start(servers, options) | servers.redis()
         return subprocess.run(options.command, env={**os.environ, **variables}).returncode
 
 
