@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 41;
+    revision constant int := 42;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -212,6 +212,7 @@ as $$
         ('renew_many', 'fences,tokens'),
         ('renew_protections', 'timeout'),
         ('reopen', 'fence,scheduled_for'),
+        ('repeat_grant', 'fence,nonce'),
         ('replace_token', 'seen,next'),
         ('replace_tokens', 'fences,released,numbers,server_runs,generations,services,labels,nonces,ttls'),
         ('report_refusal', 'reason,fence,presented,current,relation'),
@@ -257,6 +258,7 @@ as $$
         ('use_token', 'token'),
         ('value_in_utc', 'value,sample'),
         ('wait', 'fence,timeout,ttl,label,token'),
+        ('wait_for_attempt', 'nonce'),
         ('wait_for_renewal', 'fence,hash'),
         ('wait_for_writers', 'fence,token'),
         ('waiter', null),
@@ -1008,7 +1010,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 41$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 42$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1418,7 +1420,7 @@ as $$
 declare
     token text;
 begin
-    perform fencegate.require_scheduled_time(scheduled_for);
+    perform fencegate.require_scheduled_time(scheduled_for), fencegate.wait_for_attempt(nonce);
     -- A late client must not hold the fence even for a moment: a run for the next time would be skipped.
     if fencegate.run_state(fence, scheduled_for, backfill) <> 'due' then
         return null;
@@ -2136,10 +2138,9 @@ begin
     perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     loop
         seen := fencegate.read_fence(fence);
-        token := fencegate.make_token(seen.number, nonce, run);
-        -- Only until the lease expires. A program that was restarted later gets another token than its predecessor, which may only be paused.
-        if seen.holder = fencegate.token_hash(token) and seen.expires_at > clock_timestamp() then
-            if fencegate.renew(fence, token) then
+        if seen.ttl is not null and fencegate.is_granted_to(seen, nonce) then
+            token := fencegate.repeat_grant(fence, nonce);
+            if token is not null then
                 return token;
             end if;
         end if;
@@ -2175,7 +2176,8 @@ $$;
 -- Acquires a fence: returns its token, or null while another client holds it. The lease lasts for `ttl` unless it is renewed.
 -- Raises an error if the holder called fencegate.take without a ttl: nothing tells when its lock expires.
 --
--- A request that is repeated with the same nonce, because its answer was lost, returns the same token.
+-- A request that is repeated with the same nonce, because its answer was lost, returns the same token, also
+-- after a restart of the server.
 --
 -- With `once`, no other client can acquire the fence before that time is over, counted from now, even if the lease ends earlier: for a job that
 -- several machines start, and one shall run. Only fencegate.force_release ends that.
@@ -2287,6 +2289,9 @@ begin
     end if;
     -- Also for a client that has to queue.
     perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
+    if once is not null then
+        perform fencegate.wait_for_attempt(nonce);
+    end if;
     begin
         -- In the same order for every client: requests for the same fences wait for each other's rows.
         for wanted in select distinct f collate "C" from unnest(fences) f order by 1 loop
@@ -3249,6 +3254,35 @@ end;
 $$;
 $file$;
 
+-- sql/leases/repeat_grant.sql
+execute $file$
+-- Returns the token that a request with this nonce has got, and lets its lease last for another ttl. Returns
+-- null if the fence has another token, or none.
+--
+-- It also finds a token from before a restart of the server. That token writes only after a renewal, as if
+-- the first response had arrived. A renewal here would forget the server run of the grant, and the next retry
+-- would not find its token.
+create or replace function fencegate.repeat_grant(fence text, nonce uuid) returns text
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off
+as $$
+declare
+    token text;
+begin
+    update fencegate.current_token t set expires_at = clock_timestamp() + coalesce(t.ttl, t.lock_ttl)
+     where t.name = fence collate "C" and fencegate.is_granted_to(t, nonce)
+       and fencegate.is_renewable(t, fencegate.server_run())
+       -- A program that was restarted later gets another token than its predecessor, which may only be paused.
+       and (t.ttl is null or t.expires_at > clock_timestamp())
+    returning fencegate.make_token(t.number, nonce, t.server_run) into token;
+    if found then
+        perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
+    end if;
+    return token;
+end;
+$$;
+$file$;
+
 -- sql/leases/replace_token.sql
 execute $file$
 -- Replaces the token of a fence, if its row still is what the caller has seen. When it returns true, no
@@ -3599,6 +3633,7 @@ do $$ begin
 end $$;
 
 -- Waits for a fence, for scripts that have nothing but SQL. Returns its token, or null if another client still holds it after `timeout`.
+-- A null timeout waits for as long as it takes.
 -- It holds no lock between its attempts, and no snapshot for longer than a pause, so vacuum goes on.
 --
 --   call fencegate.wait('billing', '5 min');
@@ -3608,7 +3643,7 @@ create or replace procedure fencegate.wait(
     language plpgsql
 as $$
 declare
-    give_up timestamptz := clock_timestamp() + timeout;
+    give_up timestamptz := coalesce(clock_timestamp() + timeout, 'infinity');
     nonce uuid := gen_random_uuid();
     is_last boolean;
     pause interval;
@@ -3618,8 +3653,21 @@ begin
         select a.tokens[1], a.pause into token, pause from fencegate.acquire_many(array[fence], ttl, label, nonce, not is_last) a;
         commit;
         exit when token is not null or is_last;
-        perform pg_sleep(extract(epoch from least(pause, give_up - clock_timestamp())));
+        perform pg_sleep(extract(epoch from least(clock_timestamp() + pause, give_up) - clock_timestamp()));
     end loop;
+end;
+$$;
+$file$;
+
+-- sql/leases/wait_for_attempt.sql
+execute $file$
+-- Waits until an earlier request with this nonce has committed or failed. Otherwise a retry would time out on
+-- the row that its own first attempt has locked, and report that another client holds the fence.
+create or replace function fencegate.wait_for_attempt(nonce uuid) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
+begin
+    perform pg_advisory_xact_lock(hashtextextended(nonce::text, 7411));
 end;
 $$;
 $file$;
@@ -6155,7 +6203,7 @@ execute $file$
 -- The functions of this folder that programs may call.
 grant execute on routine
     fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.wait, fencegate.wake_key,
-    fencegate.take, fencegate.fence_state, fencegate.replace_tokens,
+    fencegate.take, fencegate.fence_state, fencegate.replace_tokens, fencegate.repeat_grant,
     fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release, fencegate.missing_grant
 to public;
 grant select on fencegate.fences to public;
@@ -6165,7 +6213,8 @@ grant execute on function
     fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
     fencegate.release_as_owner, fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers,
-    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters
+    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters,
+    fencegate.wait_for_attempt
 to public;
 
 -- Functions of an earlier release that a migration has renamed: a user's view or function may call them.

@@ -15,7 +15,7 @@ as $$
 declare
     token text;
 begin
-    perform fencegate.require_scheduled_time(scheduled_for);
+    perform fencegate.require_scheduled_time(scheduled_for), fencegate.wait_for_attempt(nonce);
     -- A late client must not hold the fence even for a moment: a run for the next time would be skipped.
     if fencegate.run_state(fence, scheduled_for, backfill) <> 'due' then
         return null;

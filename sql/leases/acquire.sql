@@ -15,10 +15,9 @@ begin
     perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
     loop
         seen := fencegate.read_fence(fence);
-        token := fencegate.make_token(seen.number, nonce, run);
-        -- Only until the lease expires. A program that was restarted later gets another token than its predecessor, which may only be paused.
-        if seen.holder = fencegate.token_hash(token) and seen.expires_at > clock_timestamp() then
-            if fencegate.renew(fence, token) then
+        if seen.ttl is not null and fencegate.is_granted_to(seen, nonce) then
+            token := fencegate.repeat_grant(fence, nonce);
+            if token is not null then
                 return token;
             end if;
         end if;
@@ -54,7 +53,8 @@ $$;
 -- Acquires a fence: returns its token, or null while another client holds it. The lease lasts for `ttl` unless it is renewed.
 -- Raises an error if the holder called fencegate.take without a ttl: nothing tells when its lock expires.
 --
--- A request that is repeated with the same nonce, because its answer was lost, returns the same token.
+-- A request that is repeated with the same nonce, because its answer was lost, returns the same token, also
+-- after a restart of the server.
 --
 -- With `once`, no other client can acquire the fence before that time is over, counted from now, even if the lease ends earlier: for a job that
 -- several machines start, and one shall run. Only fencegate.force_release ends that.

@@ -19,6 +19,9 @@ begin
     end if;
     -- Also for a client that has to queue.
     perform fencegate.require_nonce(nonce), fencegate.require_ttl(ttl), fencegate.require_once(once);
+    if once is not null then
+        perform fencegate.wait_for_attempt(nonce);
+    end if;
     begin
         -- In the same order for every client: requests for the same fences wait for each other's rows.
         for wanted in select distinct f collate "C" from unnest(fences) f order by 1 loop

@@ -1,7 +1,7 @@
 -- The functions of this folder that programs may call.
 grant execute on routine
     fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.wait, fencegate.wake_key,
-    fencegate.take, fencegate.fence_state, fencegate.replace_tokens,
+    fencegate.take, fencegate.fence_state, fencegate.replace_tokens, fencegate.repeat_grant,
     fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release, fencegate.missing_grant
 to public;
 grant select on fencegate.fences to public;
@@ -11,7 +11,8 @@ grant execute on function
     fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
     fencegate.release_as_owner, fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers,
-    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters
+    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters,
+    fencegate.wait_for_attempt
 to public;
 
 -- Functions of an earlier release that a migration has renamed: a user's view or function may call them.

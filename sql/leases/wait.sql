@@ -6,6 +6,7 @@ do $$ begin
 end $$;
 
 -- Waits for a fence, for scripts that have nothing but SQL. Returns its token, or null if another client still holds it after `timeout`.
+-- A null timeout waits for as long as it takes.
 -- It holds no lock between its attempts, and no snapshot for longer than a pause, so vacuum goes on.
 --
 --   call fencegate.wait('billing', '5 min');
@@ -15,7 +16,7 @@ create or replace procedure fencegate.wait(
     language plpgsql
 as $$
 declare
-    give_up timestamptz := clock_timestamp() + timeout;
+    give_up timestamptz := coalesce(clock_timestamp() + timeout, 'infinity');
     nonce uuid := gen_random_uuid();
     is_last boolean;
     pause interval;
@@ -25,7 +26,7 @@ begin
         select a.tokens[1], a.pause into token, pause from fencegate.acquire_many(array[fence], ttl, label, nonce, not is_last) a;
         commit;
         exit when token is not null or is_last;
-        perform pg_sleep(extract(epoch from least(pause, give_up - clock_timestamp())));
+        perform pg_sleep(extract(epoch from least(clock_timestamp() + pause, give_up) - clock_timestamp()));
     end loop;
 end;
 $$;

@@ -38,7 +38,7 @@ use crate::{
     database::DatabaseId,
     error::{Error, LockHolder, Refusal, RefusalReason},
     name::FenceName,
-    token::{Nonce, Token, TokenDigest},
+    token::{Nonce, Secret, Token, TokenDigest},
 };
 use rejections::{Rejection, StoredRejection};
 
@@ -243,6 +243,17 @@ pub trait Fences: FenceAdmin {
     /// The fence may or may not be acquired.
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error>;
 
+    /// Returns the token that a request with this nonce has got, if it is still current. With `lock_ttl`, the
+    /// caller renews its lock in another service, and the time in the row follows.
+    async fn repeat_grant(
+        &self,
+        fence: &FenceName,
+        nonce: &Nonce,
+        lock_ttl: Option<Duration>,
+    ) -> Result<Option<Token>, Error> {
+        repeat_grant_of_present_run(self, fence, nonce, lock_ttl).await
+    }
+
     /// Makes the holder of a lock of another service the holder of the fence: when it returns a token, no transaction under an older one
     /// can commit any more. Returns `None` if the condition does not hold, if another client has reserved the
     /// fence, or during a living lease of another service.
@@ -305,6 +316,28 @@ pub trait Fences: FenceAdmin {
     /// # Errors
     /// [`Error::Refused`] if it may not.
     async fn check(&self, fence: &FenceName, token: &TokenDigest) -> Result<(), Error>;
+}
+
+/// [`Fences::repeat_grant`] for a token of the present server run. In SQLite, no other token is current.
+async fn repeat_grant_of_present_run(
+    fences: &(impl Fences + ?Sized),
+    fence: &FenceName,
+    nonce: &Nonce,
+    lock_ttl: Option<Duration>,
+) -> Result<Option<Token>, Error> {
+    let state = fences.state(fence).await?;
+    let token = Token {
+        number: state.number,
+        secret: Secret::new(nonce, &state.server_run),
+    };
+    let confirmed = match (fences.check(fence, &token.digest()).await, lock_ttl) {
+        (Ok(()), Some(ttl)) => fences.extend(fence, &token, ttl).await,
+        (checked, _) => checked,
+    };
+    match confirmed {
+        Err(Error::Refused(_) | Error::LeaseLost) => Ok(None),
+        confirmed => confirmed.map(|()| Some(token)),
+    }
 }
 
 /// Lists fences and refusals, and deletes idle fences: what operators need.

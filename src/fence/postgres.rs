@@ -199,6 +199,26 @@ impl Fences for PostgresFences {
         })
     }
 
+    /// Extends every lease that it finds, by the TTL in the row.
+    async fn repeat_grant(
+        &self,
+        fence: &FenceName,
+        nonce: &Nonce,
+        lock_ttl: Option<Duration>,
+    ) -> Result<Option<Token>, Error> {
+        let row = database::run_alone(&self.pool, || {
+            sqlx::query("select fencegate.repeat_grant($1, $2)")
+                .bind(fence.as_str())
+                .bind(Uuid::from_bytes(nonce.0))
+        });
+        match row.await {
+            Err(DatabaseError::NotMigrated(_)) => {
+                super::repeat_grant_of_present_run(self, fence, nonce, lock_ttl).await
+            }
+            row => read_token(&row?),
+        }
+    }
+
     async fn take(&self, request: &TakeRequest<'_>) -> Result<Option<Token>, Error> {
         let (number, over) = match request.condition {
             TakeCondition::Above(number) => (Some(number), None),

@@ -23,7 +23,7 @@ use futures::StreamExt;
 use tracing::Instrument;
 
 use super::{
-    AcquireOptions, LeaseGrant, Locks,
+    LeaseGrant, Locks,
     database_request::{DatabaseRequest, Response},
     kind::Acquire,
     options::TTL_RANGE,
@@ -63,50 +63,46 @@ impl Locks {
         asked: &Acquire,
     ) -> Result<LeaseGrant, Error> {
         asked.check()?;
-        let options = &asked.options;
         let span =
             tracing::debug_span!(target: SPAN_TARGET, "acquire", %fence, lock_service = %self.service_name());
         async {
-            let give_up = Moment::now() + options.wait;
-            let place = tokio::select! {
-                biased;
-                Some(place) = self.queues.first_place(fence, give_up) => place,
-                // Otherwise the caller would wait for its own lease, behind clients that wait for it, too.
-                Ok(true) = self.is_repeated(fence, options) => self.queues.place(fence),
-                else => return Err(self.held(fence).await),
-            };
-            // Boxed, because of many waiters only the first gets here. The others need no memory for it.
-            match &self.service {
-                None => Box::pin(self.acquire_from_database(fence, asked, give_up, place)).await,
-                Some(service) => {
-                    Box::pin(self.acquire_from_service(service, fence, asked, give_up, &place)).await
+            match (self.queue_for_fence(fence, asked).await, &self.service) {
+                (Err(held @ Error::Held { .. }), Some(service)) if asked.options.nonce.is_some() => {
+                    Box::pin(self.confirm_held(service, fence, asked, held)).await
                 }
+                (acquired, _) => acquired,
             }
         }
         .instrument(span)
         .await
     }
 
-    /// Returns whether an earlier request with the caller's nonce has acquired the lock. Its answer was lost.
-    pub(super) async fn is_repeated(
+    /// Waits in the local queue, and then for the lock.
+    pub(super) async fn queue_for_fence(
         &self,
         fence: &FenceName,
-        options: &AcquireOptions,
-    ) -> Result<bool, Error> {
-        let Some(nonce) = &options.nonce else {
-            return Ok(false);
+        asked: &Acquire,
+    ) -> Result<LeaseGrant, Error> {
+        let options = &asked.options;
+        let give_up = Moment::now() + options.wait;
+        let place = tokio::select! {
+            biased;
+            Some(place) = self.queues.first_place(fence, give_up) => place,
+            // Otherwise the caller would wait for its own lease, behind clients that wait for it, too.
+            Ok(true) = self.is_repeated(fence, options) => self.queues.place(fence),
+            else => match (&options.nonce, &self.service) {
+                // The first waiter may be an earlier attempt of the caller, so the database decides.
+                (Some(_), None) => self.queues.place(fence),
+                _ => return Err(self.held(fence).await),
+            },
         };
-        if let Some(service) = &self.service {
-            let state = self.states.get(&*self.fences, fence).await?;
-            let owner = Secret::new(nonce, &state.server_run).owner();
-            return Ok(service.renew(fence, &owner).await.is_ok());
+        // Boxed, because of many waiters only the first gets here. The others need no memory for it.
+        match &self.service {
+            None => Box::pin(self.acquire_from_database(fence, asked, give_up, place)).await,
+            Some(service) => {
+                Box::pin(self.acquire_from_service(service, fence, asked, give_up, &place)).await
+            }
         }
-        let state = self.fences.state(fence).await?;
-        let token = Token {
-            number: state.number,
-            secret: Secret::new(nonce, &state.server_run),
-        };
-        Ok(self.fences.check(fence, &token.digest()).await.is_ok())
     }
 
     /// Waits for a lease that the database itself grants.
@@ -286,7 +282,6 @@ impl Locks {
         asked: &Acquire,
     ) -> Result<Option<LeaseGrant>, Error> {
         let (fence, mut term) = (&lock_request.fence, lock.term);
-        let is_repeatable = asked.options.nonce.is_some();
         let grant = |token, term| {
             Ok(Some(LeaseGrant {
                 fence: fence.clone(),
@@ -295,20 +290,14 @@ impl Locks {
             }))
         };
         // The token of a request that was sent before, if the fence has it. The number of the lock does not tell where it is not the token's.
-        let repeated = async |state: &FenceState| {
-            let token = Token {
-                number: state.number,
-                secret: Secret::new(nonce, &state.server_run),
-            };
-            let is_current = is_repeatable && self.fences.check(fence, &token.digest()).await.is_ok();
-            if is_current {
-                // The lock was renewed by this request, so the time in the row has to follow.
-                let _ = self.fences.extend(fence, &token, lock.term.ttl).await;
-            }
-            is_current.then_some(token)
+        let repeated = async || {
+            let token = self
+                .repeated_token(fence, &asked.options, Some(lock.term.ttl))
+                .await?;
+            Ok::<_, Error>(token.filter(|token| token.secret.owner() == lock_request.owner))
         };
         if lock.number.is_none_or(|number| number < before.number)
-            && let Some(token) = repeated(&before).await
+            && let Some(token) = repeated().await?
         {
             return grant(token, term);
         }
@@ -332,11 +321,14 @@ impl Locks {
                 return grant(token, term);
             }
             let now = self.states.read(&*self.fences, fence).await?;
-            if now.server_run != before.server_run || term.deadline.has_passed() {
+            if term.deadline.has_passed() {
                 return Ok(None);
             }
-            if let Some(token) = repeated(&now).await {
+            if let Some(token) = repeated().await? {
                 return grant(token, term);
+            }
+            if now.server_run != before.server_run {
+                return Ok(None);
             }
             if let Some(held) = self.obstacle(fence).await? {
                 return Err(held);

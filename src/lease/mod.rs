@@ -19,6 +19,7 @@ mod outages;
 #[cfg(feature = "postgres-base")]
 mod pool;
 mod renewal;
+mod repeated_request;
 mod slots;
 mod state_cache;
 mod status;

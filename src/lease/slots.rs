@@ -3,17 +3,16 @@
 //! Postgres keeps one queue for all slots of a name. With other lock services the first waiter of a process
 //! polls the database for free slots, and tries those in turn.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashSet, time::Duration};
 
 use super::{AcquireOptions, Lease, LeaseGrant, LeaseKind, Locks, kind::Acquire};
 use crate::{
     clock::Moment,
     database::DatabaseError,
     error::Error,
-    fence::Fence,
     lock::Poll,
     name::{FenceName, NameError},
-    token::{Nonce, Secret, Token},
+    token::Nonce,
 };
 
 /// The most slots of a name.
@@ -128,7 +127,7 @@ impl Locks {
         options: &AcquireOptions,
     ) -> Result<Option<LeaseGrant>, Error> {
         let held = self.held_slots(name).await?;
-        for slot in slots.iter().filter(|slot| !held.contains_key(slot)) {
+        for slot in slots.iter().filter(|slot| !held.contains(slot)) {
             if let Some(grant) = self.try_slot(slot, options).await? {
                 return Ok(Some(grant));
             }
@@ -157,23 +156,20 @@ impl Locks {
 
     /// Returns the slot that an earlier request with this nonce has acquired. Its answer was lost.
     async fn repeated_slot(&self, name: &FenceName, nonce: &Nonce) -> Result<Option<FenceName>, Error> {
-        for (slot, found) in self.held_slots(name).await? {
-            let server_run = self.states.get(&*self.fences, &slot).await?.server_run;
-            let token = Token {
-                number: found.number,
-                secret: Secret::new(&nonce.for_fence(&slot), &server_run),
-            };
-            match self.fences.check(&slot, &token.digest()).await {
-                Ok(()) => return Ok(Some(slot)),
-                Err(Error::Refused(_)) => {}
-                Err(error) => return Err(error),
+        for slot in self.held_slots(name).await? {
+            let token = self
+                .fences
+                .repeat_grant(&slot, &nonce.for_fence(&slot), None)
+                .await?;
+            if token.is_some() {
+                return Ok(Some(slot));
             }
         }
         Ok(None)
     }
 
     /// Returns the slots that have a living lease. Of a token without a time, only the lock service can tell.
-    async fn held_slots(&self, name: &FenceName) -> Result<HashMap<FenceName, Fence>, Error> {
+    async fn held_slots(&self, name: &FenceName) -> Result<HashSet<FenceName>, Error> {
         let in_use = self
             .fences
             .fences_in_use(&name.slot_prefix(), "", MAX_SLOTS)
@@ -181,6 +177,6 @@ impl Locks {
         let held = in_use
             .into_iter()
             .filter(|slot| slot.is_held && slot.expires_in.is_some());
-        Ok(held.map(|slot| (slot.name.clone(), slot)).collect())
+        Ok(held.map(|slot| slot.name).collect())
     }
 }

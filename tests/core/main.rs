@@ -49,6 +49,7 @@ mod random_schedules;
 mod record_versions;
 mod records;
 mod registered_sessions;
+mod repeated_requests;
 mod report_mode;
 mod request_fingerprints;
 mod roles;

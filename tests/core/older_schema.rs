@@ -11,7 +11,8 @@ use crate::{
 
 /// Leaves these functions as the last release had them.
 const DOWNGRADE: &str = "
-    drop function fencegate.renew_many, fencegate.replace_tokens, fencegate.acquire_slot, fencegate.lease_ttl;
+    drop function fencegate.renew_many, fencegate.replace_tokens, fencegate.acquire_slot, fencegate.lease_ttl,
+                  fencegate.repeat_grant;
     alter function fencegate.take rename to new_take;
     alter function fencegate.release rename to new_release;
     create function fencegate.take(text, bigint, bigint, text, uuid, text, text, uuid, interval) returns text

@@ -135,7 +135,7 @@ impl Locks {
         if self.service.is_some()
             && let Some(found) = self.fences.fence(fence).await?
             && found.holder().is_some_and(|holder| holder.expires_in.is_some())
-            && !self.is_repeated(fence, options).await?
+            && self.repeated_token(fence, options, None).await?.is_none()
         {
             return Ok(None);
         }

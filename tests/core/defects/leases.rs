@@ -158,8 +158,8 @@ defects! {
     "lease of an old copy is renewed" is_renewable:
         "t.ttl is null or t.expires_at > pg_postmaster_start_time() - interval '10 min'" => "true",
         "sql_leases::lease_that_had_long_expired_before_a_restart_is_over" fails "&old .. left: Ok(true)";
-    "restarted worker gets the token of its predecessor" acquire:
-        "and seen.expires_at > clock_timestamp() then" => "then",
+    "restarted worker gets the token of its predecessor" repeat_grant:
+        "and (t.ttl is null or t.expires_at > clock_timestamp())" => "",
         "sql_leases::repeated_request_gets_a_new_token_after_expiry" fails "next.number() > paused.number()";
     "token of a job writes after its release" release: "next.holder := null;" => "",
         "sql_leases::history::history_tells_how_each_lease_ended" fails "left: \"failed, held\"";

@@ -1,0 +1,124 @@
+//! Retries of an acquisition whose response was lost. They have the caller's nonce.
+//!
+//! A retry gets the lease of the earlier attempt, or an error. It fails with [`Error::Held`] only if another
+//! client is known to hold the fence: otherwise a job would be skipped that no client runs.
+//!
+//! The database recognizes a nonce by itself. A lock service knows only the lock's owner, which depends on the
+//! server run, so after a restart of the database it takes a retry for another client.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{AcquireOptions, LeaseGrant, Locks, kind::Acquire};
+use crate::{
+    clock::Moment,
+    database::DatabaseError,
+    error::Error,
+    lock::{LockService, Poll, Term},
+    name::FenceName,
+    token::{Secret, Token},
+};
+
+/// How long the holder of a lock may take to get its token. A takeover waits up to four seconds for writers.
+const MAX_EXCHANGE_TIME: Duration = Duration::from_secs(5);
+
+/// What kept a request from its lock.
+enum Blocker {
+    /// The lease of an earlier attempt, which has been renewed.
+    OwnLease(LeaseGrant),
+    OtherClient,
+    /// A lock without a token, which may be that of an earlier attempt. Or the holder has left.
+    Unknown,
+}
+
+impl Locks {
+    /// Returns the token that an earlier request with the caller's nonce has got, if it is still current.
+    pub(super) async fn repeated_token(
+        &self,
+        fence: &FenceName,
+        options: &AcquireOptions,
+        lock_ttl: Option<Duration>,
+    ) -> Result<Option<Token>, Error> {
+        match &options.nonce {
+            Some(nonce) => self.fences.repeat_grant(fence, nonce, lock_ttl).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Returns whether an earlier request with the caller's nonce has acquired the lock.
+    pub(super) async fn is_repeated(
+        &self,
+        fence: &FenceName,
+        options: &AcquireOptions,
+    ) -> Result<bool, Error> {
+        let (Some(service), Some(nonce)) = (&self.service, &options.nonce) else {
+            return Ok(self.repeated_token(fence, options, None).await?.is_some());
+        };
+        let state = self.states.get(&*self.fences, fence).await?;
+        let owner = Secret::new(nonce, &state.server_run).owner();
+        match service.renew(fence, &owner).await {
+            Err(Error::LeaseLost) => Ok(false),
+            renewed => renewed.map(|_| true),
+        }
+    }
+
+    /// Returns the error `held` of a request with a nonce, if it is true. Otherwise returns the lease.
+    pub(super) async fn confirm_held(
+        &self,
+        service: &Arc<dyn LockService>,
+        fence: &FenceName,
+        asked: &Acquire,
+        mut held: Error,
+    ) -> Result<LeaseGrant, Error> {
+        let (give_up, mut pauses) = (Moment::now() + MAX_EXCHANGE_TIME, Poll::pauses());
+        let mut retry = asked.clone();
+        retry.options.wait = Duration::ZERO;
+        loop {
+            match self.find_blocker(service, fence, &asked.options).await? {
+                Blocker::OwnLease(grant) => return Ok(grant),
+                Blocker::OtherClient => return Err(held),
+                Blocker::Unknown if give_up.has_passed() => {
+                    let cause = format!(
+                        "the lock of {fence} in {} has no token, and may be that of an earlier attempt",
+                        service.name()
+                    );
+                    return Err(DatabaseError::Conflict(cause).into());
+                }
+                Blocker::Unknown => tokio::time::sleep(pauses.next_pause()).await,
+            }
+            held = match self.queue_for_fence(fence, &retry).await {
+                Err(held @ Error::Held { .. }) => held,
+                acquired => return acquired,
+            };
+        }
+    }
+
+    async fn find_blocker(
+        &self,
+        service: &Arc<dyn LockService>,
+        fence: &FenceName,
+        options: &AcquireOptions,
+    ) -> Result<Blocker, Error> {
+        // The row first: an earlier attempt that gets its token just now must not count as another client.
+        let found = self.fences.fence(fence).await?;
+        let is_in_use = found
+            .is_some_and(|found| found.is_held && found.expires_in.is_some() || found.reserved_for.is_some());
+        let sent = Moment::now();
+        match self.repeated_token(fence, options, Some(options.ttl)).await? {
+            None if is_in_use => return Ok(Blocker::OtherClient),
+            None => {}
+            Some(token) => match service.renew(fence, &token.secret.owner()).await {
+                Err(Error::LeaseLost) => {}
+                renewed => {
+                    let term = Term::new(sent, renewed?.ttl);
+                    let fence = fence.clone();
+                    return Ok(Blocker::OwnLease(LeaseGrant { fence, token, term }));
+                }
+            },
+        }
+        // All attempts have the same label.
+        Ok(match service.status(fence).await?.holder {
+            Some(holder) if holder.is_external || holder.label != options.label => Blocker::OtherClient,
+            _ => Blocker::Unknown,
+        })
+    }
+}
