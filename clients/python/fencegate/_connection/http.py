@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import http.client
 import json
+import math
 import os
 import socket
 import ssl
@@ -16,11 +17,14 @@ from typing import Any, NamedTuple
 
 from .._drivers import Secret
 from .._lease.errors import Error, GatewayError, GatewayUnavailable, NoAnswer, NotSent
+from .._threads import clock
 from .credential import Credential
 
 CONNECT_TIMEOUT = 5.0
 MAX_IDLE_CONNECTIONS = 4
 MAX_REDIRECTS = 3
+# What a proxy responds if the gateway does not. From 520 on, they are Cloudflare's.
+PROXY_STATUSES = (502, 503, 504, 520, 521, 522, 523, 524)
 
 
 class Address(NamedTuple):
@@ -89,12 +93,19 @@ class Answer:
     @property
     def is_retryable(self) -> bool:
         """Without problem details, the answer is a proxy's. Requests for leases are safe to repeat."""
-        return self.body.get("retryable") is True or self.status in (502, 503, 504)
+        return self.body.get("retryable") is True or self.status in PROXY_STATUSES
+
+    @property
+    def is_from_proxy(self) -> bool:
+        return self.status in PROXY_STATUSES and not self.problem
 
     def error(self) -> GatewayError:
         detail = self.body.get("detail") or "check its URL"
         kind = GatewayUnavailable if self.is_retryable else GatewayError
-        error = kind(f"the gateway answered {self.status} {self.problem}".rstrip() + f": {detail}")
+        if self.is_from_proxy:
+            error = kind(f"a proxy answered {self.status}: the gateway behind it may be down or too slow")
+        else:
+            error = kind(f"the gateway answered {self.status} {self.problem}".rstrip() + f": {detail}")
         error.status, error.problem, error.details = self.status, self.problem or None, self.body
         error.retry_after = self.retry_after or 0
         return error
@@ -108,6 +119,8 @@ class Transport:
     ) -> None:
         self._addresses, self.credential, self._tls = addresses, credential, tls
         self.gateway_count = len(addresses)
+        # When a request was last sent, and no response told whether it was executed.
+        self.unanswered_at = -math.inf
         self._place = 0
         self._idle: list[tuple[Address, http.client.HTTPConnection]] = []
 
@@ -153,8 +166,11 @@ class Transport:
             self._place = (place + 1) % len(self._addresses)
             self.close()
             kind = NotSent if isinstance(error, NotSent) else NoAnswer
+            if kind is NoAnswer:
+                self.unanswered_at = clock()
             raise kind(f"the gateway at {address} does not answer: {error}") from None
         if answer.status >= 500:
+            self.unanswered_at = clock()
             self._place = (place + 1) % len(self._addresses)
         return answer
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import os
 import threading
 import weakref
@@ -24,6 +25,8 @@ class Pool:
         self._slots = threading.Semaphore(limit)
         self._idle: list[Connection] = []
         self._answered = clock()
+        # When a request was last sent, and got no response. It may have been executed.
+        self.unanswered_at = -math.inf
         # The threads that wait for the end of interrupted requests.
         self._closers: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
         weakref.finalize(self, _close_all, self._idle, os.getpid()).atexit = False
@@ -43,6 +46,8 @@ class Pool:
             return rows
         except BaseException as error:
             if lost_answer(error):
+                if connection:
+                    self.unanswered_at = clock()
                 self.close()  # The others went the same way.
             elif sqlstate(error):
                 is_intact = not needs_new_session(error)

@@ -12,7 +12,7 @@ from contextlib import ExitStack, suppress
 
 from .._drivers import Secret
 from .._lease.context import current, held, holder_of
-from .._lease.errors import Error, LockHeld, OldSchema, Skipped, logger, message
+from .._lease.errors import Error, LockHeld, NoAnswer, OldSchema, Skipped, logger, lost_answer, message
 from .._lease.grant import Grant
 from .._lease.lease import Lease
 from .._threads import clock, in_thread
@@ -26,6 +26,7 @@ from .service import LockService, Options, OwnGrant
 SELF_WAIT_WARNING = 5.0
 # Between two requests during an outage.
 OUTAGE_PAUSE = 0.25
+UNDO_PAUSE = 0.5
 
 # The leases that this process has acquired: by which service, and which thread or task has called it.
 _acquired: weakref.WeakKeyDictionary[Lease, tuple[LockService, object]] = weakref.WeakKeyDictionary()
@@ -42,7 +43,8 @@ class Acquisition:
         self.nonce = Secret(uuid.uuid4())
         self._interrupt: Callable[[], None] | None = None
         self._service, self._caller, self._context = service, current(), held()
-        self._give_up, self._warn_at = clock() + options.wait, clock() + SELF_WAIT_WARNING
+        self._began = clock()
+        self._give_up, self._warn_at = self._began + options.wait, self._began + SELF_WAIT_WARNING
         self._failing_since: float | None = None
         self._mutex = threading.Lock()
         self._alarm = threading.Event()
@@ -113,13 +115,33 @@ class Acquisition:
     def skip_reason(self, database: Database) -> Skipped:
         return database.skip_reason(self.fences[0], self.options.once_for, backfill=self.options.backfill)
 
+    def needs_undo(self, error: BaseException) -> bool:
+        """Whether an outage has ended the wait, after a request that may have been granted.
+
+        A late undo would hold the lock of a job for a moment, and another client would skip that job.
+        """
+        is_outage = lost_answer(error) and not self.options.is_job
+        return is_outage and self._service.has_lost_answer_since(self._began)
+
     def give_back(self, ask_again: Callable[[], OwnGrant | None]) -> None:
         """Releases the lease that an abandoned request may have got. Others would wait for its whole ttl."""
+        expiry, pending = clock() + self.options.ttl, self._service.pending_undos
 
-        def run() -> None:
-            with suppress(Exception):
+        def undo() -> bool:
+            """Returns false in an outage."""
+            try:
                 if grant := ask_again():
                     grant.service.release(grant, unused=True)
+            except Exception as error:
+                return not lost_answer(error)
+            return True
+
+        def run() -> None:
+            if undo() or self.options.is_job or not pending.acquire(blocking=False):
+                return
+            while clock() < expiry and not undo():
+                time.sleep(UNDO_PAUSE)
+            pending.release()
 
         with suppress(RuntimeError):
             in_thread(run)
@@ -212,7 +234,7 @@ class Acquisition:
 
     def _ask_in_turn(self) -> OwnGrant:
         if self.options.may_skip:  # The request of another thread may be for a time that is done.
-            return self._service.acquire(self)
+            return self._ask_for_job()
         try:
             turn = self._wait_for_turn((self._service, self.options.limit, *sorted(self.fences)))
         except LockHeld:
@@ -225,6 +247,26 @@ class Acquisition:
             return self._service.acquire(self)
         finally:
             turn.release()
+
+    def _ask_for_job(self) -> OwnGrant:
+        try:
+            return self._service.acquire(self)
+        except Skipped as skip:
+            if skip.is_final or not self._may_hold_unknowingly():
+                raise
+        raise NoAnswer(
+            f'the job "{self.fences[0]}" has not run here: a request for its lock got no answer, and may '
+            "still hold it. Retry the job after its ttl"
+        )
+
+    def _may_hold_unknowingly(self) -> bool:
+        """A retry does not find its own lease after a failover, nor on an older server after a crash."""
+        if not self._service.has_lost_answer_since(self._began):
+            return False
+        with suppress(Exception):
+            holder = self._service.holder(self.fences[0])
+            return holder is None or self.label.startswith(holder.label)  # The server cuts a long label.
+        return True
 
     def _wait_for_turn(self, key: object) -> threading.Lock:
         queue = local_queue(key)

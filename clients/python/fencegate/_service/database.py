@@ -124,6 +124,9 @@ class Database:
         sql = _SKIP_REASON % flag_arguments(backfill=backfill)
         return Skipped(*self.ask(sql, {"fence": fence, "once_for": once_for}))
 
+    def has_lost_answer_since(self, time: float) -> bool:
+        return self._requests.get().unanswered_at >= time
+
     def wait_for_interrupted_requests(self) -> None:
         self._requests.get().wait_for_interrupted()
 

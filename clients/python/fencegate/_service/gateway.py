@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import secrets
 import time
 import urllib.parse
@@ -15,7 +16,7 @@ from .._connection.connection import REQUEST_TIMEOUT
 from .._connection.credential import Credential
 from .._connection.http import Answer, Transport, parse_address, tls_context
 from .._drivers import Secret
-from .._lease.errors import BadTime, Error, LockHeld, NoAnswer, Skipped, logger
+from .._lease.errors import BadTime, Error, GatewayError, LockHeld, NoAnswer, NotSent, Skipped, logger
 from .._lease.grant import State
 from .._lease.lease import Lease
 from .._lease.row_request import RowRequest, RowResponse, fence_path
@@ -25,16 +26,20 @@ from .acquisition import Acquisition
 from .database import Database
 from .holder import Holder, holder_in_status
 from .postgres import describe_holder
+from .renewer import renewal_timeout
 from .rows import LEASE_IS_OVER, RowExchange
-from .service import LONGEST_SILENCE, LockService, OwnGrant
+from .service import LONGEST_SILENCE, LockService, OwnGrant, Term
 
-# Gateways refuse longer waits.
-MAX_WAIT = 300.0
+# Of one request. Many proxies give up after a minute.
+MAX_WAIT = 50.0
+# A request that breaks off sooner was not ended by a proxy's timeout.
+MIN_PROXY_TIMEOUT = 5.0
 # The time for an answer, beside a long wait.
 ANSWER_TIMEOUT = 30.0
 FIRST_PAUSE, MAX_PAUSE = 0.05, 1.0
 
 _HELD = ("lock-held", "lock-external")
+_SECONDS = {"day": 86400, "h": 3600, "m": 60, "s": 1, "ms": 0.001}
 
 
 class Gateway(LockService):
@@ -64,6 +69,9 @@ class Gateway(LockService):
         self._renewals.get().close()
         super().close()
 
+    def has_lost_answer_since(self, time: float) -> bool:
+        return self._requests.get().unanswered_at >= time
+
     def acquire(self, acquisition: Acquisition) -> OwnGrant:
         """In sorted order, so that two clients cannot wait for each other. After a failure it holds none."""
         grants: dict[str, OwnGrant] = {}
@@ -84,7 +92,7 @@ class Gateway(LockService):
         for grant in grants.values():
             renewer.remove(grant)
         ordered = [grants[fence] for fence in acquisition.fences]
-        deadline, ttl = min(grant.deadline for grant in ordered), acquisition.options.ttl
+        deadline, ttl = min(grant.deadline for grant in ordered), min(grant.ttl for grant in ordered)
         return OwnGrant(
             self,
             [grant.fences[0] for grant in ordered],
@@ -130,9 +138,8 @@ class Gateway(LockService):
             try:
                 grant = self._wait(acquisition, ask)
             except BaseException as error:
-                if acquisition.is_cancelled or not isinstance(error, Error):
-                    # The gateway may grant the lease in this moment.
-                    acquisition.give_back(lambda: ask(1)[1])  # noqa: B023
+                if acquisition.is_cancelled or not isinstance(error, Error) or acquisition.needs_undo(error):
+                    acquisition.give_back(functools.partial(_ask_again, ask))
                 raise
             if grant:
                 return grant
@@ -143,15 +150,21 @@ class Gateway(LockService):
         self, acquisition: Acquisition, ask: Callable[[float], tuple[Answer, OwnGrant | None]]
     ) -> OwnGrant | None:
         """Repeats a request with one nonce. Returns None if the lease was over when it arrived."""
-        failing_since, failures, pause = clock(), 0, FIRST_PAUSE
+        failing_since, failures, pause, longest_wait = clock(), 0, FIRST_PAUSE, MAX_WAIT
         while not acquisition.is_cancelled:
-            wait, retry_after = min(acquisition.remaining(), MAX_WAIT), None
+            wait, retry_after = min(acquisition.remaining(), longest_wait), None
             # A request cannot be interrupted for a warning.
             wait = min(wait, acquisition.time_until_warning())
+            sent, grant = clock(), None
             try:
                 answer, grant = ask(wait)
+                if grant and self._is_fresh(grant):
+                    return grant
+                if grant and acquisition.options.is_job:
+                    # That is no reason to skip the job. Only this nonce passes the reservation of `once`.
+                    raise NoAnswer("the lease ended before the job could begin")
                 if grant:
-                    return grant if self._is_fresh(grant) else None
+                    return None
                 retry_after = answer.retry_after
                 if answer.problem not in _HELD:
                     raise _failure(acquisition, answer)
@@ -159,7 +172,12 @@ class Gateway(LockService):
                 if acquisition.remaining() == 0 or (isinstance(refusal, Skipped) and refusal.is_final):
                     raise refusal
                 failures = 0
+                if 0 < wait <= clock() - sent:  # The gateway has done the waiting.
+                    continue
             except NoAnswer as error:
+                if not grant and _may_be_proxy_timeout(error, took := clock() - sent, wait):
+                    longest_wait, failures = took * 3 / 4, 0
+                    continue
                 failing_since, failures = failing_since if failures else clock(), failures + 1
                 is_late = acquisition.remaining() == 0 or clock() > failing_since + LONGEST_SILENCE
                 if failures >= self._tries and is_late:
@@ -201,26 +219,23 @@ class Gateway(LockService):
         token = Token(answer.body.get("token", ""))
         if not is_token(token):
             raise Error("the answer has no token: check the URL of the gateway")
-        deadline = sent + answer.body["expires_in_ms"] / 1000
-        return answer, OwnGrant(self, [answer.body["fence"]], [token], options.ttl, deadline)
+        return answer, OwnGrant(self, [answer.body["fence"]], [token], *_term(answer, sent))
 
     def _is_fresh(self, grant: OwnGrant) -> bool:
         """The ttl counts from before the request. After a long wait, only a renewal tells that it lasts."""
-        sent = clock()
-        if grant.deadline - sent >= grant.ttl * 2 / 3:
-            return True
-        grant.deadline = sent + grant.ttl
-        return self.renew(grant, REQUEST_TIMEOUT, in_background=False)
+        return not grant.is_due() or self.renewer.get().confirm(grant, renewal_timeout([grant]))
 
-    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> bool:
-        transport = (self._renewals if in_background else self._requests).get()
+    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> Term | None:
+        transport, terms = (self._renewals if in_background else self._requests).get(), []
         for fence, token in zip(grant.fences, grant.tokens, strict=True):
+            sent = clock()
             answer = transport.request("PUT", _path(fence), timeout, token=token)
             if answer.problem in LEASE_IS_OVER:
-                return False
+                return None
             if answer.status != 200:
                 raise answer.error()
-        return True
+            terms.append(_term(answer, sent))
+        return Term(min(term.ttl for term in terms), min(term.deadline for term in terms))
 
     def release(
         self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False
@@ -243,11 +258,11 @@ class Gateway(LockService):
     def _has_lasted(self, grant: OwnGrant) -> bool:
         """A release succeeds with a stale token, too. Only a renewal tells whether the lease has lasted."""
         # A request that hangs has to leave time for another one: nothing else renews the lease any more.
-        timeout = min(max(grant.ttl / 4, 1), REQUEST_TIMEOUT)
+        timeout = min(renewal_timeout([grant]), REQUEST_TIMEOUT)
         for _ in range(self._tries):
             with suppress(Error):
-                return self.renew(grant, timeout, in_background=False)
-        return True
+                return self.renew(grant, timeout, in_background=False) is not None
+        return clock() < grant.deadline
 
     def _release_one(self, fence: str, token: str, query: str, timeout: float) -> Answer:
         failures = 0
@@ -264,6 +279,28 @@ class Gateway(LockService):
                 if failures > self._tries:
                     raise
                 time.sleep(FIRST_PAUSE * failures)
+
+
+def _term(answer: Answer, sent: float) -> Term:
+    """Reads a lease. Its ttl is a text such as `1m 30s`."""
+    parts = re.findall(r"(\d+)([a-z]+)", str(answer.body.get("ttl")))
+    ttl = sum(int(count) * _SECONDS.get(unit, 0) for count, unit in parts)
+    if not ttl:
+        raise Error("the answer has no ttl: check the URL of the gateway")
+    return Term(ttl, sent + answer.body["expires_in_ms"] / 1000)
+
+
+def _may_be_proxy_timeout(error: NoAnswer, took: float, wait: float) -> bool:
+    is_from_gateway = isinstance(error, GatewayError) and error.problem is not None
+    return MIN_PROXY_TIMEOUT <= took < wait and not (is_from_gateway or isinstance(error, NotSent))
+
+
+def _ask_again(ask: Callable[[float], tuple[Answer, OwnGrant | None]]) -> OwnGrant | None:
+    """Waits for a second, because the gateway may still be granting the abandoned request."""
+    answer, grant = ask(1)
+    if not grant and answer.problem not in _HELD:
+        raise answer.error()
+    return grant
 
 
 def _refusal(acquisition: Acquisition, answer: Answer) -> LockHeld:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from .._connection.connection import REQUEST_TIMEOUT, Parameters
@@ -14,6 +14,7 @@ from .._lease.enter import for_each
 from .._lease.errors import (
     BadTime,
     LockHeld,
+    NoAnswer,
     OldSchema,
     Skipped,
     hint,
@@ -26,7 +27,8 @@ from .._threads import PerProcess, clock
 from .acquisition import Acquisition
 from .database import Database, flag_arguments
 from .holder import Holder, query_holder
-from .service import LONGEST_SILENCE, LockService, Options, OwnGrant
+from .renewer import renewal_timeout
+from .service import LONGEST_SILENCE, LockService, Options, OwnGrant, Term
 
 _OPTIONS = "{ttl}::interval, {label}, {nonce}::uuid, {waits}::boolean"
 _ANSWER = "select null, array_to_string(tokens, ' '), date_part('epoch', pause)"
@@ -63,6 +65,9 @@ class Postgres(LockService):
         self._listener = PerProcess(lambda: Listener(database.open))
         self._is_old_until = -math.inf
 
+    def has_lost_answer_since(self, time: float) -> bool:
+        return self.database.has_lost_answer_since(time)
+
     def acquire(self, acquisition: Acquisition) -> OwnGrant:
         """All requests have one nonce: by that Postgres keeps a place in the queue, and repeats an answer."""
         listener = self._listener.get()
@@ -70,8 +75,11 @@ class Postgres(LockService):
             with listener.subscribed(acquisition.nonce, acquisition.wake):
                 return self._wait(acquisition, listener)
         except BaseException as error:
-            if not (isinstance(error, LockHeld | OldSchema) or sqlstate(error) or lost_answer(error)):
-                # A time limit has interrupted the request, which may still be granted.
+            # A time limit has interrupted the request, which may still be granted.
+            is_interrupted = not (
+                isinstance(error, LockHeld | OldSchema) or sqlstate(error) or lost_answer(error)
+            )
+            if is_interrupted or acquisition.needs_undo(error):
                 acquisition.give_back(lambda: self._ask_after_interruption(acquisition))
             raise
 
@@ -98,8 +106,10 @@ class Postgres(LockService):
                     continue
                 elif answered is None or not lost_answer(error) or clock() > answered + LONGEST_SILENCE:
                     raise
+                elif is_last:  # The holder may have left since the last response.
+                    raise NoAnswer(f"the wait ended without a response: {message(error)}") from error
                 grant, pause = None, 0.5
-            if grant:
+            if grant and self._may_last(grant):
                 return grant
             if is_last:
                 raise self.lock_held(acquisition)
@@ -112,6 +122,15 @@ class Postgres(LockService):
             listener.start()
             # Two slots that are released at once notify the same waiter. The next one has to poll.
             acquisition.pause(pause if acquisition.options.limit else listener.stretch(pause))
+
+    def _may_last(self, grant: OwnGrant) -> bool:
+        """Renews after a slow or repeated request, so that the work does not begin with a lost lease."""
+        try:
+            return not grant.is_due() or self.renewer.get().confirm(grant, renewal_timeout([grant]))
+        except Exception as error:
+            if not lost_answer(error):
+                raise
+            return True  # The renewer tries again.
 
     def _ask(self, acquisition: Acquisition, *, waits: bool) -> tuple[OwnGrant | None, float]:
         options = acquisition.options
@@ -144,23 +163,28 @@ class Postgres(LockService):
             return acquisition.skip_reason(self.database)
         return Skipped(str(describe_holder(self.database, acquisition)))
 
-    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> bool:
+    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> Term | None:
+        term = Term(grant.ttl, clock() + grant.ttl)
         if in_background:
-            return any(self.database.ask_once(_RENEW, tokens_of(grant), timeout, is_renewal=True))
-        return any(self.database.ask(_RENEW, tokens_of(grant), timeout))
+            row = self.database.ask_once(_RENEW, tokens_of(grant), timeout, is_renewal=True)
+        else:
+            row = self.database.ask(_RENEW, tokens_of(grant), timeout)
+        return term if any(row) else None
 
-    def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Collection[OwnGrant]:
+    def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Mapping[OwnGrant, Term]:
         grants = [grant for grant in grants if len(grant.fences) == 1]
         if not grants or clock() < self._is_old_until:
-            return ()
+            return {}
         fences, tokens = (grant.fences[0] for grant in grants), (grant.tokens[0] for grant in grants)
         parameters = {"fences": array(fences), "tokens": array(tokens)}
+        sent = clock()
         try:
             (places,) = self.database.ask(_RENEW_MANY, parameters, timeout, is_renewal=True)
         except OldSchema:
             self._is_old_until = clock() + OLD_SCHEMA_TIMEOUT
-            return ()
-        return {grants[place - 1] for place in places}
+            return {}
+        renewed = (grants[place - 1] for place in places)
+        return {grant: Term(grant.ttl, sent + grant.ttl) for grant in renewed}
 
     def release(
         self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False

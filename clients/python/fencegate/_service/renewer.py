@@ -15,7 +15,7 @@ from .._threads import Worker, clock
 from . import takeovers
 
 if TYPE_CHECKING:
-    from .service import LockService, OwnGrant
+    from .service import LockService, OwnGrant, Term
 
 MAX_BATCH = 500
 # Timers stop while the machine sleeps, so the thread reads the clock at least this often.
@@ -37,8 +37,7 @@ class Renewer:
         return list(self._due)
 
     def add(self, grant: OwnGrant) -> None:
-        # The lease of an external lock has no ttl. It is only polled, and released at the exit.
-        self._due[grant] = due = grant.deadline - grant.ttl * 2 / 3 if grant.ttl < float("inf") else grant.ttl
+        self._due[grant] = due = _due_time(grant)
         self._worker.start()
         if due < clock() + MAX_PAUSE:
             self._worker.wake()
@@ -49,26 +48,24 @@ class Renewer:
 
     def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> bool:
         """Renews one lease now, and returns whether that worked."""
-        sent = clock()
         try:
-            is_renewed = self._service.renew(grant, timeout, in_background=in_background)
+            term = self._service.renew(grant, timeout, in_background=in_background)
         except Exception as error:
             self._failed([grant], error)
             return False
-        if is_renewed:
-            self._renewed(grant, sent)
+        if term:
+            self._renewed(grant, term)
         elif grant.state is State.HELD:  # Otherwise it was released meanwhile.
             self.remove(grant)
             logger.error("the lock %r was lost", grant.name)
-        return is_renewed
+        return term is not None
 
     def confirm(self, grant: OwnGrant, timeout: float) -> bool:
         """Renews a lease for the last time. Returns whether it has lasted, or raises the request's error."""
-        sent = clock()
-        has_lasted = self._service.renew(grant, timeout, in_background=False)
-        if has_lasted:
-            self._renewed(grant, sent)
-        return has_lasted
+        term = self._service.renew(grant, timeout, in_background=False)
+        if term:
+            self._renewed(grant, term)
+        return term is not None
 
     def _step(self) -> float | None:
         schedule, now = self._due.copy(), clock()
@@ -82,7 +79,7 @@ class Renewer:
         # Those that are due soon join the batch.
         soon = [grant for grant, due in schedule.items() if due <= now + min(grant.ttl / 25, 1)]
         grants = sorted(filter(self._is_wanted, soon), key=schedule.__getitem__)
-        timeout = _request_timeout(schedule)
+        timeout = renewal_timeout(schedule)
         rest = []
         for start in range(0, len(grants), MAX_BATCH):
             rest += self._renew_batch(grants[start : start + MAX_BATCH], timeout)
@@ -98,7 +95,7 @@ class Renewer:
         external = [grant for grant in grants if grant.ttl == math.inf and grant.state is State.HELD]
         if external and self._service.database:
             with suppress(Exception):  # An outage is no loss: the token has no expiry.
-                takeovers.poll(self._service.database, external, _request_timeout(grants), in_background=True)
+                takeovers.poll(self._service.database, external, renewal_timeout(grants), in_background=True)
         self._next_poll = clock() + takeovers.POLL_INTERVAL
 
     def _is_wanted(self, grant: OwnGrant) -> bool:
@@ -115,20 +112,19 @@ class Renewer:
 
     def _renew_batch(self, grants: Sequence[OwnGrant], timeout: float) -> list[OwnGrant]:
         """Returns those that need a request of their own."""
-        sent = clock()
         try:
             renewed = self._service.renew_many(grants, timeout)
         except Exception as error:
             self._failed(grants, error)
             return []
-        for grant in renewed:
-            self._renewed(grant, sent)
+        for grant, term in renewed.items():
+            self._renewed(grant, term)
         return [grant for grant in grants if grant not in renewed]
 
-    def _renewed(self, grant: OwnGrant, sent: float) -> None:
-        grant.deadline = max(grant.deadline, sent + grant.ttl)
+    def _renewed(self, grant: OwnGrant, term: Term) -> None:
+        grant.extend(term)
         self._overdue.discard(grant)
-        self._schedule(grant, sent + grant.ttl / 3)
+        self._schedule(grant, max(_due_time(grant), clock() + grant.ttl / 20))
 
     def _failed(self, grants: Sequence[OwnGrant], error: Exception) -> None:
         now = clock()
@@ -154,6 +150,11 @@ class Renewer:
             self._due[grant] = due
 
 
-def _request_timeout(grants: Collection[OwnGrant]) -> float:
+def _due_time(grant: OwnGrant) -> float:
+    # The lease of an external lock has no ttl. It is only polled, and released at the exit.
+    return grant.deadline - grant.ttl * 2 / 3 if grant.ttl < math.inf else math.inf
+
+
+def renewal_timeout(grants: Collection[OwnGrant]) -> float:
     """A request that hangs has to leave time for another one, for the shortest lease, too."""
     return min(max(min(grant.ttl for grant in grants) / 4, 1), 10)

@@ -6,7 +6,7 @@ import math
 import threading
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._connection.connection import REQUEST_TIMEOUT
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 # For how long a waiter goes on without an answer: the server may restart, or have too many connections.
 LONGEST_SILENCE = 60.0
+# How many abandoned requests of a client wait for the end of an outage, each in a thread.
+MAX_PENDING_UNDOS = 16
 
 
 class Options(NamedTuple):
@@ -48,6 +50,13 @@ class Options(NamedTuple):
     @property
     def is_job(self) -> bool:
         return self.once is not None or self.once_for is not None
+
+
+class Term(NamedTuple):
+    """What a grant or a renewal promises. A lock service may grant another ttl than the requested one."""
+
+    ttl: float
+    deadline: float
 
 
 class OwnGrant(Grant):
@@ -77,6 +86,15 @@ class OwnGrant(Grant):
     @property
     def store(self) -> Database | None:
         return self.service.database
+
+    def extend(self, term: Term) -> None:
+        # Concurrent renewals can be answered out of order.
+        if term.deadline > self.deadline or term.ttl != self.ttl:
+            self.ttl, self.deadline = term
+
+    def is_due(self) -> bool:
+        """Whether a third of the ttl has passed. For a new grant, it counts from before the request."""
+        return self.deadline - clock() < self.ttl * 2 / 3
 
     def keep_for(self, lease: object) -> None:
         self.owner = weakref.ref(lease)
@@ -124,11 +142,16 @@ class LockService(ABC):
         self.releaser: PerProcess[Releaser] = PerProcess(Releaser)
         # When a release or a request for rows has last failed because of its connection.
         self.failed_at = -math.inf
+        self.pending_undos = threading.Semaphore(MAX_PENDING_UNDOS)
         release_at_exit(self)
 
     def has_failed_since(self, time: float) -> bool:
         """Whether the client or the guard has seen a connection fail."""
         return self.failed_at >= time or bool(self.database and self.database.failed_at >= time)
+
+    @abstractmethod
+    def has_lost_answer_since(self, time: float) -> bool:
+        """Whether an acquisition since then may have been granted, although its caller got no lease."""
 
     @abstractmethod
     def acquire(self, acquisition: Acquisition) -> OwnGrant:
@@ -143,12 +166,12 @@ class LockService(ABC):
         return acquisition.lock_held()
 
     @abstractmethod
-    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> bool:
-        """Returns false if the lease is over. The renewer's thread has a connection of its own."""
+    def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> Term | None:
+        """Returns None if the lease is over. The renewer's thread has a connection of its own."""
 
-    def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Collection[OwnGrant]:
+    def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Mapping[OwnGrant, Term]:
         """Returns the grants that one request could renew. The renewer calls `renew` for the others."""
-        return ()
+        return {}
 
     @abstractmethod
     def release(

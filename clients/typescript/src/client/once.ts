@@ -18,6 +18,8 @@ export interface Job {
   name: string
   /** Waits for a holder for at most `wait`. With the same nonce, it finds a lease whose response was lost. */
   acquire(nonce: string, wait: number): Promise<Lease>
+  /** Returns whether a request of this call may hold the lock, although no retry has found its lease. */
+  mayHoldUnknowingly(): Promise<boolean>
   wait: number
   maxOutage: number
   signal: AbortSignal | undefined
@@ -29,6 +31,12 @@ export async function runOrSkip<T>(job: Job, run: (lease: Lease) => Promise<T>):
   if (!(lease instanceof JobSkipped)) return { ran: true, value: await run(lease) }
   const { reason, message, detail, isFinal } = lease
   if (job.wait > 0 && !isFinal) throw new LockHeld([job.name], undefined, `${detail}. Try again later`)
+  if (!isFinal && (await job.mayHoldUnknowingly())) {
+    throw new Error(
+      `the job "${job.name}" has not run here: a request for its lock got no answer, and may still hold it. ` +
+        'Retry the job after its ttl',
+    )
+  }
   if (reason === 'failed' || reason === 'superseded') warn(message)
   else log('%s', message)
   return { ran: false, ...(reason && { reason }) }

@@ -22,6 +22,8 @@ const LONGEST_BACKOFF = 1000
 const MAX_REDIRECTS = 3
 /** A longer body waits for `100 Continue`. Otherwise a broken pipe could hide that it is too large. */
 const LARGE_BODY = 256 * 1024
+/** What a proxy responds if the gateway does not. From 520 on, they are Cloudflare's. */
+const PROXY_STATUSES = [502, 503, 504, 520, 521, 522, 523, 524]
 const UNSETTLED_PROBLEMS = ['outcome-unknown', 'idempotency-key-in-flight']
 
 export interface ClientOptions extends CredentialOptions {
@@ -87,6 +89,8 @@ export class GatewayError extends Error {
 }
 
 export class Gateways {
+  /** When a request was last sent, and no response told whether it was executed. */
+  unansweredAt: number = -Infinity
   readonly #urls: readonly URL[]
   readonly #credential: Credential
   readonly #tls: ClientOptions['tls']
@@ -140,9 +144,13 @@ export class Gateways {
 
   /**
    * Repeats a request until each gateway has had two tries. If one has ever answered, it goes on for
-   * `patience` after the first failure.
+   * `patience` after the first failure. It passes on the errors that `isFinal` picks.
    */
-  async repeat(request: () => Request, patience = 0): Promise<Response> {
+  async repeat(
+    request: () => Request,
+    patience = 0,
+    isFinal: (error: GatewayError) => boolean = () => false,
+  ): Promise<Response> {
     let end: number | undefined
     for (
       let tries = 1, backoff = FIRST_BACKOFF;
@@ -154,7 +162,8 @@ export class Gateways {
         return await this.send(next)
       } catch (error) {
         end ??= now() + (this.#hasAnswered ? patience : 0)
-        if (!mayPass(error) || (tries >= 2 * this.#urls.length && now() >= end)) throw error
+        if (!mayPass(error) || isFinal(error)) throw error
+        if (tries >= 2 * this.#urls.length && now() >= end) throw error
         await sleep(error.retryAfter || backoff, undefined, { signal: next.signal })
       }
     }
@@ -181,14 +190,16 @@ export class Gateways {
         false,
       )
     }
+    if (status >= 500) this.unansweredAt = now()
     const body = parseJson(text)
     this.#hasAnswered ||= body !== undefined
     if (status === 204 || (status < 300 && body))
       return { body: body ?? {}, text, sentAt, headers: response.headers }
     const problem = /^urn:fencegate:problem:(.+)/.exec(String(body?.['type']))?.[1]
     // Without a problem type, the answer is that of a proxy.
-    const retryable = problem ? body?.['retryable'] === true : [502, 503, 504].includes(status)
-    const detail = problem ? String(body?.['detail']) : 'this response is not from a gateway: check the URL'
+    const retryable = problem ? body?.['retryable'] === true : PROXY_STATUSES.includes(status)
+    const advice = retryable ? 'the one behind this proxy may be down or too slow' : 'check the URL'
+    const detail = problem ? String(body?.['detail']) : `this response is not from a gateway: ${advice}`
     const error = new GatewayError(`${url.origin} answered ${status}: ${detail}`, retryable, problem)
     error.retryAfter = 1000 * Math.min(Number(response.headers['retry-after']) || 0, 60)
     error.holder = (body?.['holder'] as { label?: unknown } | null | undefined)?.label
@@ -246,6 +257,7 @@ export class Gateways {
         error,
       )
       failure.mayHaveRun = hasConnected
+      if (hasConnected) this.unansweredAt = now()
       throw failure
     } finally {
       timers.forEach(clearTimeout)

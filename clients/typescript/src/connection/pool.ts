@@ -54,6 +54,8 @@ interface OwnPool {
 export abstract class Connections {
   /** Whether a query fails if no synchronous standby has confirmed its commit. Postgres only warns of that. */
   abstract readonly seesWarnings: boolean
+  /** When a request was last sent, and got no response. It may have been executed. */
+  unansweredAt: number = -Infinity
   readonly #lanes = {
     acquire: new Semaphore(LANES.acquire),
     renew: new Semaphore(LANES.renew),
@@ -167,7 +169,10 @@ export class PgConnections extends Connections {
     } catch (error) {
       // It may be broken, or in a transaction.
       discard(connection)
-      if (isLostAnswer(error)) for (const idle of this.#idle) this.#suspect.add(idle)
+      if (isLostAnswer(error)) {
+        this.unansweredAt = now()
+        for (const idle of this.#idle) this.#suspect.add(idle)
+      }
       throw error
     }
   }
@@ -226,6 +231,7 @@ export class PostgresJsConnections extends Connections {
     }).catch((error: unknown) => {
       // This driver connects inside the query. 28 and 3D: the server has rejected the login.
       if (/^(28|3D)/.test(sqlstate(error) ?? '')) throw error
+      if (isLostAnswer(error) || isFatal(error)) this.unansweredAt = now()
       return rethrowFatalAsLost(error)
     })
     return Object.values(row ?? {}) as unknown[]

@@ -1,5 +1,9 @@
 /** What a lease needs of the service that granted it. Times are milliseconds of `now()`. */
+import { now } from './clock.ts'
 import type { Fence } from './token.ts'
+
+const MIN_RENEWAL_TIMEOUT = 1000
+const MAX_RENEWAL_TIMEOUT = 10_000
 
 /** How a lease ends, for the history. */
 export interface Ending {
@@ -24,19 +28,38 @@ export interface Verdict {
   detail: string
 }
 
-/** A lease as its provider has granted it. */
-export interface Grant {
-  readonly fences: readonly Fence[]
-  /** When another client may get the lock. Infinity if fencegate does not renew it. */
+/** What a grant or a renewal promises. */
+export interface Term {
+  /** A lock service may grant another one than was requested. */
+  readonly ttl: number
+  /** When another client may get the lock. */
   readonly deadline: number
+}
+
+/** The term of a lease that fencegate does not renew. */
+export const ENDLESS: Term = { ttl: Infinity, deadline: Infinity }
+
+/** A lease as its provider has granted it. */
+export interface Grant extends Term {
+  readonly fences: readonly Fence[]
   /** Whether another process renews and releases it. */
   readonly isAdopted?: boolean
-  /** Returns the new deadline, or undefined if the lease is over. Throws if that is not known. */
-  renew(timeout: number): Promise<number | undefined>
+  /** Returns the new term, or undefined if the lease is over. Throws if that is not known. */
+  renew(timeout: number): Promise<Term | undefined>
   /** Returns false if another client has had the lock since. */
   release(ending: Ending): Promise<boolean>
   /** Ends a run of `onceFor` through a gateway. An old one may have no verdict. */
   endRun?(report: RunReport): Promise<Verdict | undefined>
   /** Sends the release without waiting for anything, if it can: the process is about to end. */
   releaseAtExit?(ending: Ending): void
+}
+
+/** Returns whether a third of the ttl has passed. For a new grant, it counts from before the request. */
+export function isDue({ ttl, deadline }: Term): boolean {
+  return deadline - now() < (ttl * 2) / 3
+}
+
+/** A renewal that hangs has to leave time for another one. */
+export function renewalTimeout(ttl: number): number {
+  return Math.min(Math.max(ttl / 4, MIN_RENEWAL_TIMEOUT), MAX_RENEWAL_TIMEOUT)
 }

@@ -52,6 +52,8 @@ export interface LeaseProvider {
   /** Waits for the locks, and throws LockHeld after `waiter.remaining`. An abort leaves none of them held. */
   acquire(request: LeaseRequest, waiter: Waiter): Promise<Grant>
   holder(name: string): Promise<Holder | undefined>
+  /** Returns whether an acquisition since then may have been granted, although its caller got no lease. */
+  hasLostAnswerSince(time: number): boolean
   /** Returns whether this is the fence's current token. */
   isCurrent(fence: Fence): Promise<boolean>
   close(): Promise<void>

@@ -3,11 +3,19 @@ import { createHash, randomBytes } from 'node:crypto'
 import { GatewayError, type Gateways, type Request, type Response } from '../connection/http.ts'
 import { now } from '../lease/clock.ts'
 import { ignore, LockHeld, warn } from '../lease/errors.ts'
-import type { Ending, Grant } from '../lease/grant.ts'
+import { ENDLESS, isDue, renewalTimeout, type Ending, type Grant, type Term } from '../lease/grant.ts'
 import { REFUSAL_REASONS } from '../lease/refusal-reasons.ts'
 import { isToken, type Fence } from '../lease/token.ts'
-import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
+import {
+  heldBy,
+  isTransient,
+  JobSkipped,
+  LONGEST_SILENCE,
+  type LeaseProvider,
+  type LeaseRequest,
+} from './acquisition.ts'
 import { holderIn, type FenceStatus, type Holder } from './holder.ts'
+import { Undos } from './undo.ts'
 import { verdictOfRelease } from './verdict.ts'
 import type { Waiter } from './waiter.ts'
 
@@ -16,9 +24,13 @@ const REQUEST_TIMEOUT = 10_000
 const ACQUIRE_TIMEOUT = 30_000
 /** Of one request. Many proxies give up after a minute. */
 const LONGEST_WAIT = 50_000
+/** A request that breaks off sooner was not ended by a proxy's timeout. */
+const MIN_PROXY_TIMEOUT = 5000
 const ABANDON_WAIT = 1000
 /** Between the requests for a fence whose holder has a lock that the gateway cannot wait for. */
 const EXTERNAL_PAUSE = 500
+const HELD = ['lock-held', 'lock-external']
+const MILLISECONDS: Record<string, number> = { day: 86_400_000, h: 3_600_000, m: 60_000, s: 1000, ms: 1 }
 
 export const LEASE_IS_OVER: string[] = ['lease-lost', ...refusalProblems({ isFinal: true })]
 export const LEASE_NEEDS_RENEWAL: string[] = refusalProblems({ isFinal: false })
@@ -30,6 +42,7 @@ interface Release extends Ending {
 
 export class GatewayLeases implements LeaseProvider {
   readonly #gateways: Gateways
+  readonly #undos = new Undos()
 
   constructor(gateways: Gateways) {
     this.#gateways = gateways
@@ -38,22 +51,25 @@ export class GatewayLeases implements LeaseProvider {
   async acquire(request: LeaseRequest, waiter: Waiter): Promise<Grant> {
     for (;;) {
       const fences: Fence[] = []
-      const renew = (timeout: number) => this.#renewAll(fences, timeout, true)
-      // The first locks have to last while the client waits for the others.
-      const timer = setInterval(() => void renew(request.ttl / 4).catch(ignore), request.ttl / 4)
+      const timers: NodeJS.Timeout[] = []
+      const renew = (some: Fence[], { ttl }: Term) => this.#renewAll(some, renewalTimeout(ttl), true)
       let grant: Grant | undefined
       try {
-        let deadline: number | undefined = Infinity
+        let term = ENDLESS
         for (const name of request.names) {
-          const { body, sentAt } = await this.#waitFor(name, request, waiter)
-          fences.push({ name: String(body['fence']), token: String(body['token']) })
-          deadline = Math.min(deadline, sentAt + Number(body['expires_in_ms']))
+          const response = await this.#waitFor(name, request, waiter)
+          const fence = fenceIn(response)
+          fences.push(fence)
+          const own = termIn(response)
+          term = shortest([term, own])
+          // The first locks have to last while the client waits for the others.
+          timers.push(setInterval(() => void renew([fence], own).catch(ignore), own.ttl / 4))
         }
         // The ttl counts from before the wait.
-        if (deadline - now() < (request.ttl * 2) / 3) deadline = await renew(REQUEST_TIMEOUT)
-        if (deadline !== undefined) return (grant = this.#grant(request, fences, deadline))
+        const fresh = isDue(term) ? await renew(fences, term) : term
+        if (fresh) return (grant = this.#grant(request, fences, fresh))
       } finally {
-        clearInterval(timer)
+        timers.forEach(clearInterval)
         if (!grant) await waiter.unlessAborted(this.#releaseAll(fences, { unused: true }).catch(ignore))
       }
       // The lease has ended before its use. That is no reason to skip a job.
@@ -73,6 +89,10 @@ export class GatewayLeases implements LeaseProvider {
     }
   }
 
+  hasLostAnswerSince(time: number): boolean {
+    return this.#gateways.unansweredAt >= time
+  }
+
   async isCurrent({ name, token }: Fence): Promise<boolean> {
     const request = { method: 'POST', path: `${pathOf(name)}/check`, token, timeout: REQUEST_TIMEOUT }
     try {
@@ -85,6 +105,7 @@ export class GatewayLeases implements LeaseProvider {
   }
 
   close(): Promise<void> {
+    this.#undos.close()
     this.#gateways.close()
     return Promise.resolve()
   }
@@ -93,21 +114,39 @@ export class GatewayLeases implements LeaseProvider {
     // With the same nonce, a request whose answer was lost gets the same lease again.
     const nonce = request.job ? nonceFor(name, request.job.nonce) : randomBytes(16).toString('hex')
     const ask = (wait: number) => acquisition(name, request, nonce, wait)
+    const began = now()
     let hasWarned = false
+    let longestWait = LONGEST_WAIT
     // The first request does not wait, so that a burst of calls for free locks shares a few connections.
-    for (let longest = 0; ; longest = LONGEST_WAIT) {
-      const next = () => ({ ...ask(Math.min(waiter.remaining, longest)), signal: waiter.signal })
+    for (let longest = 0; ; longest = longestWait) {
+      let sentAt = 0
+      let wait = 0
+      const next = () => {
+        sentAt = now()
+        wait = Math.min(waiter.remaining, longest)
+        return { ...ask(wait), signal: waiter.signal }
+      }
+      const isCutOff = (error: unknown) => mayBeProxyTimeout(error, now() - sentAt, wait)
       try {
-        const response = await this.#gateways.repeat(next, Math.min(waiter.remaining, LONGEST_SILENCE))
+        const patience = Math.min(waiter.remaining, LONGEST_SILENCE)
+        const response = await this.#gateways.repeat(next, patience, isCutOff)
         if (isToken(String(response.body['token']))) return response
         throw new GatewayError('the answer has no token: check the URL of the gateway', false)
       } catch (error) {
-        if (waiter.signal?.aborted) this.#abandon(ask(ABANDON_WAIT)).catch(ignore)
+        if (isCutOff(error)) {
+          longestWait = ((now() - sentAt) * 3) / 4
+          continue
+        }
+        // A job repeats its request after an outage, and its nonce must not be given up meanwhile.
+        const isOutage = isTransient(error) && !isProblem(error, HELD) && !request.job
+        if (waiter.signal?.aborted || (isOutage && this.hasLostAnswerSince(began))) {
+          void this.#undos.run(request, () => this.#abandon(ask(ABANDON_WAIT)))
+        }
         waiter.signal?.throwIfAborted()
         if (request.job?.scheduledTime !== undefined && isProblem(error, ['body-malformed'])) {
           throw new RangeError(error.message, { cause: error })
         }
-        if (!isProblem(error, ['lock-held', 'lock-external'])) throw error
+        if (!isProblem(error, HELD)) throw error
         const isExternal = error.problem === 'lock-external'
         const reason = isExternal ? 'running' : error.skipReason
         const skip = request.job && new JobSkipped([name], reason, error.detail)
@@ -122,30 +161,31 @@ export class GatewayLeases implements LeaseProvider {
     }
   }
 
-  /** The gateway may grant the lease while the caller gives up. Then others would wait for its whole ttl. */
+  /** The gateway may grant the lease while the caller gives up. */
   async #abandon(request: Request): Promise<void> {
-    const { body } = await this.#gateways.send(request)
-    await this.#release({ name: String(body['fence']), token: String(body['token']) }, { unused: true })
+    try {
+      await this.#release(fenceIn(await this.#gateways.send(request)), { unused: true })
+    } catch (error) {
+      if (!isProblem(error, HELD)) throw error
+    }
   }
 
-  #grant({ names, job, ttl }: LeaseRequest, fences: readonly Fence[], deadline: number): Grant {
-    // A last renewal that hangs has to leave time for another one.
-    const timeout = Math.min(Math.max(ttl / 4, 1000), REQUEST_TIMEOUT)
+  #grant({ names, job }: LeaseRequest, fences: readonly Fence[], term: Term): Grant {
     const release = async (ending: Ending) => {
       // A release succeeds with a stale token, too. Only a renewal tells whether the lease has lasted.
-      const renew = () => this.#renewAll(fences, timeout, false)
+      const renew = () => this.#renewAll(fences, renewalTimeout(term.ttl), false)
       const isRenewed = await renew().catch(renew).then(Boolean, ignore)
       const failed = ending.failed || isRenewed === false
       const storesTime = job?.scheduledTime !== undefined
       const [response] = await this.#releaseAll(fences, { ...ending, failed, storesTime })
-      return { wasHeld: isRenewed ?? now() < deadline, headers: response?.headers ?? {} }
+      return { wasHeld: isRenewed ?? now() < term.deadline, headers: response?.headers ?? {} }
     }
     return {
       fences,
-      deadline,
+      ...term,
       renew: async (timeout) => {
         const renewed = await this.#renewAll(fences, timeout, false)
-        deadline = renewed ?? deadline
+        term = renewed ?? term
         return renewed
       },
       release: async (ending) => (await release(ending)).wasHeld,
@@ -162,16 +202,15 @@ export class GatewayLeases implements LeaseProvider {
   }
 
   /** @param repeats Whether to try again after a failure. For a lease in use, the renewer does that. */
-  async #renewAll(fences: readonly Fence[], timeout: number, repeats: boolean): Promise<number | undefined> {
+  async #renewAll(fences: readonly Fence[], timeout: number, repeats: boolean): Promise<Term | undefined> {
     const renew = async ({ name, token }: Fence) => {
       const request: Request = { method: 'PUT', path: `${pathOf(name)}/lease`, token, lane: 'renew', timeout }
-      const { body, sentAt } = await (repeats
-        ? this.#gateways.repeat(() => request, timeout)
-        : this.#gateways.send(request))
-      return sentAt + Number(body['expires_in_ms'])
+      return termIn(
+        await (repeats ? this.#gateways.repeat(() => request, timeout) : this.#gateways.send(request)),
+      )
     }
     try {
-      return Math.min(...(await Promise.all(fences.map(renew))))
+      return shortest(await Promise.all(fences.map(renew)))
     } catch (error) {
       if (isProblem(error, LEASE_IS_OVER)) return undefined
       throw error
@@ -224,6 +263,30 @@ function acquisition(
     lane: wait > 0 ? 'wait' : 'acquire',
     timeout: wait + ACQUIRE_TIMEOUT,
   }
+}
+
+function fenceIn({ body }: Response): Fence {
+  return { name: String(body['fence']), token: String(body['token']) }
+}
+
+/** The ttl of a lease is a text such as `1m 30s`. */
+function termIn({ body, sentAt }: Response): Term {
+  const parts = [...String(body['ttl']).matchAll(/(\d+)([a-z]+)/g)]
+  const ttl = parts.reduce((sum, [, count, unit = '']) => sum + Number(count) * (MILLISECONDS[unit] ?? 0), 0)
+  if (ttl === 0) throw new GatewayError('the answer has no ttl: check the URL of the gateway', false)
+  return { ttl, deadline: sentAt + Number(body['expires_in_ms']) }
+}
+
+function shortest(terms: readonly Term[]): Term {
+  return {
+    ttl: Math.min(...terms.map(({ ttl }) => ttl)),
+    deadline: Math.min(...terms.map(({ deadline }) => deadline)),
+  }
+}
+
+function mayBeProxyTimeout(error: unknown, took: number, wait: number): boolean {
+  const isUnanswered = error instanceof GatewayError && error.retryable && error.mayHaveRun && !error.problem
+  return isUnanswered && took >= MIN_PROXY_TIMEOUT && took < wait
 }
 
 /** A nonce becomes the secret of a token, so each fence of a job needs its own. */

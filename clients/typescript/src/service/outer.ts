@@ -3,7 +3,7 @@
  * itself.
  */
 import { LockHeld } from '../lease/errors.ts'
-import type { Grant } from '../lease/grant.ts'
+import { ENDLESS, type Grant } from '../lease/grant.ts'
 import { isToken, type Fence } from '../lease/token.ts'
 import { JobSkipped, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
 import type { Holder } from './holder.ts'
@@ -50,6 +50,10 @@ export class OuterLeases implements LeaseProvider {
     return this.#provider.holder(name)
   }
 
+  hasLostAnswerSince(time: number): boolean {
+    return this.#provider.hasLostAnswerSince(time)
+  }
+
   isCurrent(fence: Fence): Promise<boolean> {
     return this.#judge.isCurrent(fence)
   }
@@ -64,7 +68,7 @@ export class OuterLeases implements LeaseProvider {
     return {
       ...(own ?? adopted),
       fences: [...outer, ...(own?.fences ?? [])],
-      renew: async (timeout) => (await adopted.renew(timeout)) && (own ? own.renew(timeout) : Infinity),
+      renew: async (timeout) => (await adopted.renew(timeout)) && (own ? own.renew(timeout) : ENDLESS),
       release: async (ending) => {
         this.#free(reserved)
         reserved = []
@@ -98,11 +102,11 @@ export class OuterLeases implements LeaseProvider {
 export function adoptedGrant(fences: readonly Fence[], provider: LeaseProvider): Grant {
   return {
     fences,
-    deadline: Infinity,
+    ...ENDLESS,
     isAdopted: true,
     async renew() {
       for (const fence of fences) if (!(await provider.isCurrent(fence))) return undefined
-      return Infinity
+      return ENDLESS
     },
     release: () => Promise.resolve(true),
   }

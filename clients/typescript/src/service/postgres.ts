@@ -5,13 +5,21 @@ import { isOldSchema, REQUEST_TIMEOUT, type Connections, type Query } from '../c
 import { arrayOf } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { ignore, isLostAnswer, LockHeld, OpenTransactionError, sqlstate, warn } from '../lease/errors.ts'
-import type { Ending, Grant, RunReport, Verdict } from '../lease/grant.ts'
+import {
+  isDue,
+  renewalTimeout,
+  type Ending,
+  type Grant,
+  type RunReport,
+  type Verdict,
+} from '../lease/grant.ts'
 import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Fence } from '../lease/token.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
 import { FENCE_STATUS, holderIn, type FenceStatus, type Holder } from './holder.ts'
 import { endRunOnOldSchema, flagArgument } from './older-releases.ts'
 import { RenewalBatches } from './renewal-batches.ts'
+import { Undos } from './undo.ts'
 import type { Waiter } from './waiter.ts'
 
 /** The pause of a waiter that Postgres has told none. */
@@ -55,6 +63,7 @@ export class PostgresLeases implements LeaseProvider {
   readonly #connections: Connections
   readonly #listener: Listener
   readonly #renewals: RenewalBatches
+  readonly #undos = new Undos()
 
   constructor(connections: Connections) {
     this.#connections = connections
@@ -65,6 +74,7 @@ export class PostgresLeases implements LeaseProvider {
   async acquire(request: LeaseRequest, waiter: Waiter): Promise<Grant> {
     // By the nonce Postgres knows this waiter's place in the queue, and finds a lease whose answer was lost.
     const nonce = request.job?.nonce ?? randomUUID()
+    const began = now()
     let answeredAt = -Infinity
     let attempt: Promise<Grant | Refusal> | undefined
     let unsubscribe: (() => void) | undefined
@@ -105,8 +115,11 @@ export class PostgresLeases implements LeaseProvider {
       }
     } catch (error) {
       // A job repeats its request after an outage, and its nonce must not be given up meanwhile.
-      if (request.job ? waiter.signal?.aborted : !(error instanceof LockHeld))
-        attempt?.then((answer) => this.#giveUp(request, nonce, answer)).catch(ignore)
+      if (request.job ? waiter.signal?.aborted : !(error instanceof LockHeld)) {
+        const giveUp = (answer?: Grant | Refusal) =>
+          this.#undos.run(request, () => this.#giveUp(request, nonce, answer))
+        void attempt?.then(giveUp, () => (this.hasLostAnswerSince(began) ? giveUp() : undefined))
+      }
       throw error
     } finally {
       unsubscribe?.()
@@ -176,6 +189,10 @@ export class PostgresLeases implements LeaseProvider {
     return typeof row[0] === 'string' ? holderIn(JSON.parse(row[0]) as FenceStatus) : undefined
   }
 
+  hasLostAnswerSince(time: number): boolean {
+    return this.#connections.unansweredAt >= time
+  }
+
   async isCurrent(fence: Fence): Promise<boolean> {
     try {
       await this.check(fence)
@@ -188,6 +205,7 @@ export class PostgresLeases implements LeaseProvider {
   }
 
   async close(): Promise<void> {
+    this.#undos.close()
     await this.#listener.close()
     await this.#connections.close()
   }
@@ -203,7 +221,10 @@ export class PostgresLeases implements LeaseProvider {
       if (typeof tokens !== 'string') return { pause: Number(pause) }
       const names = typeof slot === 'string' ? [slot] : request.names
       const fences = tokens.split(' ').map((token, place) => ({ name: names[place] ?? '', token }))
-      return this.#grant(fences, request.ttl, sentAt)
+      const grant = this.#grant(fences, request.ttl, sentAt)
+      // After a slow response, the work must not begin with a lease that seems lost.
+      const term = isDue(grant) ? await grant.renew(renewalTimeout(grant.ttl)).catch(() => grant) : grant
+      return term ? { ...grant, ...term } : { pause: 0 }
     } catch (error) {
       if (sqlstate(error) === '22007' && request.job) throw badScheduledTime(error)
       if (sqlstate(error) !== 'ZF007') throw error
@@ -224,18 +245,21 @@ export class PostgresLeases implements LeaseProvider {
   }
 
   /** Leaves the queue. The lock may be granted all the same. */
-  async #giveUp(request: LeaseRequest, nonce: string, answer: Grant | Refusal): Promise<void> {
-    const last = 'fences' in answer ? answer : await this.#tryToAcquire(request, nonce, 0)
+  async #giveUp(request: LeaseRequest, nonce: string, answer?: Grant | Refusal): Promise<void> {
+    const last = answer && 'fences' in answer ? answer : await this.#tryToAcquire(request, nonce, 0)
     if ('fences' in last) await last.release({ unused: true })
   }
 
   #grant(fences: readonly Fence[], ttl: number, sentAt: number): Grant {
     return {
       fences,
+      ttl,
       deadline: sentAt + ttl,
       renew: async (timeout) => {
         const times = await Promise.all(fences.map((fence) => this.#renewals.renew(fence, timeout)))
-        return times.every((time) => time !== undefined) ? Math.min(...times) + ttl : undefined
+        return times.every((time) => time !== undefined)
+          ? { ttl, deadline: Math.min(...times) + ttl }
+          : undefined
       },
       release: (ending) => this.#release(fences, ending),
       releaseAtExit: (ending) => {

@@ -20,7 +20,7 @@ export class Releaser {
       ...grant,
       renew: async (timeout) => {
         const renewed = await grant.renew(timeout)
-        deadline = renewed ?? deadline
+        deadline = renewed?.deadline ?? deadline
         return renewed
       },
       release: (ending) => {

@@ -12,10 +12,21 @@ const leases = new Set<Lease>()
 const working = new WeakSet<Lease>()
 let timer: NodeJS.Timeout | undefined
 let tick = Infinity
+let shortest = Infinity
 
-export function keep(lease: Lease, ttl: number): void {
+export function keep(lease: Lease): void {
   if (leases.size === 0) process.on('beforeExit', releaseAll).on('exit', releaseAllAtExit)
   leases.add(lease)
+  tickFor(lease.ttl)
+}
+
+/** Renewals take turns on one connection, so one that hangs must end in time for the shortest lease. */
+export function shortestTtl(): number {
+  return shortest
+}
+
+function tickFor(ttl: number): void {
+  shortest = Math.min(shortest, ttl)
   const needed = Math.min(ttl / 20, LONGEST_TICK)
   if (needed >= tick) return
   tick = needed
@@ -27,7 +38,7 @@ export function forget(lease: Lease): void {
   if (!leases.delete(lease) || leases.size > 0) return
   process.off('beforeExit', releaseAll).off('exit', releaseAllAtExit)
   clearInterval(timer)
-  tick = Infinity
+  tick = shortest = Infinity
 }
 
 /** Runs the work of a lease. If the process exits before its end, the history says that it failed. */
@@ -42,6 +53,8 @@ export async function failAtExit<T>(lease: Lease, work: () => Promise<T>): Promi
 
 function renewDue(): void {
   const time = now()
+  shortest = Infinity
+  for (const lease of leases) tickFor(lease.ttl)
   for (const lease of leases) lease.poll(time)
 }
 
