@@ -16,6 +16,7 @@ With --locks:
     LOCKS_URL           etcd or ZooKeeper, as `fencegate --locks` takes it
     GATEWAY_URL         a gateway for this database and this lock service
     OTHER_GATEWAY_URL   a second one
+    GATEWAY_LOGS        the files with their logs, separated by a comma
 
 With --tables, the gateways serve the tables and the function in served.sql.
 
@@ -323,6 +324,7 @@ def main() -> int:
     with Servers(on_disk=options.on_disk) as servers:
         start = start_production_setup if options.production else start_simple_setup
         variables = start(servers, options) | servers.redis()
+        variables["GATEWAY_LOGS"] = ",".join(map(str, servers.folder.glob("gateway-*.log")))
         return subprocess.run(options.command, env={**os.environ, **variables}).returncode
 
 

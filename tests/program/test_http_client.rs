@@ -14,7 +14,7 @@ async fn own_client_passes() {
     // The tool allows a quarter of the TTL to stop the work, and a renewal has a third of it.
     let output = terminal.run(&format!("TTL=4 {TOOL} $FENCEGATE_GATEWAY {client}"));
     let passed = output.lines().filter(|line| line.starts_with("passed"));
-    assert_eq!(passed.count(), 6, "{output}");
+    assert_eq!(passed.count(), 11, "{output}");
 }
 
 /// Returns the tool's report on a client in the folder `test_http_client`, which has to break a rule.
@@ -28,7 +28,7 @@ async fn report_on(client: &str, ttl: u32) -> String {
 #[tokio::test]
 async fn naive_client_fails() {
     let report = report_on("naive_client.py", 2).await;
-    assert_eq!(report.matches("FAILED").count(), 6, "{report}");
+    assert_eq!(report.matches("FAILED").count(), 11, "{report}");
 }
 
 #[tokio::test]

@@ -10,11 +10,20 @@ import fencegate
 
 gateway, fence, ttl = os.environ["FENCEGATE_GATEWAY"], os.environ["FENCE"], float(os.environ["TTL"])
 
+
+def work(lease: fencegate.Lease) -> None:
+    end, step = time.monotonic() + 2 * ttl, 0
+    while time.monotonic() < end and not lease.wait(0.5):
+        step += 1
+        lease.table(os.environ["TABLE"]).insert({"step": step})
+
+
 try:
-    with fencegate.Client(gateway=gateway).lock(fence, ttl=ttl, wait=60) as lease:
-        end, step = time.monotonic() + 2 * ttl, 0
-        while time.monotonic() < end and not lease.wait(0.5):
-            step += 1
-            lease.table(os.environ["TABLE"]).insert({"step": step})
+    locks = fencegate.Client(gateway=gateway)
+    if "ONCE_FOR" in os.environ:
+        locks.once_for(fence, os.environ["ONCE_FOR"], work, ttl=ttl)
+    else:
+        with locks.lock(fence, ttl=ttl, wait=60) as held:
+            work(held)
 except fencegate.Error as error:
     sys.exit(f"{fence}: {error}")

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client } from 'fencegate'
 
-const { FENCEGATE_GATEWAY: gateway, FENCE: fence, TABLE, TTL } = process.env
+const { FENCEGATE_GATEWAY: gateway, FENCE: fence, ONCE_FOR, TABLE, TTL } = process.env
 const ttl = Number(TTL) * 1000
 
 async function work(lease) {
@@ -13,7 +13,9 @@ async function work(lease) {
 }
 
 try {
-  await new Client(undefined, { gateway }).lock(fence, { ttl, wait: 60_000 }, work)
+  const locks = new Client(undefined, { gateway })
+  if (ONCE_FOR) await locks.onceFor(fence, ONCE_FOR, { ttl }, work)
+  else await locks.lock(fence, { ttl, wait: 60_000 }, work)
 } catch (error) {
   console.error(`${fence}: ${error}`)
   process.exitCode = 1
