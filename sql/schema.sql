@@ -78,6 +78,7 @@ as $$
         ('acquire_slot_as_owner', 'name,slots,ttl,label,nonce,waits'),
         ('add_token', 'token'),
         ('admits', 'fence,hash'),
+        ('backend_start', 'pid'),
         ('begin_on_workers', ''),
         ('begin_run', 'fence,token,scheduled_for,backfill,exactly_once'),
         ('begin_run_v2', 'fence,token,scheduled_for,backfill'),
@@ -244,6 +245,7 @@ as $$
         ('take', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('take_as_owner', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('takeover_lock', 'holder'),
+        ('terminate_session', 'pid'),
         ('timeline', ''),
         ('token_for', 'fence,tokens'),
         ('token_hash', 'token'),
@@ -2568,14 +2570,10 @@ begin
     if key !~ '^-?[0-9]+$' then
         return false;
     end if;
-    perform fencegate.forget_reused_pid(a.pid, a.backend_start)
-       from fencegate.registered_sessions(key::bigint) r (pid), pg_stat_get_activity(r.pid) a;
+    perform fencegate.forget_reused_pid(r.pid, fencegate.backend_start(r.pid))
+       from fencegate.registered_sessions(key::bigint) r (pid);
     for writer in select w.pid from fencegate.writers(key::bigint) w loop
-        begin
-            ended := pg_terminate_backend(writer) or ended;
-        exception when insufficient_privilege then
-            null;
-        end;
+        ended := fencegate.terminate_session(writer) or ended;
     end loop;
     return ended or not found;
 end;
@@ -4448,6 +4446,35 @@ end;
 $$;
 $file$;
 
+-- sql/sessions/backend_start.sql
+execute $file$
+-- Returns when a session began, or null if Postgres hides that from the caller.
+--
+-- A session belongs to the role that has logged in. After `set role`, Postgres hides even the caller's own
+-- session, so this function switches back to the login for a moment.
+create or replace function fencegate.backend_start(pid int) returns timestamptz
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    assumed_role text := current_setting('role');
+    started timestamptz := (select a.backend_start from pg_stat_get_activity(backend_start.pid) a);
+begin
+    if started is not null or assumed_role = 'none' then
+        return started;
+    end if;
+    begin
+        set local role none;
+        started := (select a.backend_start from pg_stat_get_activity(backend_start.pid) a);
+        perform set_config('role', assumed_role, true);
+    exception when insufficient_privilege then
+        -- The caller is a `security definer` function, which cannot switch roles.
+        null;
+    end;
+    return started;
+end;
+$$;
+$file$;
+
 -- sql/sessions/exit_lock.sql
 execute $file$
 -- Key of the advisory lock that a session shares if it has left its fences, and could not delete its rows.
@@ -4551,6 +4578,33 @@ begin
           from unnest(keys) key, pg_stat_get_activity(pg_backend_pid()) a;
     end if;
     perform pg_advisory_lock_shared(key) from unnest(keys) key;
+end;
+$$;
+$file$;
+
+-- sql/sessions/terminate_session.sql
+execute $file$
+-- Terminates a session, if the caller's role or its login may do so. Returns whether it has.
+--
+-- A session belongs to the role that has logged in. After `set role`, the caller may not signal the sessions
+-- of its own login, so this function switches back to the login for a moment.
+create or replace function fencegate.terminate_session(pid int) returns boolean
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    assumed_role text := current_setting('role');
+    is_terminated boolean;
+begin
+    return pg_terminate_backend(pid);
+exception when insufficient_privilege then
+    begin
+        set local role none;
+        is_terminated := pg_terminate_backend(pid);
+        perform set_config('role', assumed_role, true);
+        return is_terminated;
+    exception when insufficient_privilege then
+        return false;
+    end;
 end;
 $$;
 $file$;
@@ -5717,8 +5771,7 @@ declare
     tokens text := rtrim(token || ' ' || coalesce(current_setting('fencegate.token', true), ''));
 begin
     -- With the caller's rights, because the owner of the schema may not see when this session began.
-    perform fencegate.register_session(
-        fence, token, (select a.backend_start from pg_stat_get_activity(pg_backend_pid()) a));
+    perform fencegate.register_session(fence, token, fencegate.backend_start(pg_backend_pid()));
     return set_config('fencegate.token', tokens, false) is not null;
 end;
 $$;
@@ -6274,7 +6327,8 @@ $file$;
 execute $file$
 -- Public functions of other folders call these with the program's own rights.
 grant execute on function
-    fencegate.register_session, fencegate.registered_sessions, fencegate.forget_reused_pid
+    fencegate.register_session, fencegate.registered_sessions, fencegate.forget_reused_pid,
+    fencegate.backend_start, fencegate.terminate_session
 to public;
 $file$;
 

@@ -10,14 +10,10 @@ begin
     if key !~ '^-?[0-9]+$' then
         return false;
     end if;
-    perform fencegate.forget_reused_pid(a.pid, a.backend_start)
-       from fencegate.registered_sessions(key::bigint) r (pid), pg_stat_get_activity(r.pid) a;
+    perform fencegate.forget_reused_pid(r.pid, fencegate.backend_start(r.pid))
+       from fencegate.registered_sessions(key::bigint) r (pid);
     for writer in select w.pid from fencegate.writers(key::bigint) w loop
-        begin
-            ended := pg_terminate_backend(writer) or ended;
-        exception when insufficient_privilege then
-            null;
-        end;
+        ended := fencegate.terminate_session(writer) or ended;
     end loop;
     return ended or not found;
 end;

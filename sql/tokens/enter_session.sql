@@ -13,8 +13,7 @@ declare
     tokens text := rtrim(token || ' ' || coalesce(current_setting('fencegate.token', true), ''));
 begin
     -- With the caller's rights, because the owner of the schema may not see when this session began.
-    perform fencegate.register_session(
-        fence, token, (select a.backend_start from pg_stat_get_activity(pg_backend_pid()) a));
+    perform fencegate.register_session(fence, token, fencegate.backend_start(pg_backend_pid()));
     return set_config('fencegate.token', tokens, false) is not null;
 end;
 $$;

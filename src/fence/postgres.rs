@@ -38,6 +38,12 @@ use crate::{
     token::{Nonce, Secret, Token, TokenDigest},
 };
 
+/// Terminates a lease's writers with the caller's rights. `fencegate.force_release` has only those of the
+/// schema's owner, who may not signal a login that has assumed its role.
+const END_OWN_WRITERS: &str = "
+    select fencegate.end_own_sessions(fencegate.token_lock(t.holder)::text) from fencegate.current_token t
+     where t.name = $1 collate \"C\" and t.number = coalesce($2, t.number)";
+
 /// The fences in a Postgres database.
 #[derive(Clone)]
 pub struct PostgresFences {
@@ -367,6 +373,13 @@ impl Fences for PostgresFences {
         let row = match database::run_alone(&self.pool, with_note).await {
             Err(DatabaseError::NotMigrated(_)) => {
                 database::run_alone(&self.pool, || release(older_schema::FORCE_RELEASE)).await?
+            }
+            Err(blocked @ DatabaseError::Conflict(_)) => {
+                let ended = database::one(&self.pool, || release(END_OWN_WRITERS)).await;
+                if !ended.is_ok_and(|row| row.try_get(0).unwrap_or(false)) {
+                    return Err(blocked.into());
+                }
+                database::run_alone(&self.pool, with_note).await?
             }
             row => row?,
         };

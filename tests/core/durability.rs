@@ -208,10 +208,16 @@ async fn dropped_commit_goes_on_waiting_for_the_standby() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commits_are_refused_while_many_wait_for_a_lost_standby() {
     let (backend, mut admin) = backend().await;
+    // Postgres hides the waits of its own sessions from a login that has assumed a role.
+    let roles = "create role app; grant usage on schema fencegate to app;
+                 create role job login in role app; alter role job set role app";
+    admin.must(roles).await;
+    let url = backend.url.replace("postgres@", "job@");
+    let locks = fencegate::connect(&url, None).await.unwrap();
     require_standby(&mut admin, &backend.url).await;
     let acquire = async |round: usize, client: usize| {
         let fence = format!("{round}-{client}");
-        let acquired = backend.locks.try_acquire(fence.as_str(), LONG_TTL).await;
+        let acquired = locks.try_acquire(fence.as_str(), LONG_TTL).await;
         acquired.unwrap_err().to_string()
     };
     let mut round = 0;
@@ -227,12 +233,12 @@ async fn commits_are_refused_while_many_wait_for_a_lost_standby() {
     let waiting: u32 = admin.text(waiting).await.parse().unwrap();
     assert!((8..=32).contains(&waiting), "{waiting}");
     // Reads go on, and so does everything once the standby is back.
-    backend.locks.fences().fences("", "", 10).await.unwrap();
+    locks.fences().fences("", "", 10).await.unwrap();
     set_standby(&mut admin, "").await;
     admin
         .until("select count(*) = 0 from pg_stat_activity where wait_event = 'SyncRep'")
         .await;
-    drop(backend.locks.try_acquire("after", LONG_TTL).await.unwrap());
+    drop(locks.try_acquire("after", LONG_TTL).await.unwrap());
 }
 
 /// Pauses the process that writes asynchronous commits to the log. Despite its delay it does so at its start,

@@ -120,7 +120,8 @@ async fn ordinary_role_terminates_its_reset_session_and_others_learn_the_grant()
     let database = database_of_ordinary_owner(&server).await;
     let app = database.replace("postgres@", "app@");
     let (holder, _) = reset_session(&app).await;
-    let operator = fencegate::connect(&database, None).await.unwrap();
+    let owner = database.replace("postgres@", "owner@");
+    let operator = fencegate::connect(&owner, None).await.unwrap();
     let error = operator.force_release(&"f".parse().unwrap()).await.unwrap_err();
     assert!(
         error.to_string().contains("grant pg_signal_backend to owner"),

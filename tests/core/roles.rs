@@ -355,3 +355,55 @@ async fn stalled_writer_of_another_role_is_ended_with_the_right_to_signal() {
     session.take("f").await;
     stalled.assert_terminated().await;
 }
+
+/// Returns the URL of a login that assumes the schema's owner, and has no privileges until then.
+async fn login_with_assumed_role(server: &Postgres) -> String {
+    let database = database_of_ordinary_owner(server).await;
+    let create = "create role rotating login noinherit in role owner; alter role rotating set role owner";
+    Session::open(&database).await.must(create).await;
+    database.replace("postgres@", "rotating@")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn login_with_an_assumed_role_ends_its_own_stalled_writers() {
+    let server = Postgres::start().await;
+    let url = login_with_assumed_role(&server).await;
+    let stall = async |enter: &str| {
+        let mut stalled = Session::open(&url).await;
+        let token = stalled.take("f").await;
+        stalled.begin("read committed").await;
+        assert_eq!(stalled.call(enter, "f", &token).await, Ok(true));
+        if enter == "enter_session" {
+            let unknown_starts = "select from fencegate.fenced_session where backend_start is null";
+            assert_eq!(stalled.run(unknown_starts).await, Ok(0));
+            stalled.must("commit").await;
+        }
+        assert_eq!(stalled.text("select current_user::text").await, "owner");
+        stalled
+    };
+    let mut next = Session::open(&url).await;
+    let locks = fencegate::connect(&url, None).await.unwrap();
+    for enter in ["enter", "enter_session"] {
+        let mut stalled = stall(enter).await;
+        next.begin("read committed").await;
+        next.take("f").await;
+        assert_eq!(next.text("select current_user::text").await, "owner");
+        next.must("commit").await;
+        stalled.assert_terminated().await;
+
+        let mut stalled = stall(enter).await;
+        locks.force_release(&"f".parse().unwrap()).await.unwrap();
+        stalled.assert_terminated().await;
+    }
+}
+
+#[tokio::test]
+async fn security_definer_function_enters_a_session_that_it_cannot_see() {
+    let server = Postgres::start().await;
+    let mut session = Session::open(&login_with_assumed_role(&server).await).await;
+    let create = "create function enter_job(token text) returns boolean security definer
+                      return fencegate.enter_session('f', token)";
+    session.must(create).await;
+    session.must("select enter_job(fencegate.take('f'))").await;
+    assert_eq!(session.run("select from fencegate.fenced_session").await, Ok(1));
+}

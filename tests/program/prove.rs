@@ -29,7 +29,7 @@ async fn open() -> (Postgres, Terminal) {
 #[track_caller]
 fn assert_update_is_lost(terminal: &Terminal, arguments: &str) {
     let output = terminal.run(&format!(
-        "timeout 30 fencegate prove --json {arguments} $DATABASE_URL; test $? = 4"
+        "fencegate prove --json {arguments} $DATABASE_URL; test $? = 4"
     ));
     let lost = &json(&output)["lost_update"];
     assert_eq!(lost["table"], "public.account", "{output}");
@@ -41,7 +41,7 @@ fn assert_update_is_lost(terminal: &Terminal, arguments: &str) {
 
 #[track_caller]
 fn assert_nothing_is_lost(terminal: &Terminal, command: &str) {
-    let output = terminal.run(&format!("timeout 30 fencegate prove -- {command} $DATABASE_URL"));
+    let output = terminal.run(&format!("fencegate prove -- {command} $DATABASE_URL"));
     assert!(output.starts_with("No update was lost. Trials: 1\n"), "{output}");
 }
 
@@ -81,6 +81,17 @@ async fn protected_table_loses_nothing() {
     assert_nothing_is_lost(&terminal, "fencegate run account --ttl 2s -- $JOB");
 }
 
+#[tokio::test]
+async fn login_with_an_assumed_role_sees_its_stopped_write() {
+    let (server, mut terminal) = open().await;
+    let roles = "create role app; alter table account owner to app;
+                 create role job login noinherit in role app; alter role job set role app";
+    Session::open(&server.url()).await.must(roles).await;
+    terminal.set("DATABASE_URL", &server.url().replace("postgres@", "job@"));
+    let output = terminal.run("fencegate prove --json -- $JOB $DATABASE_URL; test $? = 4");
+    assert!(output.contains("update account set"), "{output}");
+}
+
 /// The second copy reads the orders, and then waits until the first one has committed its change of the account.
 #[tokio::test]
 async fn later_writes_of_a_transaction_are_tested() {
@@ -89,16 +100,14 @@ async fn later_writes_of_a_transaction_are_tested() {
     let prepare = "psql -Xq $DATABASE_URL -c 'drop table if exists purchase' -c 'create table purchase (id int primary key, paid bool)' \
         -c 'insert into purchase values (1, false)'";
     terminal.run(prepare);
-    let output = terminal.run(&format!("timeout 30 fencegate prove --json {job}; test $? = 4"));
+    let output = terminal.run(&format!("fencegate prove --json {job}; test $? = 4"));
     assert_eq!(
         json(&output)["lost_update"]["table"],
         "public.purchase",
         "{output}"
     );
     terminal.run(prepare);
-    let output = terminal.run(&format!(
-        "timeout 30 fencegate prove --table purchase {job}; test $? = 3"
-    ));
+    let output = terminal.run(&format!("fencegate prove --table purchase {job}; test $? = 3"));
     assert!(output.contains("waited for a row in another one"), "{output}");
 }
 

@@ -18,6 +18,8 @@ pub(super) struct SessionFacts {
 }
 
 /// A commit that no standby confirms waits for ever. In less time its client gives up.
+///
+/// Run it after `set local role none`: a login that assumes another role cannot see its own sessions.
 macro_rules! waits_for_standby {
     () => {
         "case when current_setting('synchronous_standby_names') <> '' then (
@@ -29,7 +31,7 @@ macro_rules! waits_for_standby {
 
 /// Returns [`SessionFacts::waits_for_standby`] as it is now.
 pub(super) async fn waits_for_standby(connection: &mut PgConnection) -> Result<bool, sqlx::Error> {
-    let row = sqlx::raw_sql(concat!("select ", waits_for_standby!()))
+    let row = sqlx::raw_sql(concat!("set local role none; select ", waits_for_standby!()))
         .fetch_one(connection)
         .await?;
     row.try_get("waits_for_standby")
@@ -46,7 +48,8 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFact
     // A simple query, because behind PgBouncer an unnamed prepared statement may be gone when it is executed.
     // The name of the login has a random part: see `direct_session`.
     let statement = sqlx::raw_sql(concat!(
-        "select version() as version, pg_is_in_recovery() as is_standby,
+        "set local role none;
+         select version() as version, pg_is_in_recovery() as is_standby,
                 set_config('application_name', 'fencegate', false),
                 to_regclass('pg_catalog.pg_dist_local_group') is not null as has_citus,
                 current_setting('synchronous_standby_names') <> '' as has_standby, ",

@@ -19,16 +19,21 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two signals. A cancel that arrives between two statements has no effect.
 const SIGNAL_PAUSE: Duration = Duration::from_millis(50);
 
+/// A session belongs to the role that has logged in. A login that assumes another role, for example by
+/// `alter role ... set role`, can neither see nor signal its own sessions until it switches back.
+const BEGIN_AS_LOGIN: &str = "begin isolation level read committed; set local role none";
+
 /// Selects the marked session, and sends it a signal. A commit that waits for a synchronous standby gets
-/// none, because this server would then show rows that a failover loses.
+/// none, because this server would then show rows that a failover loses. Neither does a session that Postgres
+/// hides, because the login has changed since: it counts as running.
 const QUERY: &str = "
     select coalesce(a.state like 'idle%' and a.state_change < clock_timestamp() - interval '4 s', false) as is_idle,
            a.wait_event_type is not distinct from 'Lock' as is_blocked,
-           case when a.wait_event = 'SyncRep' then false
+           case when a.wait_event = 'SyncRep' or a.backend_start is null then false
                 when $1 = 'cancel' then pg_cancel_backend(a.pid)
                 when $1 = 'terminate' then pg_terminate_backend(a.pid) end
       from pg_stat_activity a
-     where a.pid = $2 and extract(epoch from a.backend_start)::float8 is not distinct from $3
+     where a.pid = $2 and (extract(epoch from a.backend_start)::float8 = $3) is not false
         or a.pid in (select l.pid from pg_locks l
                       where l.locktype = 'advisory' and l.classid = $4::oid and l.objid = $5::oid
                         and l.objsubid = 2)";
@@ -37,8 +42,8 @@ const QUERY: &str = "
 /// would release a session-level lock.
 #[derive(Clone, Copy)]
 pub(super) enum SessionMarker {
-    /// The server's process, and when it started. Postgres may hide that time from the role.
-    Process { pid: i32, started: Option<f64> },
+    /// The server's process, and when it started.
+    Process { pid: i32, started: f64 },
     /// The key of a transaction-level advisory lock. Behind a pooler, each transaction may get another process.
     Lock(i32, i32),
 }
@@ -55,8 +60,10 @@ enum SessionState {
 
 impl SessionMarker {
     pub(super) async fn of_process(connection: &mut PgConnection) -> Result<Self, sqlx::Error> {
+        // As the login: see `BEGIN_AS_LOGIN`. Both statements are one transaction.
         let query = sqlx::raw_sql(
-            "select pid, extract(epoch from backend_start)::float8 as started
+            "set local role none;
+             select pid, extract(epoch from backend_start)::float8 as started
                from pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())",
         );
         let row = database::within(STATEMENT_TIMEOUT, query.fetch_one(connection)).await?;
@@ -119,18 +126,20 @@ impl SessionMarker {
     /// Returns `None` if the database cannot tell.
     async fn signal(self, pool: &PrimaryPool, signal: &'static str) -> Option<SessionState> {
         let (pid, started, high, low) = match self {
-            Self::Process { pid, started } => (Some(pid), started, None, None),
+            Self::Process { pid, started } => (Some(pid), Some(started), None, None),
             Self::Lock(high, low) => (None, None, Some(high), Some(low)),
         };
-        let query = || {
-            sqlx::query(QUERY)
-                .bind(signal)
-                .bind(pid)
-                .bind(started)
-                .bind(high)
-                .bind(low)
+        let query = sqlx::query(QUERY)
+            .bind(signal)
+            .bind(pid)
+            .bind(started)
+            .bind(high)
+            .bind(low);
+        let session = async {
+            let mut transaction = database::begin_with(pool, BEGIN_AS_LOGIN).await.ok()?;
+            query.fetch_optional(&mut *transaction).await.ok()
         };
-        Some(match database::optional(pool, query).await.ok()? {
+        Some(match timeout(STATEMENT_TIMEOUT, session).await.ok()?? {
             Some(row) if row.try_get("is_idle").ok()? => SessionState::Idle,
             Some(row) if row.try_get("is_blocked").ok()? => SessionState::Blocked,
             Some(_) => SessionState::Running,

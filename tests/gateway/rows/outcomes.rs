@@ -76,6 +76,26 @@ async fn slow_write_is_cancelled_at_the_write_timeout(triggers: &str) {
 }
 
 #[tokio::test]
+async fn login_with_an_assumed_role_cancels_its_write_at_the_timeout() {
+    let roles = "
+        create role app; create role gateway login noinherit in role app; alter role gateway set role app;
+        grant usage on schema fencegate to app; grant all on invoice to app;
+        grant all on all tables in schema fencegate to app; grant all on all routines in schema fencegate to app";
+    let mut served = ServedTables::start(&[INVOICES, roles], TABLES).await;
+    let token = served.client.acquire("billing").await;
+    let server = served.backend.postgres.as_ref().unwrap();
+    let pooler = PgBouncer::start_with_startup(server, 4, "user=gateway").await;
+    let mut blocker = served.backend.session().await;
+    for url in [served.backend.url.replace("postgres@", "gateway@"), pooler.url()] {
+        served.client = serve(&url, TABLES, impatient()).await;
+        blocker.must("begin; select from invoice for update").await;
+        set_note(&served, &token, "late").await.problem(503, "store-busy");
+        blocker.must("commit; begin; lock invoice; commit").await;
+        assert_eq!(served.rows("invoice").await, "(7,f,first)");
+    }
+}
+
+#[tokio::test]
 async fn slow_write_is_not_blamed_on_a_lock_that_it_waited_for_briefly() {
     let locked_once = "
         create sequence attempts;

@@ -66,8 +66,14 @@ const UNWATCHED_TABLE_QUERY: &str = "
     select min(c.oid::regclass::text) from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where c.relkind in ('r', 'p') and c.relpersistence <> 't'
        and n.nspname not in ('pg_catalog', 'information_schema', 'fencegate')
-       and has_table_privilege(c.oid, 'insert, update, delete')
+       and has_table_privilege($1::name, c.oid, 'insert, update, delete')
        and not exists (select from pg_trigger t where t.tgrelid = c.oid and t.tgname = 'fencegate_prove_stop')";
+
+/// Names of tables contain their schema. A login that has assumed another role switches back, because it could
+/// neither see nor signal its own sessions.
+const CONTROL_SETTINGS: &str = "
+    set search_path = pg_catalog;
+    select set_config('role', 'none', false) where not pg_has_role('pg_read_all_stats', 'usage')";
 
 /// For a new session that waits for one of the sessions `$1`: whether it waits for a table that they have not
 /// locked explicitly, and whether it has read the table `$2` and waits for a row of another one. A session that
@@ -205,10 +211,7 @@ impl TestDatabase {
         }
         let mut control = PgListener::connect_with(&pool).await?;
         control.listen_all([WRITE_CHANNEL, ROW_CHANNEL]).await?;
-        // Names of tables contain their schema.
-        sqlx::query("set search_path = pg_catalog")
-            .execute(&mut control)
-            .await?;
+        sqlx::raw_sql(CONTROL_SETTINGS).execute(&mut control).await?;
         let mut database = Self {
             address,
             triggers,
@@ -254,7 +257,11 @@ impl TestDatabase {
 
     /// Returns a table without the triggers that this role can write to.
     pub async fn unwatched_table(&mut self) -> Result<Option<String>, DatabaseError> {
+        let role: String = sqlx::query_scalar("select current_user::text")
+            .fetch_one(&mut *self.triggers)
+            .await?;
         Ok(sqlx::query_scalar(UNWATCHED_TABLE_QUERY)
+            .bind(role)
             .fetch_one(&mut self.control)
             .await?)
     }
