@@ -5426,7 +5426,9 @@ begin
         raise exception '% is a partition', target
             using errcode = 'wrong_object_type', hint = 'Protect the partitioned table, and with it all partitions.';
     elsif not pg_has_role(relation.relowner, 'usage') then
-        raise exception 'only the owner of % may protect it', target using errcode = 'insufficient_privilege';
+        raise exception 'only the owner of % may protect it', target
+            using errcode = 'insufficient_privilege',
+                  hint = format('Connect as %s, or as a member of that role.', relation.relowner::regrole);
     elsif mode is null or mode not in ('enforce', 'report') then
         raise exception 'there is no mode "%"', mode
             using errcode = 'invalid_parameter_value', hint = 'The modes are enforce and report.';
@@ -5512,10 +5514,13 @@ as $$
 declare
     relation pg_class;
     schema name;
+    -- A login that assumes the owner's role with `set role` need not inherit that role's privileges.
+    assumed_role name := coalesce(nullif(current_setting('role'), 'none'), session_user);
 begin
     select c.* into relation from pg_class c where c.oid = target;
     select n.nspname into schema from pg_namespace n where n.oid = relation.relnamespace;
-    if not pg_has_role(session_user, relation.relowner, 'usage') then
+    if not pg_has_role(session_user, relation.relowner, 'usage')
+       and not pg_has_role(assumed_role, relation.relowner, 'usage') then
         raise exception 'only the owner of % may protect it', target using errcode = 'insufficient_privilege';
     end if;
     -- Also under the name that it had before. After a restore another table may have its number.

@@ -28,7 +28,9 @@ begin
         raise exception '% is a partition', target
             using errcode = 'wrong_object_type', hint = 'Protect the partitioned table, and with it all partitions.';
     elsif not pg_has_role(relation.relowner, 'usage') then
-        raise exception 'only the owner of % may protect it', target using errcode = 'insufficient_privilege';
+        raise exception 'only the owner of % may protect it', target
+            using errcode = 'insufficient_privilege',
+                  hint = format('Connect as %s, or as a member of that role.', relation.relowner::regrole);
     elsif mode is null or mode not in ('enforce', 'report') then
         raise exception 'there is no mode "%"', mode
             using errcode = 'invalid_parameter_value', hint = 'The modes are enforce and report.';

@@ -8,10 +8,13 @@ as $$
 declare
     relation pg_class;
     schema name;
+    -- A login that assumes the owner's role with `set role` need not inherit that role's privileges.
+    assumed_role name := coalesce(nullif(current_setting('role'), 'none'), session_user);
 begin
     select c.* into relation from pg_class c where c.oid = target;
     select n.nspname into schema from pg_namespace n where n.oid = relation.relnamespace;
-    if not pg_has_role(session_user, relation.relowner, 'usage') then
+    if not pg_has_role(session_user, relation.relowner, 'usage')
+       and not pg_has_role(assumed_role, relation.relowner, 'usage') then
         raise exception 'only the owner of % may protect it', target using errcode = 'insufficient_privilege';
     end if;
     -- Also under the name that it had before. After a restore another table may have its number.

@@ -101,6 +101,30 @@ async fn table_is_named_as_in_sql_or_as_it_is_written() {
 }
 
 #[tokio::test]
+async fn login_that_assumes_the_owners_role_protects_after_the_named_grant() {
+    let (backend, mut session, mut terminal) = open().await;
+    let roles = "create role shop; create role shop_login login noinherit in role shop;
+         alter role shop_login set role shop; alter table invoice owner to shop";
+    session.must(roles).await;
+    terminal.set("DATABASE_URL", &backend.url.replace("postgres@", "shop_login@"));
+    let grant = "grant usage on schema fencegate to shop";
+    for command in ["protect invoice --fence f", "unprotect invoice"] {
+        let error = terminal.fail(1, &format!("fencegate {command}"));
+        assert!(
+            error.ends_with(&format!("As postgres, run: {grant}\n")),
+            "{error}"
+        );
+    }
+
+    session.must(grant).await;
+    let insert = "insert into invoice values (1)";
+    terminal.run("fencegate protect invoice --fence f");
+    assert_eq!(session.run(insert).await, Err("ZF003".into()));
+    terminal.run("fencegate unprotect invoice");
+    session.must(insert).await;
+}
+
+#[tokio::test]
 async fn error_names_the_reason() {
     let (backend, mut session, terminal) = open().await;
     session
@@ -122,7 +146,7 @@ async fn error_names_the_reason() {
         (
             &format!("invoice --fence f --store {clerk}"),
             1,
-            "only the owner of",
+            "only the owner of public.invoice may protect it. Connect as postgres",
         ),
         (
             "invoice --fence f --store sqlite:store.db",

@@ -168,6 +168,12 @@ const SAME_NAME_QUERY: &str = r#"
       from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where c.relkind in ('r', 'p') and c.relname in ($1, lower($1), trim('"' from $1)) and n.nspname !~ '^pg_'"#;
 
+/// Returns the error for a role that lacks access to fencegate's schema. Postgres' own error names no role.
+const MISSING_GRANT_QUERY: &str = "
+    select format('the role %1$I may not use fencegate. As %2$s, run: grant usage on schema fencegate to %1$I',
+                  current_user, n.nspowner::regrole)
+      from pg_namespace n where n.nspname = 'fencegate' and not has_schema_privilege(n.oid, 'usage')";
+
 impl TableArgs {
     /// Executes a statement on the table. Returns the table's full name, and the fence that protected it before, or the
     /// column that named it.
@@ -185,6 +191,14 @@ impl TableArgs {
         let set_timeout = sqlx::query("select set_config('lock_timeout', $1, true)");
         let set_timeout = set_timeout.bind(format!("{timeout}ms"));
         set_timeout.execute(&mut *transaction).await.map_err(explain)?;
+        let missing_grant = sqlx::query_scalar::<_, String>(MISSING_GRANT_QUERY);
+        if let Some(error) = missing_grant
+            .fetch_optional(&mut *transaction)
+            .await
+            .map_err(explain)?
+        {
+            bail!(error);
+        }
         let row = find_table(&mut transaction, &self.table).await?;
         statement(row.try_get("oid")?)
             .execute(&mut *transaction)
