@@ -183,12 +183,16 @@ http-python:
 http-node:
 	tools/test-http-client $(GATEWAY_URL),$(OTHER_GATEWAY_URL) node clients/typescript/test/http-job.mjs
 
-test-workers: program clients ## Run docker-compose.yml as processes, and restart the gateways of busy workers
+test-workers: program clients ## Run docker-compose.yml and docs/production.md, and restart the gateways of busy workers
 	@tools/install-dependencies gateways test
-	@PYTHONPATH=clients $(MAKE) --no-print-directory -j3 workers-compose workers-etcd workers-zookeeper
+	@PYTHONPATH=clients $(MAKE) --no-print-directory -j4 workers-etcd workers-zookeeper workers-compose workers-page
 
 workers-compose:
 	tools/with-version docker-compose docker-compose config --format json | $(PYTHON) tests/deployment/compose.py
+
+workers-page:
+	$(PYTHON) tests/deployment/production_page.py etcd
+	$(PYTHON) tests/deployment/production_page.py zookeeper
 
 workers-etcd workers-zookeeper:
 	$(PYTHON) tests/deployment/restarts.py $(@:workers-%=%)

@@ -1,4 +1,5 @@
-# Two gateways, and the job that migrates their database:
+# Two gateways without authentication or TLS, and the job that migrates their database. deploy/production adds
+# both, and a served table: see docs/production.md. To do without them:
 #
 #     kubectl create secret generic fencegate \
 #         --from-literal=store=postgres://fencegate_gateway:...@db/app --from-literal=locks=etcd://etcd:2379 \

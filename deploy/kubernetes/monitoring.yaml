@@ -7,6 +7,8 @@ metadata:
 spec:
   selector:
     matchLabels: { app.kubernetes.io/name: fencegate }
+  # For the gateways of deploy/production, add `scheme: https`, a `tlsConfig` with their authority and name, and
+  # an `authorization` with the API key of a client, which needs no rights.
   endpoints:
     - { port: http, path: /metrics, interval: 15s }
 ---

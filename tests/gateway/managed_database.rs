@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::support::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT, gateway::Program};
 
-const OPERATIONS_PAGE: &str = include_str!("../../docs/operations.md");
+const ROLES: &str = include_str!("../../deploy/production/roles.sql");
 
 #[tokio::test]
 async fn roles_in_the_manual_are_enough() {
@@ -15,11 +15,10 @@ async fn roles_in_the_manual_are_enough() {
     admin
         .must("revoke execute on function pg_current_wal_lsn() from public")
         .await;
-    let block = OPERATIONS_PAGE.split("```sql\n").nth(1).unwrap();
-    admin.must(block.split("```").next().unwrap()).await;
+    admin.must(ROLES).await;
 
     let url = |role: &str| server.url_of("app").replace("postgres@", &format!("{role}@"));
-    let (owner, gateway) = (url("fencegate_owner"), url("fencegate_gateway"));
+    let (owner, gateway) = (url("fencegate_owner_login"), url("fencegate_gateway_login"));
     let run = |line: &str| program.run_line(line).ends_with(0).out;
     run(&format!("migrate --store {owner}"));
     run(&format!("doctor --store {gateway}"));

@@ -1,0 +1,100 @@
+"""Runs the commands of docs/production.md in one shell, on private servers in place of those on the page.
+
+python3 tests/deployment/production_page.py etcd      # or zookeeper
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from checks import TIMEOUT
+
+from production import SHIPPED, replace, start_empty_database
+from servers import ROOT, Servers, fencegate, program
+
+PAGE = (ROOT / "docs/production.md").read_text()
+# The heading of each lock service, and its address on the page.
+SERVICES = {"etcd": "127.0.0.1:2379", "zookeeper": "127.0.0.1:2181"}
+
+
+def commands(service: str) -> str:
+    skipped = {"kubernetes", *SERVICES} - {service}
+    sections = re.split(r"^##+ ", PAGE, flags=re.M)
+    text = "".join(section for section in sections if section.partition("\n")[0].lower() not in skipped)
+    return "".join(re.findall(r"```sh\n(.*?)```", text, flags=re.S))
+
+
+def follow_the_page(servers: Servers, service: str) -> str:
+    """Returns what the commands have printed, and leaves the gateways running."""
+    start = servers.etcd if service == "etcd" else servers.zookeeper
+    locks = start(is_quick=False)["LOCKS_URL"]
+    database = start_empty_database(servers)["DATABASE_URL"]
+    gateways = {
+        address: f"127.0.0.1:{servers.free_port()}" for address in ("127.0.0.1:7411", "127.0.0.1:7412")
+    }
+    proxy = servers.free_port()
+
+    nginx = shutil.copytree(ROOT / "deploy", servers.folder / "deploy") / "production/nginx.conf"
+    nginx.write_text(replace(nginx.read_text(), gateways | {"listen 8443": f"listen 127.0.0.1:{proxy}"}))
+    addresses = {
+        "127.0.0.1:5432": f"127.0.0.1:{urlsplit(database).port}",
+        SERVICES[service]: urlsplit(locks).netloc,
+        "localhost:8443": f"localhost:{proxy}",
+    }
+    programs = servers.folder / "bin"
+    programs.mkdir()
+    for name, path in {"fencegate": fencegate(), "nginx": program("nginx")}.items():
+        (programs / name).symlink_to(path)
+    servers.start(
+        "shell",
+        ["bash", "-e", "-o", "pipefail", "-c", replace(commands(service), addresses | gateways)],
+        lambda: True,
+        HOME=str(servers.folder),
+        PATH=os.pathsep.join([str(programs), str(Path(program("psql")).parent), os.environ["PATH"]]),
+        PYTHONPATH=str(ROOT / "clients/python"),
+        ETCDCTL_COMMAND_TIMEOUT="1m",
+    )
+    status = servers.processes["shell"].wait(TIMEOUT)
+    printed = (servers.folder / "shell.log").read_text()
+    assert status == 0, printed
+    return printed
+
+
+def test(servers: Servers, service: str) -> None:
+    printed = follow_the_page(servers, service)
+    [shown] = re.findall(r"```text\n(.*?)```", PAGE, flags=re.S)
+    assert " ".join(shown.split()) in " ".join(printed.split()), printed
+
+    application = (servers.folder / "fencegate-deploy/production/app.url").read_text().strip()
+    delete = subprocess.run([program("psql"), "-Xc", "delete from payment", application], capture_output=True)
+    assert b"token" in delete.stderr, f"the table's owner has written without a lock: {delete}"
+
+
+def compare_proxies() -> None:
+    """The tests of the gateway use the file without TLS, so both files must have the same rules."""
+    plain = replace(
+        (ROOT / "deploy/nginx/nginx.conf").read_text(),
+        {
+            "gateway-1:7411": "127.0.0.1:7411",
+            "gateway-2:7411": "127.0.0.1:7412",
+            "listen 7411": "listen 8443 ssl",
+            "http://gateways": "https://gateways",
+        },
+    )
+    rules = plain.partition("http {\n")[2]
+    assert (SHIPPED / "nginx.conf").read_text().endswith(rules), (
+        f"{SHIPPED}/nginx.conf must end with:\n{rules}"
+    )
+
+
+if __name__ == "__main__":
+    with Servers() as started:
+        test(started, sys.argv[1])
+    compare_proxies()
+    print(f"{sys.argv[1]}: docs/production.md passed")
