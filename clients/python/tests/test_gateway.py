@@ -104,6 +104,17 @@ def test_job_that_reads_after_its_commit_is_done_at_once(gateways: Variables, fe
         assert sql("select fencegate.done_for(%s) is not null", fence)
 
 
+def test_write_after_a_restart_waits_for_a_slow_renewal(gateways: Variables, fence: str, sql: Sql) -> None:
+    engine = make_engine()
+    with Client(engine, gateway=gateways["etcd"]).lock(fence, ttl=60), psycopg.connect(URL) as blocker:
+        sql("update fencegate.current_token set server_run = 'earlier' where name = %s", fence)
+        blocker.execute("select from fencegate.current_token where name = %s for no key update", [fence])
+        with ThreadPoolExecutor() as pool:
+            pool.submit(blocker.execute, "select pg_sleep(1); commit")
+            pay(engine, 1)
+    assert sql(PAID) == [1]
+
+
 def test_renewal_moves_on_to_another_gateway(gateways: Variables, fence: str) -> None:
     network = Network(gateways["zookeeper"])
     locks = Client(gateway=[network.url, gateways["other zookeeper"]])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import hashlib
 import math
+import time
 from collections.abc import Callable, Iterable
 
 from .._connection.connection import REQUEST_TIMEOUT, Connection, Parameters, Row
@@ -19,6 +20,8 @@ from .refusals import Refusals
 
 # For acquisitions and releases. Renewals and notifications have one more each.
 MAX_CONNECTIONS = 3
+# How long a write waits for `fencegate run` or a gateway to renew its lease after a restart of Postgres.
+RENEWAL_TIMEOUT = 3.0
 
 _VERIFY = for_each("fencegate.enter(fence, token)", "{fences}", "{tokens}")
 _SKIP_REASON = """
@@ -118,6 +121,13 @@ class Database:
                 return reason
             raise
         return None
+
+    def await_renewal(self, tokens: Iterable[tuple[str, str]]) -> None:
+        """After a restart of Postgres, waits until another process has renewed these fences and tokens."""
+        end = clock() + RENEWAL_TIMEOUT
+        for fence, token in tokens:
+            while (reason := self.refusal(fence, token)) and not reason.is_final and clock() < end:
+                time.sleep(0.1)
 
     def skip_reason(self, fence: str, once_for: str | None, *, backfill: bool) -> Skipped:
         """Returns why a job did not get its fence."""

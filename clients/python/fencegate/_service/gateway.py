@@ -237,6 +237,14 @@ class Gateway(LockService):
             terms.append(_term(answer, sent))
         return Term(min(term.ttl for term in terms), min(term.deadline for term in terms))
 
+    def renew_after_restart(self, grant: OwnGrant) -> bool:
+        """A gateway does not wait for a slow database, so its renewal may arrive there after its response."""
+        is_renewed = super().renew_after_restart(grant)
+        if is_renewed and self.database:
+            with suppress(Exception):  # The write itself shows whether the database is back.
+                self.database.await_renewal(zip(grant.fences, grant.tokens, strict=True))
+        return is_renewed
+
     def release(
         self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False
     ) -> bool:

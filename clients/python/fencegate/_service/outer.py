@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import os
-import time
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 
 from .._lease.token import Token, is_token
-from .._threads import clock
 from .database import Database
 from .service import AdoptedGrant, OwnGrant
 
 # fence/token/fence/token, the innermost last. Names and tokens contain no slash.
 LEASES_VARIABLE = "FENCEGATE_LEASES"
-# How long a job waits for `fencegate run` to renew its lease after a restart of Postgres.
-OUTER_RENEWAL_TIMEOUT = 3.0
 
 
 def outer_fences() -> list[str]:
@@ -61,10 +57,7 @@ class OuterGrant(AdoptedGrant):
         return super().may_be_lost() or bool(self._rest and self._rest.may_be_lost())
 
     def renew_after_restart(self) -> bool:
-        end = clock() + OUTER_RENEWAL_TIMEOUT
-        for fence, token in self._tokens.items():
-            while (reason := self.store.refusal(fence, token)) and not reason.is_final and clock() < end:
-                time.sleep(0.1)
+        self.store.await_renewal(self._tokens.items())
         return self._rest is None or self._rest.renew_after_restart()
 
     def release(self, *, failed: bool = False, unused: bool = False, may_be_in_use: bool = False) -> bool:

@@ -104,7 +104,7 @@ class OwnGrant(Grant):
         return super().may_be_lost() or clock() >= self.deadline
 
     def renew_after_restart(self) -> bool:
-        return self.service.renewer.get().renew(self, REQUEST_TIMEOUT, in_background=False)
+        return self.service.renew_after_restart(self)
 
     def release(self, *, failed: bool = False, unused: bool = False, may_be_in_use: bool = False) -> bool:
         self.service.renewer.get().remove(self)
@@ -168,6 +168,10 @@ class LockService(ABC):
     @abstractmethod
     def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> Term | None:
         """Returns None if the lease is over. The renewer's thread has a connection of its own."""
+
+    def renew_after_restart(self, grant: OwnGrant) -> bool:
+        """Lets the grant's tokens write again after a restart of Postgres. Returns whether that worked."""
+        return self.renewer.get().renew(grant, REQUEST_TIMEOUT, in_background=False)
 
     def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Mapping[OwnGrant, Term]:
         """Returns the grants that one request could renew. The renewer calls `renew` for the others."""
