@@ -47,11 +47,11 @@ def start_empty_database(servers: Servers) -> Variables:
 class Production:
     """Starts the parts of the setup. `start` starts all of them, and shows their order."""
 
-    def __init__(self, servers: Servers) -> None:
+    def __init__(self, servers: Servers, *gateway_flags: str) -> None:
         self.servers, self.folder = servers, servers.folder
         self.password = secrets.token_hex(16)
         self.variables: Variables = {}
-        self.gateway_flags: list[str] = []
+        self.gateway_flags = list(gateway_flags)
         self.gateway_ports: list[int] = []
 
     def start(self, service: str, has_test_tables: bool) -> Variables:
@@ -60,7 +60,7 @@ class Production:
         self.configure_gateways()
         if has_test_tables:
             self.servers.psql(self.url_of("app_login"), f"-f{ROOT}/clients/served.sql", "-c", SERVED_GRANTS)
-            self.gateway_flags = ["--table=payment", *SERVED]
+            self.gateway_flags += ["--table=payment", *SERVED]
         self.gateway_ports = [self.servers.free_port(), self.servers.free_port()]
         for port in self.gateway_ports:
             self.start_gateway(port)

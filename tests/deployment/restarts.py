@@ -2,6 +2,8 @@
 
     python3 tests/deployment/restarts.py etcd      # or zookeeper
 
+The servers are those of docs/production.md, with a shorter drain notice.
+
 Neither worker handles any error, so each must end with its first lease, and with each step written once.
 """
 
@@ -13,12 +15,15 @@ import sys
 
 from checks import TIMEOUT, query, wait_until
 
+from production import Production
 from servers import ROOT, Servers, fencegate
 
 TTL = 15
+# Still longer than nginx keeps an idle connection.
+DRAIN_NOTICE = "--drain-notice=3s"
 PYTHON = f"""
 import itertools, os, time, fencegate
-locks = fencegate.Client(gateway=os.environ["GATEWAYS"], api_key_file="key", ssl="ca.pem")
+locks = fencegate.Client(gateway=os.environ["GATEWAY"], api_key_file="key", ssl="ca.pem")
 with locks.lock("python", ttl={TTL}) as lease:
     progress = lease.table("progress")
     for step in itertools.takewhile(lambda _: not os.path.exists("stop"), itertools.count(1)):
@@ -31,7 +36,7 @@ NODE = f"""
 import {{ existsSync, readFileSync }} from 'node:fs'
 import {{ setTimeout }} from 'node:timers/promises'
 import {{ Client }} from '{ROOT.as_uri()}/clients/typescript/dist/index.js'
-const options = {{ gateway: process.env.GATEWAYS, apiKeyFile: 'key', tls: {{ ca: readFileSync('ca.pem') }} }}
+const options = {{ gateway: process.env.GATEWAY, apiKeyFile: 'key', tls: {{ ca: readFileSync('ca.pem') }} }}
 await new Client(undefined, options).lock('node', {{ ttl: {TTL * 1000} }}, async (lease) => {{
   const progress = lease.table('progress')
   for (let step = 1; !existsSync('stop'); step++) {{
@@ -56,30 +61,27 @@ SLOW_COMMITS = """
 class Deployment:
     def __init__(self, servers: Servers, service: str) -> None:
         self.servers = servers
-        self.store = servers.postgres(ROOT / "sql/schema.sql")["DATABASE_URL"]
-        self.locks = {"etcd": servers.etcd, "zookeeper": servers.zookeeper}[service]()["LOCKS_URL"]
-        self.flags = servers.tables(self.store)
-        self.ports = [servers.free_port(), servers.free_port()]
-        query(self.store, SLOW_COMMITS)
-        servers.credentials()
+        self.production = Production(servers, DRAIN_NOTICE)
+        variables = self.production.start(service, has_test_tables=True)
+        self.store, self.proxy = variables["DATABASE_URL"], variables["GATEWAY_URL"]
+        self.first_key = variables["GATEWAY_API_KEY"]
+        self.ports = self.production.gateway_ports
+        query(variables["APP_DATABASE_URL"], SLOW_COMMITS)
 
     def new_key(self) -> list[str]:
         """Returns the key, and its entry for the clients file."""
-        return re.findall(r'fgk_\w+|"\w+:\w+"', self.servers.run([fencegate(), "key", "new", "tests"]))
+        return re.findall(r'fgk_\w+|"\w+:\w+"', self.servers.run([fencegate(), "key", "new", "worker"]))
 
     def accept(self, *entries: str) -> None:
         file = self.servers.folder / "clients.toml"
         file.write_text(re.sub("keys = .*", f"keys = [{', '.join(entries)}]", file.read_text()))
-
-    def start_gateway(self, port: int) -> str:
-        return self.servers.gateway("URL", self.store, self.locks, True, *self.flags, port=port)["URL"]
 
     def restart(self, ports: list[int], how: signal.Signals) -> None:
         for port in ports:
             self.servers.processes[f"gateway-{port}"].send_signal(how)
         for port in ports:
             self.servers.processes[f"gateway-{port}"].wait(TIMEOUT)
-            self.start_gateway(port)
+            self.production.start_gateway(port)
         self.await_progress()
 
     def await_progress(self) -> None:
@@ -102,12 +104,11 @@ class Deployment:
 
 def test(servers: Servers, service: str) -> None:
     deployment = Deployment(servers, service)
-    (old_key, old_entry), (new_key, new_entry) = deployment.new_key(), deployment.new_key()
-    deployment.accept(old_entry)
-    (servers.folder / "key").write_text(old_key)
-    gateways = ",".join(map(deployment.start_gateway, deployment.ports))
+    [old_entry] = re.findall(r'"\w+:\w+"', (servers.folder / "clients.toml").read_text())
+    new_key, new_entry = deployment.new_key()
+    (servers.folder / "key").write_text(deployment.first_key)
     for name, command in WORKERS.items():
-        servers.start(name, command, lambda: True, GATEWAYS=gateways, PYTHONPATH=str(ROOT / "clients/python"))
+        servers.start(name, command, lambda: True, GATEWAY=deployment.proxy, PYTHONPATH=str(ROOT / "clients/python"))
     deployment.await_progress()
 
     deployment.accept(old_entry, new_entry)

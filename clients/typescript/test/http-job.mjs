@@ -13,7 +13,7 @@ async function work(lease) {
 }
 
 try {
-  const locks = new Client(undefined, { gateway })
+  const locks = new Client(undefined, { gateway, apiKey: process.env.FENCEGATE_API_KEY })
   if (ONCE_FOR) await locks.onceFor(fence, ONCE_FOR, { ttl }, work)
   else await locks.lock(fence, { ttl, wait: 60_000 }, work)
 } catch (error) {
