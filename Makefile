@@ -171,17 +171,19 @@ test-http-client:
 else
 test-http-client: program clients ## Test clients of the HTTP API through a proxy that makes trouble (URL=gateway CLIENT=command)
 	@tools/install-dependencies gateways
-	clients/servers.py --locks etcd --tables $(MAKE) --no-print-directory -j2 http-python http-node
-	clients/servers.py --locks zookeeper --tables $(MAKE) --no-print-directory -j2 http-python http-node
+	clients/servers.py --locks etcd --production --tables $(MAKE) --no-print-directory -j2 http-python http-node
+	clients/servers.py --locks zookeeper --production --tables $(MAKE) --no-print-directory -j2 http-python http-node
 endif
 
-http-python http-node: export TABLE := progress
+http-%: export TABLE := progress
+http-%: export FENCEGATE_API_KEY = $(GATEWAY_API_KEY)
+http-%: export FENCEGATE_CA = $(GATEWAY_CA)
 http-python:
-	PYTHONPATH=clients/python tools/test-http-client $(GATEWAY_URL),$(OTHER_GATEWAY_URL) \
+	PYTHONPATH=clients/python tools/test-http-client $(GATEWAY_URL) \
 		$(PYTHON) clients/python/tests/http_job.py
 
 http-node:
-	tools/test-http-client $(GATEWAY_URL),$(OTHER_GATEWAY_URL) node clients/typescript/test/http-job.mjs
+	tools/test-http-client $(GATEWAY_URL) node clients/typescript/test/http-job.mjs
 
 test-workers: program clients ## Run docker-compose.yml and docs/production.md, and restart the gateways of busy workers
 	@tools/install-dependencies gateways test

@@ -6,10 +6,13 @@ shipped, and the servers have their default limits and timeouts.
 
 from __future__ import annotations
 
+import hashlib
+import hmac
 import re
 import secrets
 import shlex
 import shutil
+from base64 import b64encode
 from urllib.parse import urlsplit
 
 from servers import ROOT, SERVED, Servers, Variables, accepts_connections, as_user, fencegate, program
@@ -31,6 +34,16 @@ def replace(text: str, replacements: dict[str, str]) -> str:
     """Replaces all of these texts at once. Each of them must occur."""
     assert all(old in text for old in replacements), f"not all of {list(replacements)} are in:\n{text}"
     return re.sub("|".join(map(re.escape, replacements)), lambda match: replacements[match[0]], text)
+
+
+def scram_secret(password: str) -> str:
+    """Hashes a password with one iteration. With Postgres' 4096, each login stalls a debug build."""
+    salt = secrets.token_bytes(16)
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, 1)
+    stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+    server_key = hmac.digest(salted, b"Server Key", "sha256")
+    parts = (b64encode(part).decode() for part in (salt, stored_key, server_key))
+    return "SCRAM-SHA-256$1:{}${}:{}".format(*parts)
 
 
 def start_empty_database(servers: Servers) -> Variables:
@@ -80,7 +93,7 @@ class Production:
         admin = self.variables["DATABASE_URL"]
         self.servers.psql(admin, "-f", str(SHIPPED / "roles.sql"))
         for login in ("fencegate_owner_login", "fencegate_gateway_login", "app_login"):
-            self.servers.psql(admin, "-c", f"alter role {login} password '{self.password}'")
+            self.servers.psql(admin, "-c", f"alter role {login} password '{scram_secret(self.password)}'")
         self.servers.run([fencegate(), "migrate", "--store", self.url_of("fencegate_owner_login")])
         self.servers.psql(self.url_of("app_login"), "-f", str(SHIPPED / "tables.sql"))
         self.variables["APP_DATABASE_URL"] = self.url_of("app_login")
