@@ -108,7 +108,9 @@ def test(servers: Servers, service: str) -> None:
     new_key, new_entry = deployment.new_key()
     (servers.folder / "key").write_text(deployment.first_key)
     for name, command in WORKERS.items():
-        servers.start(name, command, lambda: True, GATEWAY=deployment.proxy, PYTHONPATH=str(ROOT / "clients/python"))
+        servers.start(
+            name, command, lambda: True, GATEWAY=deployment.proxy, PYTHONPATH=str(ROOT / "clients/python")
+        )
     deployment.await_progress()
 
     deployment.accept(old_entry, new_entry)
