@@ -236,16 +236,26 @@ impl<'a> StatementBuilder<'a> {
 
     /// Returns an operator as the column's index has it.
     pub(super) fn operator(&self, name: &str, operator: &str) -> String {
-        format!("operator({}.{operator})", self.base_type(name).operator_schema)
+        let base = self.base_type(name);
+        let own_name = base.operator_names.as_ref().and_then(|names| names.get(operator));
+        let operator = own_name.map_or(operator, String::as_str);
+        format!("operator({}.{operator})", base.operator_schema)
+    }
+
+    /// Returns a column of `t` as its operators take it. Those of enums accept no domain.
+    pub(super) fn operand(&self, name: &str) -> String {
+        let column = &self.scope.table.columns[name];
+        let base = &self.base_type(name).name;
+        if self.scope.table.types.name(column.type_oid) == base {
+            format!("t.{}", column.identifier)
+        } else {
+            format!("t.{}::{base}", column.identifier)
+        }
     }
 
     /// Returns the comparison of a column of `t` with an expression.
     pub(super) fn compare(&self, name: &str, operator: &str, value: &str) -> String {
-        format!(
-            "t.{} {} {value}",
-            self.identifier(name),
-            self.operator(name, operator)
-        )
+        format!("{} {} {value}", self.operand(name), self.operator(name, operator))
     }
 
     /// Returns the condition that `t` has this key.

@@ -35,6 +35,8 @@ pub(super) struct Locale {
     knows_date_order: bool,
     /// Whether `lc_monetary` separates thousands by a point.
     point_groups_money: bool,
+    /// Changes when the same constant may mean another value: with the date style, and the labels of enums.
+    pub(super) constants_hash: i64,
 }
 
 #[derive(PartialEq, Deserialize)]
@@ -43,6 +45,8 @@ pub(super) struct Type {
     pub(super) name: String,
     /// The schema of the operators by which an index compares it. It need not be in the search path.
     pub(super) operator_schema: String,
+    /// The names of those operators, by their usual names. For example, the `<` of hstore is `#<#`.
+    pub(super) operator_names: Option<BTreeMap<String, String>>,
     pub(super) shape: Shape,
 }
 
@@ -290,7 +294,7 @@ mod tests {
     #[test]
     fn texts_that_depend_on_the_locale_are_rejected() {
         let of_shape = |shape| json!({"name": "", "operator_schema": "", "shape": shape});
-        let locale = json!({"time_settings": {"time_zone": "", "date_style": ""},
+        let locale = json!({"time_settings": {"time_zone": "", "date_style": ""}, "constants_hash": 0,
                             "knows_date_order": false, "point_groups_money": true});
         let types = json!({"1": of_shape(json!("money")), "2": of_shape(json!("date")),
                            "3": of_shape(json!({"array": [1, ","]}))});

@@ -20,14 +20,8 @@
 select (select json_agg(json) from description) as descriptions,
        (select coalesce(json_object_agg(t.oid, json_build_object(
                    'name', format_type(t.oid, -1),
-                   'operator_schema', coalesce((
-                       select o.oprnamespace::regnamespace::text
-                         from pg_opclass c
-                         join pg_amop m on (m.amopfamily, m.amoplefttype, m.amoprighttype, m.amopstrategy)
-                                         = (c.opcfamily, t.oid, t.oid, 3)
-                         join pg_operator o on o.oid = m.amopopr
-                        where c.opcintype = t.oid and c.opcdefault
-                          and c.opcmethod = (select oid from pg_am where amname = 'btree')), 'pg_catalog'),
+                   'operator_schema', coalesce(btree.operator_schema, 'pg_catalog'),
+                   'operator_names', btree.operator_names,
                    'shape', case
                        when t.typtype = 'd'
                            then json_build_object('domain', json_build_array(t.typbasetype::int8, t.typtypmod))
@@ -45,7 +39,15 @@ select (select json_agg(json) from description) as descriptions,
                        when t.typname in ('hstore', 'interval', 'money', 'timestamptz', 'timetz') then to_json(t.typname)
                        when t.typcategory = 'S' or t.typname in ('bytea', 'char', 'tsvector', 'xml') then '"text"'
                        else '"other"' end)), '{}')
-          from pg_type t where t.oid = any (array(select oid from used_type))) as types,
+          from pg_type t, lateral (
+                   select min(o.oprnamespace::regnamespace::text) filter (where m.amopstrategy = 3) as operator_schema,
+                          json_object_agg((array['<', '<=', '=', '>=', '>'])[m.amopstrategy], o.oprname) as operator_names
+                     from pg_opclass c
+                     join pg_amop m on (m.amopfamily, m.amoplefttype, m.amoprighttype) = (c.opcfamily, t.oid, t.oid)
+                     join pg_operator o on o.oid = m.amopopr
+                    where c.opcintype = t.oid and c.opcdefault
+                      and c.opcmethod = (select oid from pg_am where amname = 'btree')) btree
+         where t.oid = any (array(select oid from used_type))) as types,
        json_build_object(
            -- `set_config` rejects a wrong value.
            'time_settings', json_build_object(
@@ -53,6 +55,9 @@ select (select json_agg(json) from description) as descriptions,
                'date_style', quote_literal(set_config('datestyle', coalesce(date_style, 'ISO, MDY'), true))),
            -- initdb takes the server's own date style from this locale.
            'knows_date_order', date_style is not null or current_setting('lc_time') ~ '^(C|POSIX|en_US)\M',
+           'constants_hash', hashtextextended(concat(date_style, array(
+               select (e.oid, e.enumlabel) from pg_enum e
+                where e.enumtypid = any (array(select oid from used_type)) order by e.oid)), 0),
            'point_groups_money', 1000::money::text like '%1.000%',
            'suspected_time_zone', case
                when time_zone is null and current_setting('log_timezone') !~* '^(etc/)?(utc|uct|gmt|universal|zulu)[-+]?0?$'

@@ -13,6 +13,13 @@ with recursive relation as (
 ), attribute as (
     select a.* from relation c join pg_attribute a on a.attrelid = c.oid
      where a.attnum > 0 and not a.attisdropped
+), nullable (attnum) as (
+    -- `not null` does not bind the rows of a child or of a foreign table, nor old rows while it is `not valid`.
+    select a.attnum from attribute a, relation c
+     where not a.attnotnull or c.relkind = 'r' and c.relhassubclass
+        or exists (select from pg_foreign_table f where f.ftrelid in (table family))
+        or a.attnum in (select k.conkey[1] from pg_constraint k
+                         where k.conrelid = (select oid from relation) and k.contype = 'n' and not k.convalidated)
 ), needed (attnum) as (
     -- Columns without which an insert may violate a rule that the existing row meets.
     select a.attnum from attribute a join pg_type t on t.oid = a.atttypid
@@ -56,7 +63,7 @@ with recursive relation as (
                                'identifier', quote_ident(a.attname), 'type_oid', a.atttypid::int8,
                                'modifier', a.atttypmod, 'is_generated', a.attgenerated <> '',
                                'is_identity', a.attidentity <> '', 'is_always_identity', a.attidentity = 'a',
-                               'is_nullable', not a.attnotnull, 'is_needed', a.attnum in (table needed),
+                               'is_nullable', a.attnum in (table nullable), 'is_needed', a.attnum in (table needed),
                                'has_private_sequence', case when a.attidentity = 'd' then has_sequence_privilege(
                                    pg_get_serial_sequence(c.oid::regclass::text, a.attname), 'usage, update')
                                    is not true else false end,
