@@ -57,6 +57,15 @@ impl Predicate {
             Self::Is(_) => &[],
         }
     }
+
+    /// Like [`Predicate::values`], to change them.
+    pub fn values_mut(&mut self) -> &mut [String] {
+        match self {
+            Self::Compare(_, value) => std::slice::from_mut(value),
+            Self::In(values) => values,
+            Self::Is(_) => &mut [],
+        }
+    }
 }
 
 /// One page of a list.

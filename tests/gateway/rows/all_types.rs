@@ -1,6 +1,7 @@
-//! Whatever a read returns can be written back unchanged, for every built-in and contrib type.
+//! Whatever a read returns can be written back unchanged, and a list can be sorted by it, for every built-in
+//! and contrib type.
 
-use super::ServedTables;
+use super::{ServedTables, lists::ids_of_pages};
 use crate::support::random::Random;
 
 const EXTENSIONS: &str = "
@@ -8,7 +9,7 @@ const EXTENSIONS: &str = "
     create extension isn; create extension lo; create extension ltree; create extension seg;
     create type mood as enum ('calm', 'wild');
     create type mixed as (at timestamptz, data jsonb, tags hstore, list text[], box box);
-    create domain numbers as int[];
+    create domain numbers as int[]; create domain temper as mood;
     alter database postgres set timezone = 'Asia/Kathmandu'; alter database postgres set datestyle = 'SQL, DMY';
     alter database postgres set intervalstyle = sql_standard; alter database postgres set bytea_output = escape";
 
@@ -93,7 +94,7 @@ const TYPES: &[(&[&str], &str)] = &[
     (&["ismn", "ismn13"], "'979-0-2600-0043-8'"),
     (&["issn", "issn13"], "'0378-5955'"),
     (&["upc"], "'036000291452'"),
-    (&["mood"], "'wild'"),
+    (&["mood", "temper"], "'wild'"),
     (&["numbers"], "'[0:1]={1,' || n || '}'"),
     (
         &["mixed"],
@@ -172,6 +173,14 @@ async fn generated_values_of_every_type_are_written_back_unchanged() {
                 (200, read.header("etag")),
                 "{read:?} {written:?}"
             );
+        }
+        for column in ["one", "list"] {
+            let sorted = format!("select string_agg(id::text, ' ' order by {column}, id) from sample{n}");
+            // Some types have no order.
+            if let Ok(Some(ids)) = served.sql.try_value(&sorted).await {
+                let path = format!("billing/tables/sample{n}?order={column}&select=id&limit=5");
+                assert_eq!(ids_of_pages(&served.client, &path).await, ids, "{path}");
+            }
         }
         let list = served.client.get(&table).await.expect(200).text();
         let post = |table: &str| {

@@ -3,12 +3,37 @@
 use fencegate::internal::gateway::Config;
 
 use super::{ServedTables, serve};
-use crate::support::PgBouncer;
+use crate::support::{
+    PgBouncer, eventually,
+    eventually::CONDITION_TIMEOUT,
+    gateway::{HttpClient, Program},
+};
 
 const INVOICES: &str = r#"
     create table invoice (id int primary key, ledger text, paid bool, due date, note text, "limit" int, data json);
     insert into invoice values (1, 'billing', false, '2026-12-01', 'a,b', 1), (2, 'other', false, '2026-12-01', 'c', 2),
                                (3, 'billing', true, '2026-12-27', '"); --', 3), (9, 'billing', null, null, null, null);"#;
+
+/// Follows the links of a list below `/v1/fences/`, and returns the `id` of each row, separated by spaces.
+pub async fn ids_of_pages(client: &HttpClient, path: &str) -> String {
+    let mut next = Some(format!("/v1/fences/{path}"));
+    let mut ids = Vec::new();
+    while let Some(path) = next {
+        let page = client.get(&path).await.expect(200);
+        ids.extend(
+            page.json()
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|row| row["id"].to_string()),
+        );
+        assert!(ids.len() <= 10_000, "the pages do not end: {path}");
+        next = page
+            .header("link")
+            .map(|link| link[1..link.find('>').unwrap()].to_owned());
+    }
+    ids.join(" ")
+}
 
 #[tokio::test]
 async fn filters_have_the_spelling_of_postgrest() {
@@ -130,26 +155,10 @@ async fn pages_in_any_order_have_the_rows_of_order_by() {
         ),
         ("gt.0", "id"),
     ] {
-        let mut next = Some(format!(
-            "/v1/fences/billing/tables/task?order={order}&select=id&limit=3"
-        ));
-        let mut seen = Vec::new();
-        while let Some(path) = next {
-            let page = served.client.get(&path).await.expect(200);
-            seen.extend(
-                page.json()
-                    .as_array()
-                    .unwrap()
-                    .iter()
-                    .map(|row| row["id"].to_string()),
-            );
-            assert!(seen.len() <= 20, "{order}: {seen:?}");
-            next = page
-                .header("link")
-                .map(|link| link[1..link.find('>').unwrap()].to_owned());
-        }
+        let path = format!("billing/tables/task?order={order}&select=id&limit=3");
+        let seen = ids_of_pages(&served.client, &path).await;
         let all = format!("select string_agg(id::text, ' ' order by {clause}, id) from task");
-        assert_eq!(seen.join(" "), served.sql.text(&all).await, "{order}");
+        assert_eq!(seen, served.sql.text(&all).await, "{order}");
     }
     let requests = "GET billing/tables/task?order=(colour|due&after=1|due&after=x/1) -> 422 row-invalid";
     served.client.exchange([], requests).await;
@@ -175,4 +184,150 @@ async fn filter_uses_the_partial_index_of_its_literal() {
         GET billing/tables/scanned?state=eq.%27%5C%00%C3%A4 -> 422 row-invalid | {"column": "state"}
     "#;
     served.client.exchange([], requests).await;
+}
+
+#[tokio::test]
+async fn order_of_the_most_columns_has_all_rows() {
+    let names = Vec::from_iter((0..32).map(|n| format!("c{n}")));
+    // Each row differs from the others in a single column.
+    let value = |n| format!("case when id / 3 = {n} then nullif(id % 3 * 2, 4) else 1 end as c{n}");
+    let create = format!(
+        "create table wide as select id, {} from generate_series(0, 99) id; alter table wide add primary key (id)",
+        Vec::from_iter((0..32).map(value)).join(", ")
+    );
+    let mut served = ServedTables::start(&[&create], &["wide:fence=billing"]).await;
+    let order = names.join(",");
+    let path = format!("billing/tables/wide?select=id&limit=3&order={order}");
+    let all = format!("select string_agg(id::text, ' ' order by {order}, id) from wide");
+    assert_eq!(
+        ids_of_pages(&served.client, &path).await,
+        served.sql.text(&all).await
+    );
+}
+
+#[tokio::test]
+async fn pages_have_the_nulls_that_not_null_lets_pass() {
+    let create = "
+        create table parent (id int primary key, due int);
+        create table child () inherits (parent);
+        insert into parent values (1, 20), (2, 10);
+        insert into child values (3, null), (4, null);
+        create table unchecked (like parent including all);
+        insert into unchecked table parent;
+        -- Postgres 18 has closed one way to such rows, and opened another.
+        do $$ begin
+            if current_setting('server_version_num')::int < 180000 then
+                alter table only parent alter due set not null;
+            else
+                execute 'alter table unchecked add not null due not valid';
+            end if;
+        end $$";
+    let served = ServedTables::start(&[create], &["parent:fence=billing", "unchecked:fence=billing"]).await;
+    for table in ["parent", "unchecked"] {
+        for (order, ids) in [("due", "2 1 3 4"), ("due.desc,id.desc", "4 3 1 2")] {
+            let path = format!("billing/tables/{table}?limit=1&order={order}");
+            assert_eq!(ids_of_pages(&served.client, &path).await, ids, "{path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn fence_has_only_the_rows_that_spell_its_name() {
+    let create = "
+        create collation blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        create table by_text (id int primary key, tenant text collate blind);
+        create table by_int (tenant int2, id int, primary key (tenant, id));
+        create table by_uuid (id int primary key, tenant uuid);
+        insert into by_text values (1, 'a'), (2, 'A');
+        insert into by_int values (7, 1), (7, 2), (-7, 3), (8, 4);
+        insert into by_uuid values (1, 'a0000000-0000-0000-0000-000000000000')";
+    let tables = ["by_text", "by_int", "by_uuid"].map(|table| format!("{table}:fence-column=tenant"));
+    let served = ServedTables::start(&[create], &tables.each_ref().map(String::as_str)).await;
+    let requests = r#"
+        GET a/tables/by_text?select=id
+        GET 7/tables/by_int?select=id&limit=1&after=6/9
+        GET a0000000-0000-0000-0000-000000000000/tables/by_uuid?select=id -> 200 | = [{"id": 1}]
+        GET 7/tables/by_int?select=id&after=7/1 -> 200 | = [{"id": 2}]
+        GET -7/tables/by_int?select=id -> 200 | = [{"id": 3}]
+        GET 7/tables/by_int?after=8/0
+        GET (07|+7|70000|billing)/tables/by_int
+        GET (A0000000-0000-0000-0000-000000000000|a0000000000000000000000000000000|billing)/tables/by_uuid
+        -> 200 | = []
+    "#;
+    served.client.exchange([], requests).await;
+}
+
+/// A view that shows how many of its lists the session has prepared.
+const PREPARED: &str = "
+    create view listed as
+    select *, (select count(*) from pg_prepared_statements where statement like '%public.listed%') as prepared
+      from invoice";
+
+#[tokio::test]
+async fn repeated_filter_is_prepared_once() {
+    let served = ServedTables::start(&[INVOICES, PREPARED], &["listed:key=id:fence-column=ledger"]).await;
+    let requests = r#"
+        GET billing/tables/listed?paid=eq.false(|||) -> 200 | [{"id": 1, "prepared": 1}]
+        GET billing/tables/listed?paid=eq.false&after=(0|-1|-2) -> 200 | [{"id": 1, "prepared": 2}]
+        GET billing/tables/listed?paid=eq.false&note=neq.$x3000 -> 200 | [{"id": 1, "prepared": 2}]
+    "#;
+    served.client.exchange([], requests).await;
+}
+
+#[tokio::test]
+async fn repeated_filter_has_the_present_meaning_of_its_value() {
+    let create = "create type state as enum ('open', 'done');
+                  create table task (id int primary key, state state, due timestamp);
+                  insert into task values (1, 'open'), (2, 'done')";
+    let mut served = ServedTables::start(&[create], &["task:fence=billing"]).await;
+    let list =
+        async |filter: &str| ids_of_pages(&served.client, &format!("billing/tables/task?{filter}")).await;
+    assert_eq!(list("due=lt.Now").await, "");
+    served
+        .sql
+        .must("update task set due = now() at time zone 'UTC' where id = 1")
+        .await;
+    assert_eq!(list("due=lt.Now").await, "1");
+
+    assert_eq!(list("state=eq.open").await, "1");
+    let rename =
+        "alter type state rename value 'open' to 'new'; alter type state rename value 'done' to 'open'";
+    served.sql.must(rename).await;
+    eventually(CONDITION_TIMEOUT, async || list("state=eq.open").await == "2").await;
+}
+
+#[tokio::test]
+async fn link_that_could_not_be_followed_is_an_error() {
+    let create = "create table note (id int primary key, body text);
+                  insert into note values (1, repeat('a', 50000)), (2, repeat('b', 70000)), (3, 'c')";
+    let served = ServedTables::start(&[create], &["note:fence=billing"]).await;
+    let requests = r#"
+        GET billing/tables/note?order=body&select=id&limit=1 -> 200 | link: *aaa*
+        GET billing/tables/note?order=body&select=id&limit=1 | cookie: $x20000
+        GET billing/tables/note?order=body&select=id&limit=2 -> 403 not-allowed | {"detail": "the URL of the next*"}
+        GET billing/tables/note?order=body&select=id -> 200 | link:
+    "#;
+    served.client.exchange([], requests).await;
+}
+
+#[tokio::test]
+async fn log_has_no_value_of_a_filter() {
+    // sqlx warns of a statement that takes a second.
+    let slow = "create view slow as select * from invoice where (select pg_sleep(1.1)) is not null";
+    let served = ServedTables::start(&[INVOICES, slow], &[]).await;
+    let program = Program::new();
+    let mut command = program.command(&["serve", "--listen=127.0.0.1:0", "--store", &served.backend.url]);
+    command.arg("--table=slow:key=id:fence=billing,invoice:fence=billing");
+    command.env("FENCEGATE_LOG", "trace");
+    let (mut process, client) = program.serve(command).await;
+    let requests = "
+        GET billing/tables/(slow|invoice)?note=neq.s3cr3t -> 200
+        GET billing/tables/invoice?(id=eq.s3cr3t|after=s3cr3t|data=eq.%22s3cr3t%22) -> 422 row-invalid
+        GET billing/tables/invoice?note=s3cr3t -> 400 query-malformed
+    ";
+    client.exchange([], requests).await;
+    process.terminate().await;
+    let log = process.log();
+    assert!(log.contains("row-invalid"), "{log}");
+    assert_eq!(log.lines().find(|line| line.contains("s3cr3t")), None);
 }

@@ -9,6 +9,7 @@ mod keys;
 mod like_psql;
 mod lists;
 mod outcomes;
+mod paging_cost;
 mod requests;
 mod round_trips;
 mod served_tables;

@@ -1,14 +1,21 @@
 //! Lists of rows.
+//!
+//! The fence and the values of the filters are constants in the statement, so that Postgres can use partial
+//! indexes, and plans for the size of this tenant. Only the position is a parameter. A worker that repeats its
+//! filter therefore repeats a prepared statement.
+
+use std::str::FromStr;
 
 use async_trait::async_trait;
 use sqlx::{Row, postgres::PgRow};
+use uuid::Uuid;
 
 use super::{
     Definitions,
     builder::{ColumnValue, HAS_JSON_SETTINGS, Scope, StatementBuilder},
     failure,
     read::ambiguous_key,
-    sort_order::SortOrder,
+    sort_order::{Ranges, SortOrder},
     types::Shape,
 };
 use crate::{
@@ -19,7 +26,7 @@ use crate::{
         postgres::{
             runner::{Prepared, Request},
             session::RequestSession,
-            statement::{Statement, all_of},
+            statement::all_of,
         },
         rows::{Filter, Predicate},
     },
@@ -27,6 +34,15 @@ use crate::{
 
 /// SQLSTATEs of a filter that does not fit the type of its column: no such operator, and a type mismatch.
 const UNSUITABLE_FILTER: [SqlState; 2] = [SqlState::UndefinedFunction, SqlState::DatatypeMismatch];
+
+/// Longer filters are not prepared. They seldom repeat, and each connection keeps a hundred statements.
+const MAX_PREPARED_FILTER_LENGTH: usize = 2048;
+
+/// The special inputs of dates and times whose meaning changes.
+const RELATIVE_TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
+
+/// Common types of keys whose text depends on no setting.
+const TYPES_WITHOUT_SETTINGS: [&str; 4] = ["smallint", "integer", "bigint", "uuid"];
 
 pub(in crate::store::postgres) struct ListRequest<'a> {
     pub table: &'a Table,
@@ -59,7 +75,7 @@ impl Request for ListRequest<'_> {
         let list = List::new(scope, self.query, self.max_length)?;
         session.begin_if_pooled().await?;
         let error = match list.fetch(session).await {
-            Ok(rows) => return list.page(&rows),
+            Ok(rows) => return list.page(rows.first().ok_or(sqlx::Error::RowNotFound)?),
             Err(error) => error,
         };
         let is_unsuitable = SqlState::of(&error).is_some_and(|code| UNSUITABLE_FILTER.contains(&code));
@@ -94,7 +110,7 @@ struct List<'a> {
     order: SortOrder<'a>,
     /// The position after which the page begins. It is empty for the first page.
     after: Vec<ColumnValue<'a>>,
-    /// The values of the fence and the filters, among which the cause of an error is looked for.
+    /// The values of the filters, among which the cause of an error is looked for.
     values: Vec<ColumnValue<'a>>,
 }
 
@@ -104,7 +120,7 @@ impl<'a> List<'a> {
         for name in filtered.chain(query.columns.iter().flatten()) {
             scope.column(name)?;
         }
-        let mut values = Vec::from_iter(scope.fence_value());
+        let mut values = Vec::new();
         for filter in &query.filters {
             for text in filter.predicate.values() {
                 values.push(scope.text(&filter.column, text)?);
@@ -126,127 +142,227 @@ impl<'a> List<'a> {
     }
 
     async fn fetch(&self, session: &mut RequestSession) -> Result<Vec<PgRow>, sqlx::Error> {
-        let mut sql = StatementBuilder::new(self.scope);
-        let mut conditions = Vec::new();
+        let mut filters = Vec::from_iter(fence_filter(self.scope));
         for filter in &self.query.filters {
-            let texts = self.exact_texts(session, filter).await?;
-            conditions.push(condition(&mut sql, filter, &texts));
+            filters.push(self.exact_filter(session, filter).await?);
         }
-        // Unlike the comparison of bytes, this one can use an index.
-        if let Some(fence) = self.scope.fence_value() {
-            conditions.push(sql.has_key(&[fence]));
-        }
-        // The best plan for a condition depends on its values.
-        let is_reusable = conditions.is_empty();
-        conditions.push(sql.is_own());
-        if !self.after.is_empty() {
-            conditions.push(self.order.follows(&mut sql, &self.after));
-        }
-        let statement = self.statement(sql, &all_of(conditions));
-        session.fetch(statement.query().persistent(is_reusable)).await
+        let mut sql = StatementBuilder::new(self.scope);
+        let matches = all_of(filters.iter().map(|filter| condition(&mut sql, filter)));
+        let ranges = if self.after.is_empty() {
+            Ranges::whole_list()
+        } else {
+            self.order.rows_after(&mut sql, &self.after, &filters)
+        };
+        let is_prepared = ranges.has_fixed_plan
+            && matches.len() <= MAX_PREPARED_FILTER_LENGTH
+            && !self.query.filters.iter().any(may_name_present_time);
+        let rows = self.select_rows(&sql, &matches, &ranges);
+        let page = self.select_page(&sql, &rows);
+        // Postgres reads a constant only when it prepares the statement. The comment makes a new statement
+        // when the constant's meaning may have changed.
+        let statement = sql.finish(format!(
+            "{page} /* {} */",
+            self.scope.table.types.locale.constants_hash
+        ));
+        session.fetch(statement.query().persistent(is_prepared)).await
     }
 
-    /// Returns the values of a filter for use as constants. Postgres adds the offsets and units that a write of the
+    /// Returns a filter whose values can be constants. Postgres adds the offsets and units that a write of the
     /// same texts would assume.
-    async fn exact_texts(
+    async fn exact_filter(
         &self,
         session: &mut RequestSession,
         filter: &'a Filter,
-    ) -> Result<Vec<String>, sqlx::Error> {
-        let texts = filter.predicate.values().to_vec();
+    ) -> Result<Filter, sqlx::Error> {
+        let mut exact = filter.clone();
+        let texts = exact.predicate.values_mut();
         let types = &self.scope.table.types;
         let oid = self.scope.table.columns[&filter.column].type_oid;
         if texts.is_empty() || !types.has_time_zone(oid) && types.base(oid).shape != Shape::Interval {
-            return Ok(texts);
+            return Ok(exact);
         }
         let mut sql = StatementBuilder::new(self.scope);
-        let list = sql.parameters.list(texts.into_iter().map(Some));
+        let list = sql.parameters.list(texts.iter().cloned().map(Some));
         let value = sql.cast(&filter.column, "item");
         let statement = sql.finish(format!(
             "select fencegate.key_text({value}) from pg_catalog.unnest({list}) item"
         ));
-        let rows = session.fetch(statement.query()).await?;
-        rows.iter().map(|row| row.try_get(0)).collect()
+        for (text, row) in texts.iter_mut().zip(session.fetch(statement.query()).await?) {
+            *text = row.try_get(0)?;
+        }
+        Ok(exact)
     }
 
-    /// Returns a statement that selects the JSON and the position of one row more than the page has. Rows beyond
-    /// the page's length have only their key.
-    fn statement(&self, sql: StatementBuilder<'a>, conditions: &str) -> Statement {
-        let table = self.scope.table;
-        // The workers of Citus have settings of their own.
-        let has_settings = if table.has_citus {
-            "false".into()
-        } else {
-            format!("(select {HAS_JSON_SETTINGS})")
+    /// Returns a query for one row more than the page has.
+    fn select_rows(&self, sql: &StatementBuilder<'a>, matches: &str, ranges: &Ranges) -> String {
+        let table = &self.scope.table.identifier;
+        let types = sql.require_cached_types();
+        // The planner expects that few rows pass a comparison of bytes, and would rather sort them than use
+        // the order of an index. It expects that nearly all pass `is not null`.
+        let is_own = StatementBuilder::with_literals(self.scope).is_own();
+        let is_own = format!("nullif({is_own}, false) is not null");
+        let order = self.order.clause(sql);
+        let limit = self.query.limit + 1;
+        let select = |range: &String| {
+            format!(
+                "select * from {table} t where (select {types}) and {matches} and {is_own} and {range}
+                  order by {order} limit {limit}"
+            )
         };
-        let mut json = format!(
-            "case when {has_settings} then pg_catalog.to_json(t.*)::text else fencegate.row_json(t.*) end"
-        );
-        if let Some(names) = &self.query.columns {
-            let columns: Vec<_> = names
-                .iter()
-                .map(|name| format!("t.{}", sql.identifier(name)))
-                .collect();
-            json = format!("(select {json} from (select {}) t)", columns.join(", "));
+        match &ranges.conditions[..] {
+            [range] => select(range),
+            // Postgres runs subqueries with a limit one after the other, and only until the page is full.
+            ranges => {
+                let queries: Vec<_> = ranges.iter().map(select).collect();
+                format!("({}) limit {limit}", queries.join(") union all ("))
+            }
         }
+    }
+
+    /// Returns a query that makes a page of these rows. Its one row has the JSON objects that fit, whether
+    /// more rows follow, whether a key is ambiguous, and the position of the last object.
+    fn select_page(&self, sql: &StatementBuilder<'a>, rows: &str) -> String {
         let mut texts = String::new();
-        let mut position = String::new();
         let mut length = String::from("octet_length(json) + 1");
+        let mut last_position = String::new();
         for (index, name) in self.order.names().enumerate() {
-            let column = sql.identifier(name);
-            texts += &format!(
-                ", case when {has_settings} then t.{column}::text else fencegate.key_text(t.{column}) end as p{index}"
-            );
-            if table.is_in_key(name) {
-                position += &format!(", p{index}");
-            } else {
-                position += &format!(", case when fits then p{index} end");
+            texts += &format!(", {} as p{index}", self.column_text(sql, name));
+            if !self.scope.table.is_in_key(name) {
                 length += &format!(" + coalesce(octet_length(p{index}), 0)");
             }
+            last_position +=
+                &format!(", (array_agg(p{index}) filter (where fits))[count(*) filter (where fits)]");
         }
-        let types = sql.require_cached_types();
-        let order = self.order.clause(&sql);
-        sql.finish(format!(
-            "select case when fits then json end {position}
-               from (select *, sum({length}) over (rows unbounded preceding) <= {max_length} as fits
-                       from (select {json} as json {texts}
-                               from (select * from {table} t where (select {types}) and {conditions}
-                                      order by {order} limit {limit}) t offset 0) page) measured",
-            table = table.identifier,
-            limit = self.query.limit + 1,
+        format!(
+            "select string_agg(json, ',') filter (where fits), bool_and(fits) is false,
+                    bool_or(is_ambiguous) is true {last_position}
+               from (select *, {is_ambiguous} as is_ambiguous,
+                            row_number() over so_far <= {limit} and sum({length}) over so_far <= {max_length} as fits
+                       from (select {json} as json {texts} from ({rows}) t offset 0) page
+                     window so_far as (rows unbounded preceding)) measured",
+            is_ambiguous = self.is_ambiguous(),
+            json = self.row_json(sql),
+            limit = self.query.limit,
             max_length = self.max_length,
-        ))
+        )
     }
 
-    fn page(&self, rows: &[PgRow]) -> Result<RowPage, StoreError> {
-        let mut objects = Vec::<&str>::with_capacity(rows.len());
-        let mut last = None;
-        let mut next = None;
-        for row in rows {
-            let texts = (1..row.len()).map(|index| row.try_get_unchecked(index));
-            let position = self.order.position(&texts.collect::<Result<Vec<_>, _>>()?);
-            // The next page would miss such a row.
-            if position.is_none() || position == last {
-                return Err(ambiguous_key().into());
-            }
-            match row.try_get_unchecked(0)? {
-                Some(json) if objects.len() < self.query.limit as usize => objects.push(json),
-                _ => {
-                    next = Some(last.ok_or(RowError::TooLong(self.max_length))?);
-                    break;
-                }
-            }
-            last = position;
+    /// Returns the condition that a row has a null in its key, or the position of the row before it. The next
+    /// page would miss such a row.
+    fn is_ambiguous(&self) -> String {
+        let table = self.scope.table;
+        if table.is_writable && !table.has_children {
+            return "false".into();
         }
-        let json = format!("[{}]", objects.join(","));
+        let indexes = 0..self.order.names().len();
+        let is_repeated =
+            indexes.map(|index| format!("p{index} is not distinct from lag(p{index}) over so_far"));
+        let mut condition = all_of(is_repeated).into_owned();
+        for (index, name) in self.order.names().enumerate() {
+            if table.is_in_key(name) {
+                condition += &format!(" or p{index} is null");
+            }
+        }
+        condition
+    }
+
+    /// Returns the JSON of the selected columns of `t`.
+    fn row_json(&self, sql: &StatementBuilder<'a>) -> String {
+        let json = self.in_json_settings("pg_catalog.to_json(t.*)::text", "fencegate.row_json(t.*)");
+        let Some(names) = &self.query.columns else {
+            return json;
+        };
+        let columns = names.iter().map(|name| format!("t.{}", sql.identifier(name)));
+        format!(
+            "(select {json} from (select {}) t)",
+            columns.collect::<Vec<_>>().join(", ")
+        )
+    }
+
+    /// Returns the text of a column of `t`, as a path has it.
+    fn column_text(&self, sql: &StatementBuilder<'a>, name: &str) -> String {
+        let column = sql.identifier(name);
+        let base = sql.base_type(name);
+        let cast = format!("t.{column}::text");
+        if base.shape == Shape::Text || TYPES_WITHOUT_SETTINGS.contains(&base.name.as_str()) {
+            return cast;
+        }
+        self.in_json_settings(&cast, &format!("fencegate.key_text(t.{column})"))
+    }
+
+    /// Chooses between an expression that relies on the session's settings, and the slower call that sets them.
+    fn in_json_settings(&self, expression: &str, call: &str) -> String {
+        // The workers of Citus have settings of their own.
+        if self.scope.table.has_citus {
+            return call.to_owned();
+        }
+        format!("case when (select {HAS_JSON_SETTINGS}) then {expression} else {call} end")
+    }
+
+    /// Reads the result of [`Self::select_page`].
+    fn page(&self, row: &PgRow) -> Result<RowPage, StoreError> {
+        let objects: Option<&str> = row.try_get(0)?;
+        let has_more: bool = row.try_get(1)?;
+        let is_ambiguous: bool = row.try_get(2)?;
+        if is_ambiguous {
+            return Err(ambiguous_key().into());
+        }
+        let mut next = None;
+        if has_more {
+            objects.ok_or(RowError::TooLong(self.max_length))?;
+            let texts: Result<Vec<_>, _> = (3..row.len()).map(|index| row.try_get(index)).collect();
+            next = Some(self.order.position(&texts?).ok_or_else(ambiguous_key)?);
+        }
+        let json = ["[", objects.unwrap_or_default(), "]"].concat();
         Ok(RowPage { json, next })
     }
 }
 
-/// Returns the condition of a filter, with these texts as its values.
-fn condition<'a>(sql: &mut StatementBuilder<'a>, filter: &'a Filter, texts: &[String]) -> String {
+/// Returns a filter for the rows of the fence. Unlike the comparison of bytes, it can use an index.
+fn fence_filter(scope: Scope) -> Option<Filter> {
+    let column = scope.table.fence_column()?;
+    let fence = scope.fence.as_str();
+    let is_value = match scope
+        .table
+        .types
+        .base(scope.table.columns[column].type_oid)
+        .name
+        .as_str()
+    {
+        "smallint" => is_text_of::<i16>(fence),
+        "integer" => is_text_of::<i32>(fence),
+        "bigint" => is_text_of::<i64>(fence),
+        "uuid" => is_text_of::<Uuid>(fence),
+        _ => true,
+    };
+    let predicate = if is_value {
+        Predicate::Compare("=", fence.to_owned())
+    } else {
+        Predicate::In(Vec::new())
+    };
+    Some(Filter {
+        column: column.to_owned(),
+        predicate,
+    })
+}
+
+/// Returns whether a value of this type is printed as this text. No row has the fence `07` in a number.
+fn is_text_of<T: FromStr + ToString>(text: &str) -> bool {
+    text.parse::<T>().is_ok_and(|value| value.to_string() == text)
+}
+
+/// Returns whether a value may be one such as `today`, which a prepared statement would keep for ever.
+fn may_name_present_time(filter: &Filter) -> bool {
+    let texts = filter.predicate.values().iter();
+    let mut words = texts.flat_map(|text| text.split(|character: char| !character.is_ascii_alphabetic()));
+    words.any(|word| RELATIVE_TIMES.iter().any(|time| word.eq_ignore_ascii_case(time)))
+}
+
+/// Returns the condition of a filter.
+fn condition<'a>(sql: &mut StatementBuilder<'a>, filter: &'a Filter) -> String {
     let name = filter.column.as_str();
-    let values: Vec<_> = texts.iter().map(|text| sql.constant(name, text)).collect();
+    let texts = filter.predicate.values().iter();
+    let values: Vec<_> = texts.map(|text| sql.constant(name, text)).collect();
     match filter.predicate {
         Predicate::Is(what) => format!("t.{} is {what}", sql.identifier(name)),
         Predicate::Compare(operator, _) => sql.compare(name, operator, &values[0]),

@@ -2,12 +2,22 @@
 //!
 //! The key ends every order, so no two rows have the same position. A page begins after the position of the last
 //! row before it. Unlike an offset, that position does not move when other rows come or go.
+//!
+//! An index cannot begin its scan at a condition with `or`, so each page would read all earlier rows again.
+//! The rows after a position are therefore split into [`Ranges`], whose conditions have none.
 
 use super::builder::{ColumnValue, Scope, StatementBuilder};
-use crate::store::{RowError, RowKey, Violation, rows::SortColumn};
+use crate::store::{
+    RowError, RowKey, Violation,
+    postgres::statement::all_of,
+    rows::{Filter, Predicate, SortColumn},
+};
 
 /// Begins a value of a position that is not part of the key, to tell the empty text from null.
 const VALUE_PREFIX: char = ':';
+
+/// Postgres plans the filters anew for each range. Only an order of eight or more columns can have more.
+const MAX_RANGES: usize = 16;
 
 pub(super) struct SortOrder<'a> {
     scope: Scope<'a>,
@@ -22,6 +32,26 @@ struct SortTerm<'a> {
     is_nullable: bool,
 }
 
+/// A column of the order, and its value in a position.
+type Bound<'b, 'a> = (&'b SortTerm<'a>, &'b ColumnValue<'a>);
+
+/// Consecutive parts of a list, each of which is one scan of a fitting index.
+pub(super) struct Ranges {
+    /// In the order of the list. There is at least one.
+    pub(super) conditions: Vec<String>,
+    /// Whether one plan suits all positions.
+    pub(super) has_fixed_plan: bool,
+}
+
+impl Ranges {
+    pub(super) fn whole_list() -> Self {
+        Self {
+            conditions: vec!["true".into()],
+            has_fixed_plan: true,
+        }
+    }
+}
+
 impl<'a> SortOrder<'a> {
     pub(super) fn new(scope: Scope<'a>, columns: &'a [SortColumn]) -> Result<Self, RowError> {
         let named = columns
@@ -31,7 +61,8 @@ impl<'a> SortOrder<'a> {
         let mut terms: Vec<SortTerm> = Vec::new();
         for (name, is_descending, has_nulls_first) in named.chain(key) {
             let is_key = scope.table.is_in_key(name);
-            let is_nullable = scope.column(name)?.is_nullable && !is_key;
+            // The operator has promised that the key of a view is not null.
+            let is_nullable = scope.column(name)?.is_nullable && (scope.table.is_writable || !is_key);
             if terms.iter().all(|term| term.name != name) {
                 terms.push(SortTerm {
                     name,
@@ -97,9 +128,31 @@ impl<'a> SortOrder<'a> {
         values.collect()
     }
 
-    /// Returns the condition that `t` comes after the position with these values.
-    pub(super) fn follows(&self, sql: &mut StatementBuilder<'a>, values: &[ColumnValue<'a>]) -> String {
-        follows(sql, &self.terms, values)
+    /// Returns the rows that come after the position with these values, in a list with these filters.
+    pub(super) fn rows_after(
+        &self,
+        sql: &mut StatementBuilder<'a>,
+        position: &[ColumnValue<'a>],
+        filters: &[Filter],
+    ) -> Ranges {
+        let filters_of = |name| filters.iter().filter(move |filter| filter.column == name);
+        // A column that has the same value in all rows, such as the fence column, tells no rows apart.
+        let is_constant = |value: &ColumnValue<'a>| {
+            filters_of(value.name).any(|filter| match &filter.predicate {
+                Predicate::Compare("=", text) => value.text.as_deref() == Some(text),
+                _ => false,
+            })
+        };
+        let bounds = self.terms.iter().zip(position);
+        let bounds: Vec<_> = bounds.filter(|(_, value)| !is_constant(value)).collect();
+        // With a filter on the same column, an index may begin its scan at the filter's value.
+        let is_filtered = bounds
+            .iter()
+            .any(|(term, _)| filters_of(term.name).next().is_some());
+        if !is_filtered && let Some(ranges) = compare_as_row(sql, &bounds) {
+            return ranges;
+        }
+        compare_by_column(sql, &bounds)
     }
 }
 
@@ -108,37 +161,75 @@ impl SortTerm<'_> {
     fn later(&self) -> &'static str {
         if self.is_descending { "<" } else { ">" }
     }
+
+    /// Returns the condition that the column is null. `is null` would also hold for a composite value whose
+    /// fields are null.
+    fn is_null(&self, sql: &StatementBuilder) -> String {
+        format!("t.{} is not distinct from null", sql.identifier(self.name))
+    }
+
+    /// Returns the condition for the nulls, if any can follow the other values.
+    fn last_nulls(&self, sql: &StatementBuilder) -> Option<String> {
+        (self.is_nullable && !self.has_nulls_first).then(|| self.is_null(sql))
+    }
 }
 
-fn follows<'a>(sql: &mut StatementBuilder<'a>, terms: &[SortTerm<'a>], values: &[ColumnValue<'a>]) -> String {
-    let Some(first) = terms.first() else {
-        return "false".into();
-    };
-    // An index can begin its scan at a row value, but that has one operator for all columns.
+/// Compares all columns at once, as in `(due, id) > (5, 7)`. Returns `None` if that cannot express the order,
+/// because it has a single operator and does not sort nulls.
+fn compare_as_row<'a>(sql: &mut StatementBuilder<'a>, bounds: &[Bound<'_, 'a>]) -> Option<Ranges> {
+    let ((first, _), others) = bounds.split_first()?;
     let later = sql.operator(first.name, first.later());
-    if terms
+    let fits = |(term, _): &Bound| !term.is_nullable && sql.operator(term.name, term.later()) == later;
+    if !others.iter().all(fits) || bounds.iter().any(|(_, value)| value.text.is_none()) {
+        return None;
+    }
+    let columns: Vec<_> = bounds.iter().map(|(term, _)| sql.operand(term.name)).collect();
+    // The subqueries hide the values from the planner. It would judge by the first column alone, and sort
+    // all rows that are equal in it if few have a later value.
+    let values = bounds
         .iter()
-        .all(|term| !term.is_nullable && sql.operator(term.name, term.later()) == later)
-    {
-        let parts = values
-            .iter()
-            .map(|part| (format!("t.{}", sql.identifier(part.name)), sql.value(part)));
-        let (columns, values): (Vec<_>, Vec<_>) = parts.unzip();
-        return format!("({}) {later} ({})", columns.join(", "), values.join(", "));
-    }
-    let rest = follows(sql, &terms[1..], &values[1..]);
-    // `is null` would also hold for a composite value whose fields are null.
-    let is_null = format!("t.{} is not distinct from null", sql.identifier(first.name));
-    if values[0].text.is_none() {
-        return if first.has_nulls_first {
-            format!("(not {is_null} or {rest})")
+        .map(|(_, value)| format!("(select {})", sql.value(value)));
+    let values: Vec<_> = values.collect();
+    let mut conditions = vec![format!(
+        "({}) {later} ({})",
+        columns.join(", "),
+        values.join(", ")
+    )];
+    conditions.extend(first.last_nulls(sql));
+    Some(Ranges {
+        conditions,
+        has_fixed_plan: true,
+    })
+}
+
+/// Makes a range of the rows that differ first in each column: `due = 5 and id > 7`, and then `due < 5`.
+fn compare_by_column<'a>(sql: &mut StatementBuilder<'a>, bounds: &[Bound<'_, 'a>]) -> Ranges {
+    let mut conditions = Vec::new();
+    let mut equalities = Vec::new();
+    for (term, value) in bounds {
+        let mut later = Vec::new();
+        let equality = if value.text.is_some() {
+            let value = sql.value(value);
+            later.push(sql.compare(term.name, term.later(), &value));
+            later.extend(term.last_nulls(sql));
+            sql.compare(term.name, "=", &value)
         } else {
-            format!("({is_null} and {rest})")
+            later.extend(term.has_nulls_first.then(|| format!("not {}", term.is_null(sql))));
+            term.is_null(sql)
         };
+        let range = |later| all_of(equalities.iter().cloned().chain([later])).into_owned();
+        conditions.splice(..0, later.into_iter().map(range));
+        equalities.push(equality);
     }
-    let value = sql.value(&values[0]);
-    let is_not_earlier = sql.compare(first.name, &format!("{}=", first.later()), &value);
-    let is_later = sql.compare(first.name, first.later(), &value);
-    let nulls_follow = first.is_nullable && !first.has_nulls_first;
-    format!("({is_not_earlier} and ({is_later} or {rest}) or {nulls_follow} and {is_null})")
+    if conditions.is_empty() {
+        conditions.push("false".into());
+    }
+    if conditions.len() > MAX_RANGES {
+        let nearest: Vec<_> = conditions.drain(..=conditions.len() - MAX_RANGES).collect();
+        conditions.insert(0, format!("({})", nearest.join(" or ")));
+    }
+    Ranges {
+        conditions,
+        has_fixed_plan: false,
+    }
 }
