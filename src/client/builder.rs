@@ -100,7 +100,9 @@ impl ClientBuilder {
         // Redirects are followed by `request.rs`, which checks where a token would go.
         let mut http = reqwest::Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)
-            .redirect(Policy::none());
+            .redirect(Policy::none())
+            // If the application enables HTTP/2 in reqwest, a list's header `Link` is limited to 16 KiB.
+            .http1_only();
         http = self.configure_tls(http)?;
         let is_loopback = is_loopback(&url);
         if is_loopback {

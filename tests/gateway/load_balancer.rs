@@ -2,13 +2,14 @@
 
 use std::{cell::Cell, time::Duration};
 
-use fencegate::client::{Client, WriteOptions};
+use fencegate::client::{Client, RowFilter, WriteOptions};
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway},
+    rows::ServedTables,
     support::{
         Process, eventually,
         eventually::CONDITION_TIMEOUT,
@@ -235,5 +236,50 @@ async fn nginx_keeps_records_with_several_slashes_apart() {
             records == 1
         );
         assert!(report.out.contains(severity), "{}", report.out);
+    }
+}
+
+#[tokio::test]
+async fn requests_at_the_limits_pass_the_proxies() {
+    let create = "create table item (id uuid primary key, note text);
+                  insert into item select md5(n::text)::uuid, '' from generate_series(1, 1000) n;
+                  create table page (id text primary key default repeat('/', 2000))";
+    let mut served = ServedTables::start(&[create], &["item:fence=billing", "page:fence=billing"]).await;
+    let ids = served
+        .sql
+        .text("select string_agg(id::text, ',') from item")
+        .await;
+    let token = served.client.acquire("billing").await;
+    let gateways = [served.client.port(); 2];
+    for (mut process, _folder, http) in [start_haproxy(gateways).await, start_nginx(NGINX, gateways).await] {
+        let client = Client::new(&format!("http://127.0.0.1:{}", http.port())).unwrap();
+        let items = client.table(&"billing".parse().unwrap(), "item");
+        let most_values = RowFilter::new().is_in("id", ids.split(','));
+        let most_filters = (0..100).fold(RowFilter::new(), |filter, _| filter.neq("note", "ä".repeat(90)));
+        let longest_link = RowFilter::new().neq("note", "x".repeat(60 * 1024 - 110));
+        for filter in [most_values, most_filters, longest_link] {
+            let mut pages = items.list(&filter.page_length(400));
+            let mut count = 0;
+            while let Some(rows) = pages.next_page::<Value>().await.unwrap() {
+                count += rows.len();
+            }
+            assert_eq!(count, 1000);
+        }
+        // The longest head, in the URL or in a header, the most headers, the longest names and values, and a
+        // long `Location`.
+        let headers = Vec::from_iter((0..97).map(|n| format!("x-{n}: 1"))).join(" | ");
+        let requests = format!(
+            "GET billing/tables/item?note=eq.$x65300
+             GET billing/tables/item?limit=1000 | cookie: $x65300
+             GET billing/tables/item | {headers} -> 200
+             GET {}/records/{} -> 404 record-not-found
+             PUT billing/records/k | token: $t | $x1048576 -> 201
+             POST billing/tables/page | token: $t | {{}} -> 201 | location: *%2F",
+            "%C3%A4".repeat(100),
+            "%C3%A4".repeat(512),
+        );
+        http.exchange([("t", &token)], &requests).await;
+        served.sql.must("truncate page, fencegate.record").await;
+        process.terminate().await;
     }
 }

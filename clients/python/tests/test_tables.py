@@ -179,6 +179,13 @@ def test_keys_and_filters_stay_text(lease: Lease) -> None:
             next(entries.list(name=dropped))
 
 
+def test_longest_link_is_followed(lease: Lease) -> None:
+    invoices = lease.table("invoice")
+    invoices.insert_many([{"reference": "a"}, {"reference": "b"}])
+    for condition in ("neq." + "x" * (60 * 1024 - 100), f"in.(a,b{(',' + 'x' * 36) * 998})"):
+        assert [row["id"] for row in invoices.list(reference=condition, page_size=1)] == [1, 2]
+
+
 def test_many_rows(lease: Lease, sql: Sql) -> None:
     invoices = lease.table("invoice")
     assert invoices.insert_many([]).inserted == 0

@@ -142,6 +142,17 @@ test('keys and filters stay text', async () => {
     await assert.rejects(all(entries.list({ name })), TypeError)
 })
 
+test('the longest link is followed', async () => {
+  await using lease = await locks.lock('billing')
+  const invoices = lease.table('invoice')
+  await invoices.insertMany([{ reference: 'a' }, { reference: 'b' }])
+  const conditions = [`neq.${'x'.repeat(60 * 1024 - 100)}`, `in.(a,b${`,${'x'.repeat(36)}`.repeat(998)})`]
+  for (const reference of conditions) {
+    const listed = await all(invoices.list({ reference }, { select: 'id', pageSize: 1 }))
+    assert.deepEqual(listed, [{ id: 1 }, { id: 2 }])
+  }
+})
+
 test('many rows', async () => {
   await using lease = await locks.lock('billing')
   const invoices = lease.table('invoice')

@@ -4,15 +4,30 @@ use std::{sync::Arc, time::SystemTime};
 
 use axum::{
     extract::State,
-    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
 
 use super::rows::{json_response, served_table, table_path};
 use crate::{
-    gateway::{Gateway, auth::*, extract::*, openapi::*, problem::ApiError},
+    gateway::{
+        Config, Gateway,
+        auth::*,
+        extract::*,
+        openapi::*,
+        problem::{ApiError, types::NOT_ALLOWED},
+    },
     store::{JsonRow, RowError, RowPage, Served},
 };
+
+/// The longest URL of a next page. With it, all headers of a response fit into 64 KiB, which the clients and
+/// the proxies in `deploy/` accept.
+const MAX_LINK_LENGTH: usize = 60 * 1024;
+
+/// What HTTP/2 counts for a header besides its name and value, and for the request line besides the URL.
+/// HTTP/1 needs less.
+const LINE_OVERHEAD: usize = 32;
+const HEAD_OVERHEAD: usize = 512;
 
 /// List rows
 ///
@@ -48,13 +63,27 @@ pub(super) async fn list(
     );
     let page = async move { store.list_rows(&table, &fence, &query, limits).await };
     let RowPage { json, next } = gateway.read_to_completion(page).await?;
-    let link = next.map(|last| {
-        [(
-            header::LINK,
-            format!("<{path}?{}>; rel=\"next\"", row_query::next_page(text, &last)),
-        )]
-    });
-    Ok((link, json_response(json)).into_response())
+    let url = next.map(|last| format!("{path}?{}", row_query::next_page(text, &last)));
+    let link = url.map(|url| next_link(&url, &gateway.config, &headers));
+    Ok((link.transpose()?, json_response(json)).into_response())
+}
+
+/// Returns the header that links to the next page, if a request with these headers can follow the link.
+fn next_link(url: &str, config: &Config, headers: &HeaderMap) -> Result<[(HeaderName, String); 1], ApiError> {
+    let lines = headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + LINE_OVERHEAD);
+    let room = (config.max_head as usize).saturating_sub(lines.sum::<usize>() + HEAD_OVERHEAD);
+    let max_length = room.min(MAX_LINK_LENGTH);
+    if url.len() > max_length {
+        let detail = format!(
+            "the URL of the next page would have {} bytes, but must have at most {max_length}: use fewer \
+             values in the filters, or sort by columns with shorter values",
+            url.len()
+        );
+        return Err(ApiError::new(NOT_ALLOWED, detail));
+    }
+    Ok([(header::LINK, format!("<{url}>; rel=\"next\""))])
 }
 
 /// Read a row

@@ -24,6 +24,8 @@ const MAX_REDIRECTS = 3
 const LARGE_BODY = 256 * 1024
 /** What a proxy responds if the gateway does not. From 520 on, they are Cloudflare's. */
 const PROXY_STATUSES = [502, 503, 504, 520, 521, 522, 523, 524]
+/** The header `Link` repeats the filters of a list. By default, Node.js accepts only 16 KiB. */
+const MAX_HEADER_SIZE = 128 * 1024
 const UNSETTLED_PROBLEMS = ['outcome-unknown', 'idempotency-key-in-flight']
 
 export interface ClientOptions extends CredentialOptions {
@@ -224,6 +226,7 @@ export class Gateways {
       path: query ? `${path}?${query}` : path,
       headers,
       agent: this.#agent(url, lane),
+      maxHeaderSize: MAX_HEADER_SIZE,
       signal,
     }
     const timers: NodeJS.Timeout[] = []
