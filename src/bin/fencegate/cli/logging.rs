@@ -57,6 +57,10 @@ pub fn start(default_filter: &str) -> Option<opentelemetry::TraceExport> {
             .boxed(),
         _ => log.with_ansi(is_terminal).compact().boxed(),
     };
+    if is_service {
+        // The text of a statement on a user's table has the keys of rows and the values of filters.
+        filter = filter.add_directive("sqlx::query=off".parse().expect("the directive is valid"));
+    }
     let is_traced = is_service && opentelemetry::is_configured();
     let (traces, problem) = match is_traced.then(opentelemetry::layer).transpose() {
         Ok(traces) => (traces, None),
