@@ -29,7 +29,7 @@ const RECORD_VALUE: &str = concat!(
 );
 
 /// Copies of the table that pgbench updates: one with the usual trigger, and a protected one. Imports go
-/// to a third table.
+/// to a third table. Half of the invoices are unpaid, and each of ten tenants has a tenth of them.
 const CREATE_TABLES: &str = "
 create table touched_accounts (like pgbench_accounts including all, updated_at timestamptz) with (fillfactor = 90);
 create table served_accounts (like pgbench_accounts including all) with (fillfactor = 90);
@@ -39,6 +39,10 @@ create function touch() returns trigger language plpgsql as 'begin new.updated_a
 create trigger touch before update on touched_accounts for each row execute function touch();
 create table imported (id serial primary key, amount numeric, note text default 'none', updated_at timestamptz);
 create trigger touch before insert or update on imported for each row execute function touch();
+create table invoices (id int primary key, tenant int, paid bool, amount numeric, note text, due timestamptz);
+insert into invoices select n, n % 10, n % 2 = 0, n / 100.0, 'a short note', now() from generate_series(1, 100000) n;
+create table tenant_invoices (like invoices, primary key (tenant, id));
+insert into tenant_invoices table invoices;
 select fencegate.protect('served_accounts', fence => 'http-0')";
 
 /// The tables that the gateway serves, all under the first of the fences.
@@ -46,6 +50,27 @@ pub const PLAIN_TABLE: &str = "pgbench_accounts";
 pub const TABLE_WITH_TRIGGER: &str = "touched_accounts";
 pub const PROTECTED_TABLE: &str = "served_accounts";
 const TABLES: [&str; 4] = [PLAIN_TABLE, TABLE_WITH_TRIGGER, PROTECTED_TABLE, "imported"];
+
+/// The tables that are only listed, as values of `--table`.
+const LISTED_TABLES: &str = "invoices:fence=http-0,tenant_invoices:fence-column=tenant";
+
+/// Pages of 100 rows, each of which begins after a random key.
+#[derive(Clone, Copy)]
+pub enum List {
+    All,
+    Filtered,
+    OfTenant,
+}
+
+impl List {
+    fn path(self, after: u32) -> String {
+        match self {
+            Self::All => format!("/v1/fences/http-0/tables/{TABLE_WITH_TRIGGER}?after={after}"),
+            Self::Filtered => format!("/v1/fences/http-0/tables/invoices?paid=eq.false&after={after}"),
+            Self::OfTenant => format!("/v1/fences/7/tables/tenant_invoices?after=7/{after}"),
+        }
+    }
+}
 
 /// Connections that import rows.
 const IMPORT_CONNECTIONS: usize = 4;
@@ -112,12 +137,6 @@ impl GatewayWrites {
             let lines: String = (1..=100_000).map(line).collect();
             std::fs::write(program.folder.path().join(table), lines).unwrap();
         }
-        let page = |id| format!("/v1/fences/http-0/tables/{TABLE_WITH_TRIGGER}?after={id} -\n");
-        std::fs::write(
-            program.folder.path().join("pages"),
-            (1..=99_000).map(page).collect::<String>(),
-        )
-        .unwrap();
         let bulk_body = program.folder.path().join("lines");
         let value = "x".repeat(100);
         let line = |n| format!("{{\"key\":\"{}\",\"value\":\"{value}\"}}\n", n % 1000 * 100);
@@ -130,7 +149,7 @@ impl GatewayWrites {
             "--store",
             store,
             "--table",
-            &tables,
+            &format!("{tables},{LISTED_TABLES}"),
         ]);
         let (process, url) = program.serve_at(command).await;
         Self {
@@ -173,13 +192,11 @@ impl GatewayWrites {
     }
 
     /// Returns the lists of 100 rows a second.
-    pub fn list_rate(&self, connections: usize, seconds: u64) -> f64 {
-        self.wrk(
-            &self.program.folder.path().join("pages"),
-            ["GET", ""],
-            connections,
-            seconds,
-        )
+    pub fn list_rate(&self, list: List, connections: usize, seconds: u64) -> f64 {
+        let targets = self.program.folder.path().join("pages");
+        let lines: String = (1..=99_000).map(|after| list.path(after) + " -\n").collect();
+        std::fs::write(&targets, lines).unwrap();
+        self.wrk(&targets, ["GET", ""], connections, seconds)
     }
 
     /// Returns the imports a second through the gateway.

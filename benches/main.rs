@@ -10,7 +10,7 @@ mod pgbench;
 mod support;
 
 use etcd::{EtcdLeases, GoMutexes};
-use http::{GatewayWrites, Import, PLAIN_TABLE, PROTECTED_TABLE, TABLE_WITH_TRIGGER};
+use http::{GatewayWrites, Import, List, PLAIN_TABLE, PROTECTED_TABLE, TABLE_WITH_TRIGGER};
 use pgbench::Pgbench;
 use support::{Etcd, postgres};
 
@@ -29,8 +29,8 @@ enum Load {
     HttpWrites(usize),
     /// A table, and the number of connections.
     HttpRows(&'static str, usize),
-    /// Number of connections.
-    HttpLists(usize),
+    /// A list, and the number of connections.
+    HttpLists(List, usize),
     HttpImports(Import),
     SqlImports(Import),
     /// Many records in each request, on one connection.
@@ -222,9 +222,21 @@ const COMPARISONS: &[Comparison] = &[
     ),
     row(
         "rows over HTTP: list of 100, 16 connections",
-        Load::HttpLists(16),
+        Load::HttpLists(List::All, 16),
         "`json_agg`, 16 clients",
         &[Load::Sql(pgbench::LIST_SCRIPT, 16)],
+    ),
+    row(
+        "rows over HTTP: list of 100 with `paid=eq.false`, 16 connections",
+        Load::HttpLists(List::Filtered, 16),
+        "`json_agg`, 16 clients",
+        &[Load::Sql(pgbench::FILTERED_LIST_SCRIPT, 16)],
+    ),
+    row(
+        "rows over HTTP: list of 100 of one tenant, 16 connections",
+        Load::HttpLists(List::OfTenant, 16),
+        "`json_agg`, 16 clients",
+        &[Load::Sql(pgbench::TENANT_LIST_SCRIPT, 16)],
     ),
     row(
         "rows over HTTP: insert of 1,000",
@@ -292,7 +304,7 @@ impl Bench {
             Load::GoMutexes(workers, locks) => self.go_mutexes.rate(workers, locks, seconds),
             Load::HttpWrites(connections) => self.gateway.rate(connections, seconds),
             Load::HttpRows(table, connections) => self.gateway.row_rate(table, connections, seconds),
-            Load::HttpLists(connections) => self.gateway.list_rate(connections, seconds),
+            Load::HttpLists(list, connections) => self.gateway.list_rate(list, connections, seconds),
             Load::HttpImports(import) => self.gateway.import_rate(import, seconds).await,
             Load::SqlImports(import) => self.gateway.sql_import_rate(import, seconds).await,
             Load::BulkWrites => self.gateway.bulk_rate(seconds),

@@ -60,6 +60,16 @@ pub const LIST_SCRIPT: &str = r"
 select json_agg(t) from (select * from touched_accounts where aid > :id order by aid limit 100) t;
 ";
 
+pub const FILTERED_LIST_SCRIPT: &str = r"
+\set id random(1, 99000)
+select json_agg(t) from (select * from invoices where paid = false and id > :id order by id limit 100) t;
+";
+
+pub const TENANT_LIST_SCRIPT: &str = r"
+\set id random(1, 99000)
+select json_agg(t) from (select * from tenant_invoices where tenant = 7 and id > :id order by id limit 100) t;
+";
+
 pub const FENCED_UPDATE_SCRIPT: &str = r"
 \set id random(1, 100000)
 \set number :client_id + 1
