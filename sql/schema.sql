@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 42;
+    revision constant int := 43;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1012,7 +1012,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 42$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 43$$;
 
 
 -- sql/leases/lease_end.sql
@@ -1236,9 +1236,10 @@ create or replace function fencegate.prune_rejections(keep bigint default 10000)
     language sql volatile security definer set search_path = pg_catalog, pg_temp
 begin atomic
     delete from fencegate.rejection
-     where id in (select r.id from fencegate.rejection r
-                   where r.id <= (select max(newest.id) from fencegate.rejection newest) - keep
-                   order by r.id limit 5000 for update skip locked);
+     where id = any (array(
+        select r.id from fencegate.rejection r
+         where r.id <= (select max(newest.id) from fencegate.rejection newest) - keep
+         order by r.id limit 5000 for update skip locked));
 end;
 $file$;
 

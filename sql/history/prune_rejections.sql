@@ -3,7 +3,8 @@ create or replace function fencegate.prune_rejections(keep bigint default 10000)
     language sql volatile security definer set search_path = pg_catalog, pg_temp
 begin atomic
     delete from fencegate.rejection
-     where id in (select r.id from fencegate.rejection r
-                   where r.id <= (select max(newest.id) from fencegate.rejection newest) - keep
-                   order by r.id limit 5000 for update skip locked);
+     where id = any (array(
+        select r.id from fencegate.rejection r
+         where r.id <= (select max(newest.id) from fencegate.rejection newest) - keep
+         order by r.id limit 5000 for update skip locked));
 end;

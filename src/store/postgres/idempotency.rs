@@ -117,11 +117,14 @@ pub(super) async fn delete_expired(pool: &database::PrimaryPool) -> Result<u64, 
     let mut total = 0;
     loop {
         let mut transaction = database::begin(pool).await?;
+        // An index cannot search for `clock_timestamp()`. The statement is planned each time, because a plan
+        // from the time when the table was small reads it all.
         let deleted = sqlx::query(
-            "delete from fencegate.idempotency_key where scope in (
-                select scope from fencegate.idempotency_key where expires_at <= clock_timestamp()
-                 order by expires_at limit $1 for update skip locked)",
+            "delete from fencegate.idempotency_key where ctid = any (array(
+                select ctid from fencegate.idempotency_key where expires_at <= now()
+                 order by expires_at limit $1 for update skip locked))",
         )
+        .persistent(false)
         .bind(i64::try_from(DELETE_BATCH_SIZE).unwrap_or(i64::MAX))
         .execute(&mut *transaction)
         .await?
