@@ -64,6 +64,7 @@ class Production:
         self.servers, self.folder = servers, servers.folder
         self.password = secrets.token_hex(16)
         self.variables: Variables = {}
+        self.standby_port: int | None = None
         self.gateway_flags = list(gateway_flags)
         self.gateway_ports: list[int] = []
 
@@ -85,8 +86,9 @@ class Production:
         return self.variables["DATABASE_URL"].replace("//postgres@", f"//{login}:{self.password}@")
 
     def store_url_of(self, login: str) -> str:
-        """Returns a URL with both the primary and the standby."""
-        return self.url_of(login).removesuffix("/app") + f",127.0.0.1:{self.standby_port}/app"
+        """Returns a URL with the primary, and with the standby if that was started."""
+        url = self.url_of(login)
+        return f"{url.removesuffix('/app')},127.0.0.1:{self.standby_port}/app" if self.standby_port else url
 
     def start_database(self) -> None:
         self.variables |= start_empty_database(self.servers)
