@@ -16,6 +16,7 @@ mod connection_limit;
 mod events;
 mod extract;
 mod fenced_requests;
+mod file_reload;
 mod gateway_url;
 mod metrics;
 mod middleware;

@@ -12,7 +12,7 @@ use super::{
     accept_queue::AcceptQueue,
     api, cleanup,
     connection_limit::{self, SlotAcceptor},
-    metrics, middleware,
+    file_reload, metrics, middleware,
 };
 use crate::{background_release, clock::Moment, lease::Locks, store::Store};
 
@@ -63,10 +63,10 @@ pub async fn serve(
         tokio::spawn(metrics::upkeep(metrics.clone())),
         tokio::spawn(metrics::jobs::monitor(gateway.clone())),
         tokio::spawn(api::monitor_health(gateway.clone())),
+        tokio::spawn(file_reload::watch(gateway.config.authentication.clone())),
+        tokio::spawn(file_reload::watch(gateway.config.tls.clone())),
     ]
     .map(AbortOnDropHandle::new);
-    let authentication = gateway.config.authentication.clone();
-    let _key_watch = authentication.map(|files| AbortOnDropHandle::new(tokio::spawn(files.watch_keys())));
 
     let log_accept_error = connection_limit::accept_error_handler(metrics.clone());
     let mut server = Server::<SocketAddr>::from_listener(listener)

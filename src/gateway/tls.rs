@@ -7,6 +7,7 @@ use std::{
 };
 
 use axum_server::tls_rustls::RustlsConfig;
+use parking_lot::Mutex;
 use rustls::{
     RootCertStore, ServerConfig,
     crypto::ring,
@@ -15,7 +16,7 @@ use rustls::{
 };
 use x509_parser::prelude::parse_x509_certificate;
 
-use super::{ReferencedFileError, referenced_file};
+use super::{ReferencedFileError, file_reload::Reloadable, referenced_file};
 
 /// The files, all in PEM.
 #[derive(Debug, Clone)]
@@ -43,6 +44,23 @@ impl TlsFiles {
             require_client_certificate: false,
         }
     }
+
+    fn read(&self) -> Result<PemTexts, ReferencedFileError> {
+        let client_ca = self.client_ca.as_deref().map(referenced_file::read_text);
+        Ok(PemTexts {
+            certificate: referenced_file::read_text(&self.certificate)?,
+            key: referenced_file::read_text(&self.key)?,
+            client_ca: client_ca.transpose()?,
+        })
+    }
+}
+
+/// The contents of [`TlsFiles`].
+#[derive(PartialEq)]
+struct PemTexts {
+    certificate: String,
+    key: String,
+    client_ca: Option<String>,
 }
 
 /// A loaded TLS configuration. Clones share it.
@@ -50,6 +68,8 @@ impl TlsFiles {
 pub struct Tls {
     files: Arc<TlsFiles>,
     config: RustlsConfig,
+    /// What `config` was made of. Locked during a reload, so that older files never replace newer ones.
+    loaded: Arc<Mutex<PemTexts>>,
 }
 
 impl Tls {
@@ -58,24 +78,56 @@ impl Tls {
     /// # Errors
     /// [`ReferencedFileError`], which names the file.
     pub fn load(files: TlsFiles) -> Result<Self, ReferencedFileError> {
-        let config = RustlsConfig::from_config(Arc::new(load(&files)?));
+        let texts = files.read()?;
+        let config = RustlsConfig::from_config(Arc::new(load(&files, &texts)?));
         Ok(Self {
             files: Arc::new(files),
             config,
+            loaded: Arc::new(Mutex::new(texts)),
         })
     }
 
-    /// Loads the files again, for all later connections.
+    /// Loads the files again, for all later connections. A running gateway does that when they change.
     ///
     /// # Errors
     /// As [`Tls::load`]. The configuration that was loaded before then stays in use.
     pub fn reload(&self) -> Result<(), ReferencedFileError> {
-        self.config.reload_from_config(Arc::new(load(&self.files)?));
+        let mut loaded = self.loaded.lock();
+        self.replace(&mut loaded, self.files.read()?)
+    }
+
+    fn replace(&self, loaded: &mut PemTexts, texts: PemTexts) -> Result<(), ReferencedFileError> {
+        let config = load(&self.files, &texts)?;
+        self.config.reload_from_config(Arc::new(config));
+        *loaded = texts;
         Ok(())
     }
 
     pub(super) fn config(&self) -> RustlsConfig {
         self.config.clone()
+    }
+}
+
+impl Reloadable for Tls {
+    const NAME: &str = "certificates";
+
+    type Error = ReferencedFileError;
+
+    fn paths(&self) -> Vec<&PathBuf> {
+        let files = &self.files;
+        [&files.certificate, &files.key]
+            .into_iter()
+            .chain(&files.client_ca)
+            .collect()
+    }
+
+    fn reload_if_changed(&self) -> Result<bool, ReferencedFileError> {
+        let mut loaded = self.loaded.lock();
+        let texts = self.files.read()?;
+        if texts == *loaded {
+            return Ok(false);
+        }
+        self.replace(&mut loaded, texts).map(|()| true)
     }
 }
 
@@ -85,28 +137,19 @@ impl fmt::Debug for Tls {
     }
 }
 
-fn load(files: &TlsFiles) -> Result<ServerConfig, ReferencedFileError> {
+fn load(files: &TlsFiles, texts: &PemTexts) -> Result<ServerConfig, ReferencedFileError> {
     let provider = Arc::new(ring::default_provider());
-    let chain = read_certificates(&files.certificate)?;
-    for certificate in &chain {
-        if let Ok((_, certificate)) = parse_x509_certificate(certificate)
-            && !certificate.validity().is_valid()
-        {
-            let (file, validity) = (files.certificate.display(), certificate.validity());
-            let (from, until) = (validity.not_before, validity.not_after);
-            tracing::warn!(%file, %from, %until, "clients refuse a certificate that is not valid now");
-        }
-    }
-    let key = PrivateKeyDer::from_pem_slice(referenced_file::read_text(&files.key)?.as_bytes())
+    let chain = parse_certificates(&files.certificate, &texts.certificate)?;
+    let key = PrivateKeyDer::from_pem_slice(texts.key.as_bytes())
         .map_err(|_| ReferencedFileError::new(&files.key, "it contains no unencrypted private key in PEM"))?;
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| ReferencedFileError::new(&files.certificate, error))?;
-    let builder = match &files.client_ca {
+    let builder = match files.client_ca.as_ref().zip(texts.client_ca.as_ref()) {
         None => builder.with_no_client_auth(),
-        Some(path) => {
+        Some((path, text)) => {
             let mut roots = RootCertStore::empty();
-            for certificate in read_certificates(path)? {
+            for certificate in parse_certificates(path, text)? {
                 roots
                     .add(certificate)
                     .map_err(|error| ReferencedFileError::new(path, error))?;
@@ -122,18 +165,29 @@ fn load(files: &TlsFiles) -> Result<ServerConfig, ReferencedFileError> {
             )
         }
     };
-    let mut config = builder.with_single_cert(chain, key).map_err(|error| {
+    let mut config = builder.with_single_cert(chain.clone(), key).map_err(|error| {
         let detail = format!("it does not match the key {}: {error}", files.key.display());
         ReferencedFileError::new(&files.certificate, detail)
     })?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    warn_if_not_valid_now(&files.certificate, &chain);
     Ok(config)
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ReferencedFileError> {
-    match CertificateDer::pem_slice_iter(referenced_file::read_text(path)?.as_bytes())
-        .collect::<Result<Vec<_>, _>>()
-    {
+fn warn_if_not_valid_now(path: &Path, chain: &[CertificateDer<'_>]) {
+    for certificate in chain {
+        if let Ok((_, certificate)) = parse_x509_certificate(certificate)
+            && !certificate.validity().is_valid()
+        {
+            let (file, validity) = (path.display(), certificate.validity());
+            let (from, until) = (validity.not_before, validity.not_after);
+            tracing::warn!(%file, %from, %until, "clients refuse a certificate that is not valid now");
+        }
+    }
+}
+
+fn parse_certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>, ReferencedFileError> {
+    match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         _ => Err(ReferencedFileError::new(
             path,

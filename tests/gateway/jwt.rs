@@ -355,7 +355,21 @@ async fn key_set_is_read_and_reloaded() {
             ]
         };
         assert_eq!(statuses().await, [200, 401]);
-        write(json!([jwk(&new, "sig")]));
+        // Unusable keys are skipped.
+        let damaged = |member: &str, value: Value| {
+            let mut key = jwk(&old, "sig");
+            key[member] = value;
+            key
+        };
+        write(json!([
+            7,
+            damaged("x", Value::Null),
+            damaged("x", json!("not base64")),
+            damaged("x", json!("AAAA")),
+            damaged("key_ops", json!(7)),
+            damaged("d", json!("private")),
+            jwk(&new, "sig"),
+        ]));
         // Without a signal.
         eventually(CONDITION_TIMEOUT, async || statuses().await == [401, 200]).await;
         for (keys, cause) in [

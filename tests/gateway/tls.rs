@@ -142,6 +142,31 @@ async fn sighup_reloads_certificates_and_clients() {
 }
 
 #[tokio::test]
+async fn renewed_certificate_is_reloaded_without_a_signal() {
+    let (old, new) = (Authority::new(), Authority::new());
+    let (program, clients) = prepare(&old);
+    let folder = program.folder.path();
+    let (process, url) = program.serve_at(program.command(&TLS_ARGUMENTS)).await;
+    let is_trusted = async |authority: &Authority| {
+        let client = authority.http_client(None);
+        matches!(
+            status_of(&client, &url, Some(clients.key("keyed"))).await,
+            Ok(200)
+        )
+    };
+    // The old certificate stays until the new one has its key.
+    let (certificate, key) = new.issue("gateway", ServerAuth);
+    std::fs::write(folder.join("tls.pem"), certificate).unwrap();
+    eventually(CONDITION_TIMEOUT, async || {
+        process.log().contains("does not match the key")
+    })
+    .await;
+    assert!(is_trusted(&old).await);
+    std::fs::write(folder.join("tls.key"), key).unwrap();
+    eventually(CONDITION_TIMEOUT, async || is_trusted(&new).await).await;
+}
+
+#[tokio::test]
 async fn self_signed_certificate_works_with_the_advised_extension() {
     let program = Program::new();
     let advice = "-addext basicConstraints=CA:FALSE";

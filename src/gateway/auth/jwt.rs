@@ -55,14 +55,20 @@ impl JwtAlgorithm {
         }
     }
 
-    /// Returns the keys in a file.
-    fn parse_keys(self, bytes: &[u8]) -> Result<Vec<DecodingKey>, String> {
+    pub(super) fn in_library(self) -> Algorithm {
+        self.as_str()
+            .parse()
+            .expect("the library has all of these algorithms")
+    }
+
+    /// Returns the keys in a file. `skipped` gets the unusable keys of a JWKS.
+    fn parse_keys(self, bytes: &[u8], skipped: &mut Vec<String>) -> Result<Vec<DecodingKey>, String> {
         if self == Self::Hs256 {
             return parse_secret(bytes);
         }
         let text = text::decode(bytes)?;
         if text.trim_start().starts_with('{') {
-            return jwks::parse(&text, self);
+            return jwks::parse(&text, self, skipped);
         }
         let mut keys = Vec::new();
         for block in pem_blocks(&text) {
@@ -191,17 +197,19 @@ impl JwtVerifier {
             return Err(AuthError::NoJwtKey);
         }
         let mut keys = Vec::new();
+        let mut warnings = Vec::new();
         let files = jwt.read_key_files()?;
         for (path, bytes) in jwt.keys.iter().zip(&files) {
-            let found = jwt.algorithm.parse_keys(bytes);
-            keys.extend(found.map_err(|detail| ReferencedFileError::new(path, detail))?);
+            let in_file = |detail| ReferencedFileError::new(path, detail);
+            let mut skipped = Vec::new();
+            keys.extend(jwt.algorithm.parse_keys(bytes, &mut skipped).map_err(in_file)?);
+            warnings.extend(skipped.into_iter().map(in_file));
         }
-        let algorithm: Algorithm = jwt
-            .algorithm
-            .as_str()
-            .parse()
-            .expect("the library has all of these algorithms");
-        let mut validation = Validation::new(algorithm);
+        // Only now, because a failed reload is retried every second.
+        for error in warnings {
+            tracing::warn!(%error, "JWT key skipped");
+        }
+        let mut validation = Validation::new(jwt.algorithm.in_library());
         let mut required = vec!["exp", "sub"];
         validation.validate_nbf = true;
         validation.leeway = jwt.leeway.as_secs();
