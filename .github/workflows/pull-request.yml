@@ -54,6 +54,8 @@ jobs:
         include:
           - { os: macos-15, postgres: "18" }
     runs-on: ${{ matrix.os }}
+    # macOS is untested, so its job does not fail the workflow.
+    continue-on-error: ${{ startsWith(matrix.os, 'macos') }}
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5

@@ -191,6 +191,7 @@ async fn interrupted_demo_ends_its_writers() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's script")]
 fn colours_are_for_terminals() {
     let terminal = Terminal::new();
     let demo = "script -qec 'fencegate demo --scenario force-release' /dev/null";

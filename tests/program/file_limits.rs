@@ -78,5 +78,5 @@ fn value_is_refused_past_its_limit() {
     }
     terminal.fail(66, "fencegate read a k");
     // The limit of other files is not that of values.
-    terminal.run("head -c 17M /dev/zero | fencegate write a k");
+    terminal.run("head -c 17825792 /dev/zero | fencegate write a k");
 }

@@ -51,6 +51,7 @@ fn losses(process: &Process) -> usize {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs flock")]
 async fn tokens_never_fall_while_leaders_are_paused_cut_off_and_killed() {
     let backend = Backend::postgres().await;
     let (mut session, mut terminal) = (backend.session().await, Terminal::new());
@@ -106,6 +107,7 @@ async fn tokens_never_fall_while_leaders_are_paused_cut_off_and_killed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs flock")]
 async fn processes_that_a_deposed_leader_left_behind_end_before_it_starts_again() {
     let terminal = Terminal::new();
     let work = "exec 9> running; flock --nonblock 9 || exit 1
@@ -118,6 +120,7 @@ async fn processes_that_a_deposed_leader_left_behind_end_before_it_starts_again(
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs prlimit")]
 async fn leader_lasts_through_an_outage_and_hands_over_at_its_exit() {
     let (mut backend, mut terminal) = (Backend::postgres().await, Terminal::new());
     terminal.set("DATABASE_URL", &backend.url);

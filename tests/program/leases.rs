@@ -71,6 +71,7 @@ async fn client_without_the_right_to_read_releases_its_lease() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn lease_whose_token_cannot_be_printed_is_released() {
     let terminal = Terminal::new();
     for format in ["table", "json"] {

@@ -16,6 +16,8 @@ mod file_limits;
 mod history;
 mod http_worker;
 mod incidents;
+// It needs Linux's `script`.
+#[cfg(target_os = "linux")]
 mod job_control;
 mod job_queue;
 mod languages;

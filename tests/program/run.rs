@@ -275,6 +275,7 @@ async fn command_ends_with_a_killed_run() {
 
 /// `nohup` and `&` in a script tell a program to ignore signals.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn ignored_signals_stay_ignored() {
     let terminal = Terminal::new();
     let ignored = terminal.run(
@@ -285,6 +286,7 @@ fn ignored_signals_stay_ignored() {
 
 /// `script` gives the program a terminal.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's script")]
 async fn command_reads_from_the_terminal_and_gets_its_signals() {
     let terminal = Terminal::new();
     let job = "read name; echo \"hello $name\"

@@ -235,6 +235,7 @@ fn forgotten_database_stops_the_job() {
 
 /// The lines of `examples/cron`, with the environment of cron.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs GNU date")]
 async fn crontab_systemd_and_kubernetes_examples_run_the_job_once() {
     let (_backend, machines) = machines().await;
     let crontab = include_str!("../../examples/cron/crontab");

@@ -220,13 +220,13 @@ pub fn pid(id: u32) -> Pid {
 
 /// The ids of the processes below this one.
 pub fn descendants(id: u32) -> Vec<u32> {
-    let Ok(entries) = std::fs::read_dir("/proc") else {
-        return Vec::new();
+    let all: Vec<(u32, u32)> = match std::fs::read_dir("/proc") {
+        Ok(entries) => entries
+            .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+            .filter_map(|child| Some((child, parent(child)?)))
+            .collect(),
+        Err(_) => listed_by_ps(),
     };
-    let all: Vec<(u32, u32)> = entries
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-        .filter_map(|child| Some((child, parent(child)?)))
-        .collect();
     let mut found = vec![id];
     let mut next = 0;
     while next < found.len() {
@@ -243,7 +243,25 @@ pub fn descendants(id: u32) -> Vec<u32> {
 
 /// Whether the process runs. A zombie does not.
 pub fn is_alive(id: u32) -> bool {
-    parent(id).is_some()
+    if cfg!(target_os = "linux") {
+        parent(id).is_some()
+    } else {
+        listed_by_ps().iter().any(|(listed, _)| *listed == id)
+    }
+}
+
+/// Returns each running process and its parent, on a system without `/proc`.
+fn listed_by_ps() -> Vec<(u32, u32)> {
+    let columns = ["-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="];
+    let output = Command::new("ps").args(columns).output().unwrap();
+    let parse = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [id, parent, state] if !state.starts_with('Z') => Some((id.parse().ok()?, parent.parse().ok()?)),
+        _ => None,
+    };
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .filter_map(parse)
+        .collect()
 }
 
 /// Returns the parent of a running process. A zombie has none.

@@ -52,6 +52,7 @@ async fn victim() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs setsid")]
 async fn kill_9_ends_descendants_in_other_process_groups() {
     let folder = folder("cleanup");
     let mut command = Command::new("sh");
