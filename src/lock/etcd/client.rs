@@ -377,16 +377,17 @@ fn is_login_missing(error: &EtcdError) -> bool {
         "user name is empty",
         "revision of auth store is old",
     ];
+    let has_message = |text: &str| messages.iter().any(|message| text.contains(message));
     match error {
-        EtcdError::GRpcStatus(status) => messages.iter().any(|message| status.message().contains(message)),
-        // A watch gives no other reason.
-        EtcdError::WatchError(reason) => reason.contains("permission denied"),
+        EtcdError::GRpcStatus(status) => has_message(status.message()),
+        // Older versions of etcd deny the watch, whatever the cause is.
+        EtcdError::WatchError(reason) => has_message(reason) || reason.contains("permission denied"),
         _ => false,
     }
 }
 
 /// Returns `true` if etcd knows the user, who lacks a right.
-fn is_denied(error: &EtcdError) -> bool {
+pub(super) fn is_denied(error: &EtcdError) -> bool {
     matches!(error, EtcdError::GRpcStatus(status) if status.message().contains("permission denied"))
 }
 
@@ -401,5 +402,28 @@ fn describe(error: &EtcdError) -> String {
     match std::iter::successors(error.source(), |error| error.source()).last() {
         Some(cause) => cause.to_string(),
         None => message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A login would have to expire between a waiter's last request and its watch.
+    #[test]
+    fn watch_that_is_cancelled_for_a_missing_login_logs_in_again() {
+        for (reason, logs_in) in [
+            ("Unauthenticated desc = etcdserver: invalid auth token", true),
+            (
+                "InvalidArgument desc = etcdserver: revision of auth store is old",
+                true,
+            ),
+            ("InvalidArgument desc = etcdserver: user name is empty", true),
+            ("PermissionDenied desc = etcdserver: permission denied", true),
+            ("Unavailable desc = etcdserver: no leader", false),
+        ] {
+            let error = EtcdError::WatchError(format!("rpc error: code = {reason}"));
+            assert_eq!(is_login_missing(&error), logs_in, "{reason}");
+        }
     }
 }

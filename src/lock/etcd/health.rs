@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use etcd_client::{AlarmAction, AlarmType, Client, Compare, CompareOp, Txn, TxnOp};
+use etcd_client::{AlarmAction, AlarmType, Client, Compare, CompareOp, StatusResponse, Txn, TxnOp};
 
-use super::client::{EtcdClient, EtcdMember, REQUEST_TIMEOUT};
+use super::client::{EtcdClient, EtcdMember, REQUEST_TIMEOUT, is_denied, is_lease_not_found};
 use crate::{
     error::Error,
     lock::{Facts, HEALTH_CHECK_FENCE},
@@ -23,28 +23,39 @@ impl EtcdClient {
         sent.await.map(drop)
     }
 
+    /// Fails unless etcd answers renewals. Its gRPC proxy passes them on without the login, which etcd demands
+    /// since version 3.6.9.
+    ///
+    /// The lease does not exist. Its id is random, because the proxy gives up on an id after some seconds, and
+    /// then answers for etcd.
+    pub(super) async fn check_renewable(&self) -> Result<(), Error> {
+        let lease = getrandom::u64().map_or(i64::MAX, |random| (random >> 1).cast_signed());
+        let renew = async |etcd: Arc<Client>| match etcd.lease_client().keep_alive(lease).await {
+            Err(error) if is_lease_not_found(&error) => Ok(()),
+            renewed => renewed.map(drop),
+        };
+        self.send(renew).await.map_err(|error| match error {
+            Error::LockServiceUnavailable { service, detail } => Error::LockServiceUnavailable {
+                service,
+                detail: format!(
+                    "it accepts writes, but no renewal: {detail}. If this is etcd's gRPC proxy, name the \
+                     members instead"
+                ),
+            },
+            error => error,
+        })
+    }
+
     pub(super) async fn facts(&self, member: &EtcdMember) -> Result<Facts, Error> {
         let status = async |etcd: Arc<Client>| etcd.maintenance_client().status().await;
-        let status = self.send_to(member, REQUEST_TIMEOUT, status).await;
-        let status = status.map_err(|error| self.error(&error))?;
-        let mut facts = Facts {
-            version: Some(status.version().to_owned()),
-            ..Facts::default()
+        let mut facts = match self.send_to(member, REQUEST_TIMEOUT, status).await {
+            Ok(status) => self.facts_of_status(member, &status),
+            // Some versions of etcd 3.6 tell their status only to root.
+            Err(error) if is_denied(&error) => Facts::default(),
+            Err(error) => return Err(self.error(&error)),
         };
-        facts.settings.extend([
-            ("leader", (status.leader() != 0).to_string()),
-            ("learner", status.is_learner().to_string()),
-            ("size", status.db_size().to_string()),
-            ("members in URL", self.members.len().to_string()),
-        ]);
-        if status.db_size_quota() > 0 {
-            facts.settings.insert("quota", status.db_size_quota().to_string());
-        } else if !self.address.is_encrypted {
-            // Before version 3.6, only the metrics have the quota.
-            facts
-                .settings
-                .insert("metrics URL", format!("http://{}/metrics", member.address));
-        }
+        let listed = self.members.len().to_string();
+        facts.settings.insert("members in URL", listed);
         // The user may lack the rights for the others.
         let others = async |etcd: Arc<Client>| {
             let members = etcd.cluster_client().member_list().await?;
@@ -61,5 +72,26 @@ impl EtcdClient {
             facts.settings.extend([("members", members), ("alarms", alarms)]);
         }
         Ok(facts)
+    }
+
+    fn facts_of_status(&self, member: &EtcdMember, status: &StatusResponse) -> Facts {
+        let mut facts = Facts {
+            version: Some(status.version().to_owned()),
+            ..Facts::default()
+        };
+        facts.settings.extend([
+            ("leader", (status.leader() != 0).to_string()),
+            ("learner", status.is_learner().to_string()),
+            ("size", status.db_size().to_string()),
+        ]);
+        if status.db_size_quota() > 0 {
+            facts.settings.insert("quota", status.db_size_quota().to_string());
+        } else if !self.address.is_encrypted {
+            // Before version 3.6, only the metrics have the quota.
+            facts
+                .settings
+                .insert("metrics URL", format!("http://{}/metrics", member.address));
+        }
+        facts
     }
 }

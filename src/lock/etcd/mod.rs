@@ -142,7 +142,8 @@ impl LockService for EtcdLocks {
     /// Stores nothing: each lock leaves history in etcd, so regular checks would fill an idle cluster.
     async fn check(&self) -> Result<(), Error> {
         self.status(&HEALTH_CHECK_FENCE.parse()?).await?;
-        self.client.check_writable().await
+        self.client.check_writable().await?;
+        self.client.check_renewable().await
     }
 
     async fn is_external_lock(&self, fence: &FenceName, number: i64) -> Result<bool, Error> {

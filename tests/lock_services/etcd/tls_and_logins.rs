@@ -1,5 +1,7 @@
 //! TLS with client certificates, and logins.
 
+use std::process::Command;
+
 use etcd_client::{
     Certificate, ConnectOptions, Identity, Permission, RoleRevokePermissionOptions, TlsOptions,
 };
@@ -11,7 +13,7 @@ use futures::future::join_all;
 use rcgen::KeyPair;
 
 use super::*;
-use crate::support::{certificates::write_certificates, folder};
+use crate::support::{Process, certificates::write_certificates, folder, installed_programs, ports::Port};
 
 #[tokio::test]
 async fn client_and_server_check_their_certificates() {
@@ -135,4 +137,37 @@ async fn login_survives_every_change_of_authentication() {
         assert!(refused.to_string().contains("permission denied"), "{refused}");
     }))
     .await;
+}
+
+/// Returns a server with authentication.
+async fn start_with_users() -> Etcd {
+    let server = Etcd::start().await;
+    enable_authentication(&mut plain_client(&server).await).await;
+    server
+}
+
+/// Some versions of etcd 3.6 tell their status only to root.
+#[tokio::test]
+async fn server_is_up_for_a_user_that_is_not_root() {
+    let server = start_with_users().await;
+    let locks = connect(format!("app:pass%3Aword@{}", server.endpoint())).await;
+    locks.check().await.unwrap();
+    let servers = locks.servers().await;
+    assert_eq!(servers[0].facts.as_ref().unwrap().setting("members"), Some("1"));
+}
+
+/// Whether the proxy renews leases depends on the version of etcd.
+#[tokio::test]
+async fn grpc_proxy_is_healthy_only_if_it_renews_leases() {
+    let (server, port, folder) = (start_with_users().await, Port::reserve(), folder("proxy"));
+    let address = format!("127.0.0.1:{}", port.number());
+    let mut command = Command::new(installed_programs::find("etcd", "etcd-server", &[]));
+    command.args(["grpc-proxy", "start", "--endpoints", &server.endpoint()]);
+    command.args(["--listen-addr", &address, "--advertise-client-url", &address]);
+    command.current_dir(folder.path());
+    let _proxy = Process::spawn("proxy", command, &folder.path().join("log"));
+    let (locks, request) = (connect(format!("app:pass%3Aword@{address}")).await, once());
+    eventually(CONDITION_TIMEOUT, async || locks.acquire(&request).await.is_ok()).await;
+    let (renewed, checked) = tokio::join!(locks.renew(&request.fence, &request.owner), locks.check());
+    assert_eq!(checked.is_ok(), renewed.is_ok(), "{checked:?}, {renewed:?}");
 }

@@ -68,23 +68,29 @@ pub fn check(report: &mut Report, service: &str, server: &Server) {
 
 /// Checks the login and the room for new locks, which servers do not need to tell their status.
 pub async fn check_rights(report: &mut Report, service: &dyn LockService) {
-    if let Err(error) = service.check().await {
-        report
-            .add(Down, format!("it cannot grant locks: {error}"))
-            .why("no lease is granted or renewed")
-            .remedy(
-                "check user, password and certificate in --locks, the user's rights and quota, and the findings above",
-            );
+    let Err(error) = service.check().await else {
+        return;
+    };
+    let mut remedy =
+        "check user, password and certificate in --locks, the user's rights and quota, and the findings above"
+            .to_owned();
+    if service.name() == "etcd" {
+        remedy += ". To grant the rights: etcdctl role grant-permission ROLE --prefix readwrite PREFIX/";
     }
+    report
+        .add(Down, format!("it cannot grant locks: {error}"))
+        .why("no lease is granted or renewed")
+        .remedy(remedy);
 }
 
 fn check_etcd(report: &mut Report, facts: &Facts) {
-    check_version(
-        report,
-        "etcd",
-        facts.version.as_deref().unwrap_or_default(),
-        ETCD_BUGS,
-    );
+    match &facts.version {
+        Some(version) => check_version(report, "etcd", version, ETCD_BUGS),
+        None => report
+            .add(Note, "it does not tell its status to this user")
+            .why("its version and the use of its quota are not checked")
+            .remedy("run fencegate doctor once as the user root"),
+    }
     if facts.setting("leader") == Some("false") {
         report
             .add(Unsafe, "it has no leader")
@@ -147,6 +153,15 @@ fn check_etcd_quota(report: &mut Report, facts: &Facts) {
 }
 
 fn check_zookeeper(report: &mut Report, facts: &Facts) {
+    if let Some(mode @ ("not serving" | "read-only")) = facts.setting("mode") {
+        return report
+            .add(Down, format!("it is outside a quorum: it is {mode}"))
+            .why("if most servers are, no lease is granted or renewed")
+            .remedy(
+                "start a majority of the ensemble, and check that this server reaches the others at the \
+                 server.N addresses in zoo.cfg",
+            );
+    }
     if let Some(longest) = facts.setting("maxSessionTimeout") {
         let finding = format!("its sessions, and so leases, last for up to {longest}");
         match humantime::parse_duration(longest) {
