@@ -237,6 +237,7 @@ as $$
         ('scheduled_time', 'written'),
         ('schema_objects', ''),
         ('server_run', ''),
+        ('setup_warnings', ''),
         ('skip_reason', 'fence,scheduled_for,backfill'),
         ('slot_queue', 'slot'),
         ('statement_seed', ''),
@@ -245,6 +246,7 @@ as $$
         ('take', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('take_as_owner', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('takeover_lock', 'holder'),
+        ('takeover_warning', ''),
         ('terminate_session', 'pid'),
         ('timeline', ''),
         ('token_for', 'fence,tokens'),
@@ -3599,6 +3601,30 @@ create or replace function fencegate.takeover_lock(holder bytea) returns bigint
     return ~fencegate.token_lock(holder);
 $file$;
 
+-- sql/leases/takeover_warning.sql
+execute $file$
+-- Returns a warning if a job that stalls could keep the next holder waiting, and otherwise null. That takes two
+-- logins that may use fencegate: one that the schema's owner may not disconnect, and another one that may not
+-- do so either. Superusers do not count, because no grant covers their sessions.
+create or replace function fencegate.takeover_warning() returns text
+    language sql stable set search_path = pg_catalog, pg_temp
+begin atomic
+    with login as (
+        select r.oid, n.nspowner from pg_roles r, pg_namespace n
+         where n.nspname = 'fencegate' and r.rolcanlogin and not r.rolsuper
+           and has_database_privilege(r.oid, current_database(), 'connect')
+           and (pg_has_role(r.oid, n.nspowner, 'member')
+                or exists (select from aclexplode(n.nspacl) a
+                            where a.grantee = 0 or pg_has_role(r.oid, a.grantee, 'member')))
+    )
+    select 'a job that stalls in a transaction keeps the jobs of other logins waiting, because the owner of '
+           'the schema fencegate may not disconnect it. Have an administrator run: ' || fencegate.missing_grant()
+     where exists (select from login stalled, login waiter
+                    where not pg_has_role(stalled.nspowner, stalled.oid, 'usage')
+                      and not pg_has_role(waiter.oid, stalled.oid, 'usage'));
+end;
+$file$;
+
 -- sql/leases/try_lock_token.sql
 execute $file$
 -- Takes a token's lock exclusively, without waiting. Returns true if nothing writes under the token: no
@@ -4121,6 +4147,22 @@ begin
     end if;
 end;
 $$;
+$file$;
+
+-- sql/reports/setup_warnings.sql
+execute $file$
+-- Returns what is left for an administrator to do after a migration. Each warning includes its remedy, because
+-- some drivers drop the hint of a message.
+create or replace function fencegate.setup_warnings() returns setof text
+    language sql stable set search_path = pg_catalog, pg_temp
+begin atomic
+    select warning from fencegate.takeover_warning() warning where warning is not null
+    union all
+    select format('the publication %I includes fencegate''s tables. A subscriber that lacks them, or has an '
+                  'older version, stops, and WAL piles up on this server. Run `fencegate migrate` on each such '
+                  'subscriber, and publish only your own tables', p.pubname)
+      from pg_publication p where p.puballtables;
+end;
 $file$;
 
 -- sql/reports/status_report.sql
@@ -5469,9 +5511,9 @@ begin
         raise warning 'the partition % is a foreign table: its server can commit after the lease', child
             using hint = 'Postgres cannot end that commit. Keep the rows that need a fence in this database.';
     end loop;
-    if fencegate.missing_grant() is not null and not exists (select from pg_inherits i where i.inhrelid = target) then
-        raise warning 'a writer of % that stalls keeps jobs of other roles waiting', target
-            using hint = 'If jobs use several roles, have an administrator run: ' || fencegate.missing_grant();
+    if fencegate.takeover_warning() is not null
+       and not exists (select from pg_inherits i where i.inhrelid = target) then
+        raise warning '%', fencegate.takeover_warning();
     end if;
     for role in
         select distinct a.grantee from aclexplode(relation.relacl) a
@@ -6273,6 +6315,7 @@ grant execute on function
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
     fencegate.release_as_owner, fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers,
     fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters,
+    fencegate.takeover_warning,
     fencegate.wait_for_attempt
 to public;
 
@@ -6297,7 +6340,7 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.status_report, fencegate.history_report, fencegate.overdue_report
+    fencegate.status_report, fencegate.history_report, fencegate.overdue_report, fencegate.setup_warnings
 to public;
 
 -- These call the following with the program's own rights.
@@ -6465,20 +6508,9 @@ $$;
 $file$;
     end if;
     perform fencegate.note_protected_schemas();
-
--- sql/install/warn_of_missing_grant.sql
-execute $file$
--- Tells the role that migrates which right it lacks to end stalled writers.
-do $$
-begin
-    if fencegate.missing_grant() is not null then
-        raise warning '% may not disconnect a stalled job of another role, so the next holder has to wait',
-            (select n.nspowner::regrole from pg_namespace n where n.nspname = 'fencegate')
-            using hint = 'If jobs use several roles, have an administrator run: ' || fencegate.missing_grant();
-    end if;
-end;
-$$;
-$file$;
+    for step in select warning from fencegate.setup_warnings() warning loop
+        raise warning '%', step.warning;
+    end loop;
 
     -- The caller's transaction may go on.
     perform set_config('search_path', path, true), set_config('client_min_messages', messages, true);

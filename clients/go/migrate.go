@@ -16,7 +16,7 @@ var schema string
 // database/sql passes on no warnings of the server, so Migrate asks for their causes.
 const selectWarnings = `select
 	(select string_agg(relation::text, ', ') from fencegate.outdated_protections()),
-	fencegate.missing_grant()`
+	(select string_agg(warning, E'\n') from fencegate.setup_warnings() warning)`
 
 // Migrate installs or upgrades the schema fencegate. It never downgrades, and is safe on a live database and
 // in several processes at once. It logs what is left for an administrator to do.
@@ -42,8 +42,8 @@ func (c *Client) Migrate(ctx context.Context) error {
 		c.logger().Warn("tables keep the triggers of an earlier version, which stale writes can get past",
 			"tables", tables, "remedy", "as their owner: call fencegate.renew_protections()")
 	}
-	if grant := row[1]; grant != "" {
-		c.logger().Warn("a stalled job of another role cannot be disconnected", "remedy", grant)
+	if warnings := row[1]; warnings != "" {
+		c.logger().Warn(warnings)
 	}
 	return nil
 }

@@ -111,7 +111,9 @@ begin
         @file install/restore_protections.sql
     end if;
     perform fencegate.note_protected_schemas();
-    @file install/warn_of_missing_grant.sql
+    for step in select warning from fencegate.setup_warnings() warning loop
+        raise warning '%', step.warning;
+    end loop;
 
     -- The caller's transaction may go on.
     perform set_config('search_path', path, true), set_config('client_min_messages', messages, true);

@@ -12,6 +12,7 @@ grant execute on function
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
     fencegate.release_as_owner, fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers,
     fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters,
+    fencegate.takeover_warning,
     fencegate.wait_for_attempt
 to public;
 

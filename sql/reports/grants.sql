@@ -1,6 +1,6 @@
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.status_report, fencegate.history_report, fencegate.overdue_report
+    fencegate.status_report, fencegate.history_report, fencegate.overdue_report, fencegate.setup_warnings
 to public;
 
 -- These call the following with the program's own rights.

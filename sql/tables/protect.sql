@@ -70,9 +70,9 @@ begin
         raise warning 'the partition % is a foreign table: its server can commit after the lease', child
             using hint = 'Postgres cannot end that commit. Keep the rows that need a fence in this database.';
     end loop;
-    if fencegate.missing_grant() is not null and not exists (select from pg_inherits i where i.inhrelid = target) then
-        raise warning 'a writer of % that stalls keeps jobs of other roles waiting', target
-            using hint = 'If jobs use several roles, have an administrator run: ' || fencegate.missing_grant();
+    if fencegate.takeover_warning() is not null
+       and not exists (select from pg_inherits i where i.inhrelid = target) then
+        raise warning '%', fencegate.takeover_warning();
     end if;
     for role in
         select distinct a.grantee from aclexplode(relation.relacl) a

@@ -208,7 +208,21 @@ async fn missing_privileges_are_named() {
     session.must("create database owned owner \"bil\"\"ling\"").await;
     let url = |role: &str| format!("postgres://{role}:hunter2@127.0.0.1:{}/owned", server.port());
     terminal.set("DATABASE_URL", &url("bil%22ling"));
-    terminal.run("fencegate migrate");
+    // A login that may not use fencegate runs no jobs.
+    let migrate_and_protect = "exec 2>&1; fencegate migrate; fencegate protect invoice --fence f";
+    let mut owner = Session::open(&url("bil%22ling")).await;
+    owner.must("create table invoice (id int primary key)").await;
+    let output = terminal.run(migrate_and_protect);
+    assert!(!output.contains("pg_signal_backend"), "{output}");
+    check(&terminal, "", HEALTHY_STATUS, [("ok", "only one login")]);
+    session.must("create role job login").await;
+    owner.must("grant usage on schema fencegate to job").await;
+    let output = terminal.run(migrate_and_protect);
+    assert_eq!(
+        output.matches("keeps the jobs of other logins waiting").count(),
+        2,
+        "{output}"
+    );
     let findings = check(
         &terminal,
         "",
@@ -243,6 +257,36 @@ async fn missing_privileges_are_named() {
         terminal.set("DATABASE_URL", &url(role));
         check(&terminal, "", UNSAFE_STATUS, [("unsafe", problem)]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn publication_of_all_tables_is_named_with_a_remedy_that_works() {
+    let publisher = Postgres::builder().durable().set("wal_level", "logical").start();
+    let (publisher, subscriber) = tokio::join!(publisher, Postgres::start());
+    let mut source = Session::open(&publisher.url()).await;
+    let mut target = Session::open(&subscriber.url()).await;
+    for session in [&mut source, &mut target] {
+        session.must("create table invoice (id int primary key)").await;
+    }
+    source.must("create publication reports for all tables").await;
+    let subscribe = format!(
+        "create subscription reports connection '{}' publication reports with (copy_data = false, enabled = false)",
+        publisher.url()
+    );
+    target.must(&subscribe).await;
+
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &publisher.url());
+    let published = "the publication reports includes fencegate's tables";
+    let output = terminal.run("fencegate migrate 2>&1 && fencegate run nightly -- true");
+    assert!(output.contains(published), "{output}");
+    check(&terminal, "", WARNINGS_STATUS, [("warning", published)]);
+
+    terminal.run(&format!("fencegate migrate {}", subscriber.url()));
+    target.must("alter subscription reports enable").await;
+    source.must("insert into invoice values (1)").await;
+    target.until("select count(*) = 1 from invoice").await;
+    check(&terminal, "", HEALTHY_STATUS, [("note", published)]);
 }
 
 #[tokio::test]
@@ -400,6 +444,29 @@ async fn zookeeper_that_runs_standalone_is_a_warning() {
         WARNINGS_STATUS,
         [("warning", "it runs standalone")],
     );
+}
+
+#[tokio::test]
+async fn check_that_fails_hides_no_other_problem() {
+    let (terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
+    let mut session = Session::open(&server.url()).await;
+    let harden = "create role app login; alter database postgres owner to app;
+                  revoke select on pg_prepared_xacts from public";
+    session.must(harden).await;
+    let store = server.url().replace("postgres@", "app@");
+    terminal.run(&format!("fencegate migrate {store}"));
+    session
+        .must("revoke insert on fencegate.current_token from app")
+        .await;
+    let problems = [
+        ("down", "a check has failed"),
+        ("down", "a lease cannot be acquired"),
+        ("down", "it does not answer"),
+    ];
+    let mut redis = Redis::start().await;
+    redis.kill9();
+    let servers = format!("--store {store} --locks {}", redis.url());
+    check(&terminal, &servers, DOWN_STATUS, problems);
 }
 
 #[tokio::test]

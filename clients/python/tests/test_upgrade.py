@@ -50,9 +50,11 @@ def test_migrate_shows_warnings_and_never_downgrades() -> None:
     with psycopg.connect(url, autocommit=True) as admin:
         admin.execute("drop role if exists modest; create role modest login")
         admin.execute(f"alter database {url.rpartition('/')[2]} owner to modest")
+        admin.execute("create publication reports for all tables")
         result = command("migrate", url.replace("postgres@", "modest@"))
         assert result.stdout == "created the schema fencegate\n"
-        assert "warning: modest may not disconnect a stalled job" in result.stderr
+        assert "warning: the publication reports includes" in result.stderr
+        assert "pg_signal_backend" not in result.stderr
         admin.execute("drop function fencegate.revision")
         admin.execute("create function fencegate.revision() returns int language sql as 'select 999999'")
         assert "newer than this script" in command("migrate", url=url).stdout

@@ -434,6 +434,8 @@ fn parse_server_status(status: &str) -> Facts {
     };
     if let Some(mode) = field("Mode") {
         facts.settings.insert("mode", mode.to_owned());
+    } else if status.contains("not currently serving requests") {
+        facts.settings.insert("mode", "not serving".to_owned());
     }
     facts
 }
@@ -452,5 +454,7 @@ mod tests {
         assert_eq!(facts.setting("mode"), Some("standalone"));
         let refused = parse_server_status("srvr is not executed because it is not in the whitelist.\n");
         assert_eq!(refused.version, None);
+        let cut_off = parse_server_status("This ZooKeeper instance is not currently serving requests\n");
+        assert_eq!(cut_off.setting("mode"), Some("not serving"));
     }
 }

@@ -97,12 +97,10 @@ async fn note_remaining_steps(url: &str) -> anyhow::Result<()> {
 
     let pool = postgres::connect(url, &PoolSize::default())?;
     pool.find_primary().await;
-    let missing_grant = sqlx::query_scalar("select fencegate.missing_grant()");
-    if let Some::<String>(grant) = missing_grant.fetch_one(&mut *begin_to_read(&pool).await?).await? {
-        note(&format!(
-            "this role may not disconnect a stalled job of another role, so the next holder has to wait. \
-             If jobs use several roles, have an administrator run: {grant}"
-        ));
+    let warnings = sqlx::query_scalar("select fencegate.setup_warnings()");
+    let warnings: Vec<String> = warnings.fetch_all(&mut *begin_to_read(&pool).await?).await?;
+    for warning in warnings {
+        note(&warning);
     }
     for (table, owner) in outdated_protections(&pool).await? {
         note(&format!(

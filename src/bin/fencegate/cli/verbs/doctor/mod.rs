@@ -11,7 +11,12 @@ mod misplaced_objects;
 mod pgpool;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(feature = "postgres")]
+mod publications;
 mod report;
+#[cfg(feature = "postgres")]
+mod roles;
+#[cfg(feature = "postgres")]
 mod served_tables;
 mod server_version;
 mod sqlite;
@@ -70,12 +75,9 @@ impl DoctorCommand {
         match connect::sqlite_file(&store) {
             Some(file) => sqlite::check(report, &file).await,
             #[cfg(feature = "postgres")]
-            None => postgres::check(report, &store).await?,
+            None => postgres::check(report, &store, &self.table).await?,
             #[cfg(not(feature = "postgres"))]
             None => {}
-        }
-        if connect::sqlite_file(&store).is_none() {
-            served_tables::check(report, &store, &self.table).await?;
         }
         if !self.servers.are_given() {
             report

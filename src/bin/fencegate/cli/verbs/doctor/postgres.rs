@@ -4,9 +4,12 @@ use std::time::Instant;
 
 use fencegate::{
     DatabaseError,
-    internal::database::{
-        postgres::{PoolSize, PrimaryPool, begin_to_read, connect},
-        schema::{check_migrated, replaced_functions, revoked_functions},
+    internal::{
+        database::{
+            postgres::{PoolSize, PrimaryPool, begin_to_read, connect},
+            schema::{check_migrated, replaced_functions},
+        },
+        store::Table,
     },
 };
 use sqlx::{
@@ -15,11 +18,12 @@ use sqlx::{
 };
 
 use super::{
-    citus, misplaced_objects, pgpool,
+    citus, misplaced_objects, pgpool, publications,
     report::{
         Report,
         Severity::{Down, Note, Unsafe, Warning},
     },
+    roles, served_tables,
     server_version::{KnownBug, check_version},
 };
 use crate::cli::{error_messages::describe, verbs::migrate::outdated_protections};
@@ -42,7 +46,7 @@ const SETTINGS_QUERY: &str = "
                (current_setting('log_statement') = 'all' or current_setting('log_min_duration_statement') = '0') as logs_parameters,
            current_setting('default_transaction_read_only') = 'on' as is_read_only,
            current_setting('neon.timeline_id', true) <> '' is true as is_neon,
-           clock_timestamp() as now
+           quote_ident(session_user) as login, clock_timestamp() as now
       from pg_has_role('pg_read_all_stats', 'usage') as sees_standbys";
 
 /// Tables to protect again, with the arguments of `fencegate protect`: their protection is broken, the column
@@ -81,14 +85,8 @@ const TRIGGER_PRIVILEGES_QUERY: &str = "
      where t.tgname = 'fencegate_statement' and a.privilege_type = 'TRIGGER' and a.grantee <> c.relowner
      group by c.oid order by 1";
 
-/// Whether a job could log in as another role than the schema's owner. Superusers do not count, because
-/// `pg_signal_backend` gives no power over their sessions.
-const OTHER_ROLES_QUERY: &str = "
-    select exists (select from pg_roles r, pg_namespace n
-                    where n.nspname = 'fencegate' and r.oid <> n.nspowner and r.rolcanlogin and not r.rolsuper
-                      and has_database_privilege(r.oid, current_database(), 'connect'))";
-
-pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
+/// `tables` are those of a gateway that connects with this URL.
+pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::Result<()> {
     let size = PoolSize {
         connections: 1,
         ..PoolSize::default()
@@ -119,9 +117,12 @@ pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
     let options = pool.connect_options();
     check_one_primary(report, &pool).await;
     check_encryption(report, &options).await;
-    pgpool::check(report, &pool).await?;
-    check_settings(report, &pool).await?;
-    citus::check(report, &pool).await?;
+    let mut results = vec![
+        pgpool::check(report, &pool).await,
+        check_settings(report, &pool).await,
+        citus::check(report, &pool).await,
+        publications::check(report, &pool).await,
+    ];
     if pool.forgets_statements() {
         report
             .add(
@@ -132,22 +133,55 @@ pub async fn check(report: &mut Report, url: &str) -> anyhow::Result<()> {
             .remedy("PgBouncer 1.21 or newer with max_prepared_statements");
     }
     check_connection_options(report, &options).await;
-    if !check_lease_functions(report, &pool).await? {
-        return Ok(());
-    }
-    match check_migrated(&pool).await {
-        Ok(()) => {
-            check_functions_and_triggers(report, &pool).await?;
-            check_privileges(report, &pool).await?;
-            misplaced_objects::check(report, &pool).await?;
-        }
-        Err(DatabaseError::NotPermitted(error)) => check_program_role(report, &pool, &error).await?,
-        Err(error) => report
-            .add(Down, describe(&error.into()))
-            .why("no lease is granted, and nothing is written")
-            .remedy("fencegate migrate, as the owner of this database"),
+    results.extend(check_schema(report, &pool, url, tables).await);
+    for error in results.into_iter().filter_map(Result::err) {
+        report
+            .add(Down, format!("a check has failed: {}", describe(&error)))
+            .why("this report may lack other problems")
+            .remedy("fix the cause, and run fencegate doctor again");
     }
     Ok(())
+}
+
+/// Runs the checks that need fencegate's schema, as far as this role may. Returns the result of each, because
+/// one that fails must not hide the findings of the others.
+async fn check_schema(
+    report: &mut Report,
+    pool: &PrimaryPool,
+    url: &str,
+    tables: &[Table],
+) -> Vec<anyhow::Result<()>> {
+    let may_go_on = roles::check_lease_functions(report, pool).await;
+    if !matches!(may_go_on, Ok(true)) {
+        return vec![may_go_on.map(drop)];
+    }
+    let mut results = match check_migrated(pool).await {
+        Ok(()) => vec![
+            check_protections(report, pool).await,
+            misplaced_objects::check(report, pool).await,
+            served_tables::check(report, url, tables).await,
+        ],
+        Err(DatabaseError::NotPermitted(error)) => {
+            let may_go_on = roles::check_limited_role(report, pool, &error, !tables.is_empty()).await;
+            if !matches!(may_go_on, Ok(true)) {
+                return vec![may_go_on.map(drop)];
+            }
+            vec![check_protections_as_application(report, pool).await]
+        }
+        Err(error) => {
+            report
+                .add(Down, describe(&error.into()))
+                .why("no lease is granted, and nothing is written")
+                .remedy("fencegate migrate, as the owner of this database");
+            return Vec::new();
+        }
+    };
+    results.extend([
+        check_functions_and_triggers(report, pool).await,
+        roles::check_disconnection(report, pool).await,
+        roles::check_trial_lease(report, pool).await,
+    ]);
+    results
 }
 
 /// Checks that the servers of the URL are a primary and its standbys.
@@ -211,22 +245,6 @@ async fn check_connection_options(report: &mut Report, options: &PgConnectOption
         );
 }
 
-/// Returns whether this role may call the functions that leases need. Scripts that harden a database revoke
-/// them.
-async fn check_lease_functions(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<bool> {
-    let revoked = revoked_functions(pool).await?.join(", ");
-    if !revoked.is_empty() {
-        report
-            .add(
-                Down,
-                format!("this role may not call functions that leases need: {revoked}"),
-            )
-            .why("it cannot acquire, renew or release leases, or write under them")
-            .remedy("fencegate migrate, as the owner of the schema fencegate, grants them again");
-    }
-    Ok(revoked.is_empty())
-}
-
 /// Checks that the schema has what its revision promises.
 async fn check_functions_and_triggers(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let replaced = replaced_functions(pool).await?.join(", ");
@@ -250,25 +268,8 @@ async fn check_functions_and_triggers(report: &mut Report, pool: &PrimaryPool) -
     Ok(())
 }
 
-/// Checks a role that is not the one for gateways: `grant usage on schema fencegate` is all that a program needs.
-async fn check_program_role(report: &mut Report, pool: &PrimaryPool, error: &str) -> anyhow::Result<()> {
-    let query = "select quote_ident(current_user), has_schema_privilege('fencegate', 'usage')";
-    let query = sqlx::query_as(query);
-    let (role, may_use): (String, bool) = query.fetch_one(&mut *begin_to_read(pool).await?).await?;
-    if !may_use {
-        report
-            .add(Unsafe, format!("the role {role} may not use fencegate: {error}"))
-            .why("it can neither acquire leases nor write to protected tables")
-            .remedy(format!("grant usage on schema fencegate to {role}"));
-        return Ok(());
-    }
-    check_functions_and_triggers(report, pool).await?;
-    let finding =
-        format!("the role {role} may acquire leases and write to protected tables, but nothing else");
-    report.add(Note, finding).why(
-        "gateways, records and rejections need the role that ran `fencegate migrate`, or a member of it",
-    );
-    check_disconnection(report, pool).await?;
+/// Finds broken protections with the public function, for a role that may not read fencegate's tables.
+async fn check_protections_as_application(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let broken = sqlx::query_as(
         "select protected_table, problem from fencegate.broken_protections()
           where problem not like '%renew_protections%'",
@@ -335,7 +336,10 @@ async fn check_settings(report: &mut Report, pool: &PrimaryPool) -> anyhow::Resu
         report
             .add(Down, "default_transaction_read_only is on")
             .why("no lease is granted, and nothing is written")
-            .remedy("alter role ... set default_transaction_read_only = off");
+            .remedy(format!(
+                "alter role {} set default_transaction_read_only = off",
+                text("login")?
+            ));
     }
     let replicas: i64 = row.try_get("replicas")?;
     if !is_neon && !text("standbys")?.is_empty() && (replicas == 0 || row.try_get("lacks_synchronous")?) {
@@ -379,33 +383,7 @@ fn report_broken_protection(report: &mut Report, table: &str, problem: &str, pro
         ));
 }
 
-/// Checks whether the session of a holder that stalls can be ended, so that the next one does not wait for it.
-async fn check_disconnection(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
-    let has_other_roles: bool = sqlx::query_scalar(OTHER_ROLES_QUERY)
-        .fetch_one(&mut *begin_to_read(pool).await?)
-        .await?;
-    let missing_grant = sqlx::query_scalar("select fencegate.missing_grant()");
-    match missing_grant.fetch_one(&mut *begin_to_read(pool).await?).await? {
-        None => report.ok("stalled writers can be disconnected when their lease is over"),
-        Some(_) if !has_other_roles => {
-            report.ok("stalled writers can be disconnected, because there is only one role for jobs")
-        }
-        Some::<String>(grant) => report
-            .add(
-                Warning,
-                "the owner of the schema fencegate may not disconnect sessions",
-            )
-            .why(
-                "a job that stalls inside a transaction keeps jobs of other roles out until the transaction \
-                    ends",
-            )
-            .remedy(grant),
-    }
-    Ok(())
-}
-
-async fn check_privileges(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
-    check_disconnection(report, pool).await?;
+async fn check_protections(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let mut transaction = begin_to_read(pool).await?;
     let protections: Vec<(String, Option<String>, Option<String>, String)> =
         sqlx::query_as(PROTECTIONS_QUERY)

@@ -1,0 +1,135 @@
+//! Checks of what this role, and the owner of the schema, may do in Postgres.
+
+use fencegate::{
+    DatabaseError,
+    internal::database::{
+        postgres::{PrimaryPool, begin_to_read},
+        schema::revoked_functions,
+    },
+};
+
+use super::report::{
+    Report,
+    Severity::{Down, Note, Unsafe, Warning},
+};
+
+/// This role, the owner of the schema, and whether this role may use the schema.
+const ROLES_QUERY: &str = "
+    select quote_ident(current_user), n.nspowner::regrole::text, has_schema_privilege(n.oid, 'usage')
+      from pg_namespace n where n.nspname = 'fencegate'";
+
+/// The grant that lets the owner disconnect any writer, whether the logins need it, and the grant that lets the
+/// owner identify their sessions.
+const DISCONNECTION_QUERY: &str = "
+    select fencegate.missing_grant(), fencegate.takeover_warning() is not null,
+           case when not pg_has_role(n.nspowner, 'pg_read_all_stats', 'usage')
+                then 'grant pg_read_all_stats to ' || n.nspowner::regrole end
+      from pg_namespace n where n.nspname = 'fencegate'";
+
+/// The name is random, so that two checks do not wait for each other.
+const TRIAL_LEASE: &str = "
+    with fence as materialized (select 'fencegate:health:' || gen_random_uuid() as name)
+    select fencegate.renew(name, fencegate.acquire(name, '1 min')) from fence";
+
+/// Returns whether this role may call the functions that leases need. Scripts that harden a database revoke
+/// them.
+pub async fn check_lease_functions(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<bool> {
+    let revoked = revoked_functions(pool).await?.join(", ");
+    if !revoked.is_empty() {
+        report
+            .add(
+                Down,
+                format!("this role may not call functions that leases need: {revoked}"),
+            )
+            .why("it cannot acquire, renew or release leases, or write under them")
+            .remedy("fencegate migrate, as the owner of the schema fencegate, grants them again");
+    }
+    Ok(revoked.is_empty())
+}
+
+/// Checks a role that may not use fencegate's tables, as `error` says. An application needs only the schema,
+/// whereas a gateway needs the privileges of its owner. Returns whether the role may use the schema.
+pub async fn check_limited_role(
+    report: &mut Report,
+    pool: &PrimaryPool,
+    error: &str,
+    is_gateway: bool,
+) -> anyhow::Result<bool> {
+    let query = sqlx::query_as(ROLES_QUERY);
+    let (role, owner, may_use): (String, String, bool) =
+        query.fetch_one(&mut *begin_to_read(pool).await?).await?;
+    let membership = format!("grant {owner} to {role}");
+    if is_gateway {
+        report
+            .add(Down, format!("the role {role} may not run a gateway: {error}"))
+            .why("a gateway with this role serves nothing, and its tables cannot be checked")
+            .remedy(membership);
+    } else if may_use {
+        let finding =
+            format!("the role {role} may acquire leases and write to protected tables, but nothing else");
+        report
+            .add(Note, finding)
+            .why("gateways, records and rejections need the privileges of the schema's owner")
+            .remedy(format!("for a gateway: {membership}"));
+    } else {
+        report
+            .add(Unsafe, format!("the role {role} may not use fencegate: {error}"))
+            .why("it can neither acquire leases nor write to protected tables")
+            .remedy(format!(
+                "grant usage on schema fencegate to {role}; or, for a gateway, {membership}"
+            ));
+    }
+    Ok(may_use)
+}
+
+/// Acquires and renews a lease, in a transaction that is rolled back.
+pub async fn check_trial_lease(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let mut transaction = begin_to_read(pool).await?;
+    let renewed = sqlx::query_scalar(TRIAL_LEASE).fetch_one(&mut *transaction).await;
+    let cause = match renewed.map_err(DatabaseError::from) {
+        Ok(Some(true)) => None,
+        Ok(_) => Some("the renewal was rejected".to_owned()),
+        Err(error) => Some(error.to_string()),
+    };
+    match cause {
+        None => report.ok("a lease can be acquired and renewed"),
+        Some(cause) => report
+            .add(Down, format!("a lease cannot be acquired and renewed: {cause}"))
+            .why("jobs cannot run")
+            .remedy(
+                "fix the findings above, and grant the schema's owner any privilege that the error names",
+            ),
+    }
+    Ok(transaction.rollback().await?)
+}
+
+/// Checks whether the session of a holder that stalls can be ended, so that the next one does not wait for it.
+pub async fn check_disconnection(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let query = sqlx::query_as(DISCONNECTION_QUERY);
+    let (signal_grant, is_needed, statistics_grant): (Option<String>, bool, Option<String>) =
+        query.fetch_one(&mut *begin_to_read(pool).await?).await?;
+    match signal_grant {
+        None => report.ok("stalled writers can be disconnected when their lease is over"),
+        Some(grant) if is_needed => report
+            .add(
+                Warning,
+                "the owner of the schema fencegate may not disconnect sessions",
+            )
+            .why("a job that stalls in a transaction keeps the jobs of other logins waiting")
+            .remedy(grant),
+        Some(_) => {
+            report.ok("stalled writers can be disconnected, because there is only one login for jobs");
+            return Ok(());
+        }
+    }
+    if let Some(grant) = statistics_grant {
+        report
+            .add(
+                Note,
+                "the owner of the schema fencegate may not see when sessions began",
+            )
+            .why("after enter_session, a takeover may disconnect a later session with the same process id")
+            .remedy(grant);
+    }
+    Ok(())
+}
