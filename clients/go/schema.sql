@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 43;
+    revision constant int := 44;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1006,6 +1006,11 @@ $file$)
          order by m.version
     loop
         if dumped is null or step.version > dumped then
+            -- Recent minor versions of Postgres add no column with a default while a parameter's default has
+            -- the table's row type. The function is created again below.
+            if strpos(step.statements, 'alter table fencegate.current_token') > 0 then
+                drop function if exists fencegate.end_writers(bytea, fencegate.current_token);
+            end if;
             execute step.statements;
         end if;
         insert into fencegate.migration (version, description, success, checksum, execution_time)
@@ -1014,7 +1019,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 43$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 44$$;
 
 
 -- sql/leases/lease_end.sql

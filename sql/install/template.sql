@@ -90,6 +90,11 @@ begin
          order by m.version
     loop
         if dumped is null or step.version > dumped then
+            -- Recent minor versions of Postgres add no column with a default while a parameter's default has
+            -- the table's row type. The function is created again below.
+            if strpos(step.statements, 'alter table fencegate.current_token') > 0 then
+                drop function if exists fencegate.end_writers(bytea, fencegate.current_token);
+            end if;
             execute step.statements;
         end if;
         insert into fencegate.migration (version, description, success, checksum, execution_time)
