@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 44;
+    revision constant int := 45;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1006,12 +1006,19 @@ $file$)
          order by m.version
     loop
         if dumped is null or step.version > dumped then
-            -- Recent minor versions of Postgres add no column with a default while a parameter's default has
-            -- the table's row type. The function is created again below.
-            if strpos(step.statements, 'alter table fencegate.current_token') > 0 then
-                drop function if exists fencegate.end_writers(bytea, fencegate.current_token);
-            end if;
-            execute step.statements;
+            begin
+                execute step.statements;
+            exception when feature_not_supported then
+                if step.description <> 'note takeovers' then
+                    raise;
+                end if;
+                -- Recent minor versions of Postgres add no column with a default while functions use the
+                -- table's row type. These slower steps have the same result.
+                alter table fencegate.current_token add column took_over boolean;
+                update fencegate.current_token set took_over = false;
+                alter table fencegate.current_token
+                    alter took_over set default false, alter took_over set not null;
+            end;
         end if;
         insert into fencegate.migration (version, description, success, checksum, execution_time)
         values (step.version, step.description, true, decode(step.checksum, 'hex'), 0);
@@ -1019,7 +1026,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 44$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 45$$;
 
 
 -- sql/leases/lease_end.sql

@@ -90,12 +90,19 @@ begin
          order by m.version
     loop
         if dumped is null or step.version > dumped then
-            -- Recent minor versions of Postgres add no column with a default while a parameter's default has
-            -- the table's row type. The function is created again below.
-            if strpos(step.statements, 'alter table fencegate.current_token') > 0 then
-                drop function if exists fencegate.end_writers(bytea, fencegate.current_token);
-            end if;
-            execute step.statements;
+            begin
+                execute step.statements;
+            exception when feature_not_supported then
+                if step.description <> 'note takeovers' then
+                    raise;
+                end if;
+                -- Recent minor versions of Postgres add no column with a default while functions use the
+                -- table's row type. These slower steps have the same result.
+                alter table fencegate.current_token add column took_over boolean;
+                update fencegate.current_token set took_over = false;
+                alter table fencegate.current_token
+                    alter took_over set default false, alter took_over set not null;
+            end;
         end if;
         insert into fencegate.migration (version, description, success, checksum, execution_time)
         values (step.version, step.description, true, decode(step.checksum, 'hex'), 0);
