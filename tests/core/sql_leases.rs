@@ -405,11 +405,20 @@ async fn fence_changes_hands_at_read_committed_only() {
 
 #[tokio::test]
 async fn wait_returns_when_the_fence_is_free() {
+    assert_wait_gets_the_fence("call fencegate.wait('f', '1 min')").await;
+}
+
+#[tokio::test]
+async fn wait_without_a_timeout_sleeps_until_the_fence_is_free() {
+    assert_wait_gets_the_fence("call fencegate.wait('f', null)").await;
+}
+
+async fn assert_wait_gets_the_fence(call: &'static str) {
     let (backend, mut holder) = backend().await;
     let token = holder.acquire("f").await;
     let mut waiter = backend.session().await;
     assert_eq!(waiter.value("call fencegate.wait('f', '200 ms')").await, None);
-    let waiting = tokio::spawn(async move { waiter.value("call fencegate.wait('f', '1 min')").await });
+    let waiting = tokio::spawn(async move { waiter.value(call).await });
     holder
         .until("select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'")
         .await;
