@@ -5,7 +5,7 @@ use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 use futures::{FutureExt, TryFutureExt};
 use reqwest::redirect::Policy;
 
-use super::{Client, ClientError, bearer_token::BearerToken, error::describe};
+use super::{Client, ClientError, bearer_token::BearerToken, error::describe, gateways::Gateways};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -96,7 +96,7 @@ impl ClientBuilder {
     /// [`ClientError::Url`] if the URL cannot be used, [`ClientError::Credentials`] if a key or a certificate
     /// cannot.
     pub fn build(self) -> Result<Client, ClientError> {
-        let url = parse_url(&self.url)?;
+        let gateways = Gateways::parse(&self.url)?;
         // Redirects are followed by `request.rs`, which checks where a token would go.
         let mut http = reqwest::Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)
@@ -104,8 +104,7 @@ impl ClientBuilder {
             // If the application enables HTTP/2 in reqwest, a list's header `Link` is limited to 16 KiB.
             .http1_only();
         http = self.configure_tls(http)?;
-        let is_loopback = is_loopback(&url);
-        if is_loopback {
+        if gateways.are_loopback {
             http = http.no_proxy();
         }
         if let Some(token) = &self.bearer_token {
@@ -113,9 +112,8 @@ impl ClientBuilder {
         }
         Ok(Client {
             http: http.build().map_err(|error| credentials(&describe(&error)))?,
-            base_url: url.as_str().trim_end_matches('/').to_owned(),
+            gateways: Arc::new(gateways),
             retry_timeout: self.retry_timeout,
-            is_loopback,
             bearer_token: self.bearer_token,
         })
     }
@@ -160,32 +158,4 @@ impl ClientBuilder {
 
 fn credentials(detail: &str) -> ClientError {
     ClientError::Credentials(detail.to_owned())
-}
-
-fn parse_url(text: &str) -> Result<url::Url, ClientError> {
-    let url = url::Url::parse(text).map_err(|error| ClientError::Url(error.to_string()))?;
-    let detail = match url.scheme() {
-        "http" | "https" if !url.username().is_empty() || url.password().is_some() => {
-            "it contains a user or a password, which could end up in logs; give an API key instead".into()
-        }
-        "http" | "https" if url.query().is_some() || url.fragment().is_some() => {
-            "it contains a query or a fragment".into()
-        }
-        "http" | "https" => return Ok(url),
-        scheme => {
-            let hint = crate::url_scheme::hint(scheme, &["http", "https"]);
-            format!("it begins with {scheme}:{hint}")
-        }
-    };
-    Err(ClientError::Url(detail))
-}
-
-/// Returns whether requests to this URL stay on this machine.
-fn is_loopback(url: &url::Url) -> bool {
-    match url.host() {
-        Some(url::Host::Ipv4(address)) => address.is_loopback(),
-        Some(url::Host::Ipv6(address)) => address.is_loopback(),
-        Some(url::Host::Domain(name)) => name == "localhost",
-        None => false,
-    }
 }

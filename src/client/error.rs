@@ -143,6 +143,12 @@ impl ClientError {
         (self.is_retryable() || is_lost_answer) && !self.is_held() && !self.is_refused()
     }
 
+    /// Returns whether the gateway did not serve the request, so that another one might.
+    pub(super) fn is_gateway_failure(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::NoAnswer { .. })
+            || self.problem().is_some_and(|problem| problem.status >= 500)
+    }
+
     /// Returns whether a write may have failed before its idempotency key was looked up. Such an error says
     /// nothing about an earlier attempt.
     pub(super) fn precedes_idempotency_check(&self) -> bool {

@@ -5,7 +5,7 @@ use reqwest::{Method, header};
 use super::{Client, ClientError, GatewayHealth};
 
 impl Client {
-    /// Returns whether the gateway is ready, and if not, why. Sent once.
+    /// Returns whether the gateway in use is ready, and if not, why. Sent once.
     ///
     /// # Errors
     /// [`ClientError::Unreachable`]; [`ClientError::Problem`] if the credentials are refused.
@@ -14,8 +14,11 @@ impl Client {
     /// Yes.
     pub async fn health(&self) -> Result<GatewayHealth, ClientError> {
         let request = self.request(Method::GET, "/readyz").build();
-        let request = request.map_err(|error| ClientError::Request(error.to_string()))?;
+        let mut request = request.map_err(|error| ClientError::Request(error.to_string()))?;
+        let attempt = self.gateways.route(request.url_mut());
+        let url = request.url().clone();
         let (status, headers, body) = self.execute(request).await?;
+        attempt.end(None);
         // A gateway that is not ready answers 503 with the same body. Problem details have a number as
         // status.
         match serde_json::from_slice::<GatewayHealth>(&body) {
@@ -27,7 +30,7 @@ impl Client {
                 })
             }
             Err(error) if status.is_success() => Err(ClientError::Unexpected(error.to_string())),
-            Err(_) => Err(self.refusal(status, &headers, &body)),
+            Err(_) => Err(self.refusal(&url, status, &headers, &body)),
         }
     }
 

@@ -1,6 +1,9 @@
 //! Leases from a gateway.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use reqwest::{
     Method,
@@ -9,7 +12,7 @@ use reqwest::{
 use serde_json::json;
 
 use super::{
-    Client, ClientError, WriteOptions, path,
+    Client, ClientError, FenceStatus, WriteOptions, path,
     request::{Answer, REQUEST_TIMEOUT, with_token},
 };
 use crate::{
@@ -19,8 +22,8 @@ use crate::{
     fence::{Outcome, ScheduledTime, ScheduledTimeError, Verdict},
     http_api::{LOCK_MAY_REMAIN, LeaseResponse, RUN_REASON, RUN_SUCCEEDED},
     lease::{
-        AcquireOptions, Lease, LeaseGrant, LeaseKind, LeaseProvider, RunOptions, Skip, UNLIMITED_WAIT,
-        context,
+        AcquireOptions, Lease, LeaseGrant, LeaseKind, LeaseProvider, RunOptions, Skip, SkipReason,
+        UNLIMITED_WAIT, context,
     },
     lock::Term,
     name::{FenceName, NameError, RecordKey},
@@ -38,6 +41,9 @@ const MIN_PROXY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wait of the request that undoes an acquisition. The gateway may still execute the first request, because it has not
 /// noticed yet that the client has disconnected.
 const UNDO_WAIT: Duration = Duration::from_secs(1);
+
+/// The shortest timeout of the renewal that follows a long wait.
+const MIN_FIRST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Acquires a lease that renews itself, waiting for as long as it takes.
@@ -177,12 +183,14 @@ impl Client {
         if needs_check && options.nonce.is_none() {
             for token in context::held_tokens(&fence) {
                 // The same name may be a fence in another database.
-                if self.renew(&fence, &token).await.is_ok() {
+                if self.is_current(&fence, &token).await? {
                     return Err(ClientError::Request(Error::HeldByCaller(fence).to_string()));
                 }
             }
         }
-        let grant = self.acquire_grant_as(&fence, kind, &options.labelled()).await?;
+        let grant = self
+            .acquire_grant_as(&fence, kind, &options.labelled(), false)
+            .await?;
         Ok(Lease::start(self.clone(), grant))
     }
 
@@ -200,10 +208,12 @@ impl Client {
         fence: &FenceName,
         options: &AcquireOptions,
     ) -> Result<LeaseGrant, ClientError> {
-        self.acquire_grant_as(fence, LeaseKind::Plain, options).await
+        self.acquire_grant_as(fence, LeaseKind::Plain, options, false)
+            .await
     }
 
     /// Like [`Client::acquire_grant`], for a lease of any kind. [`ClientError::skip`] explains a skipped job.
+    /// `is_retry`: an earlier call with the same nonce has failed.
     ///
     /// # Errors
     /// As [`Client::acquire_grant`].
@@ -216,55 +226,32 @@ impl Client {
         fence: &FenceName,
         kind: LeaseKind,
         options: &AcquireOptions,
+        is_retry: bool,
     ) -> Result<LeaseGrant, ClientError> {
-        let nonce = options.nonce.clone().unwrap_or_else(Nonce::random);
-        let undo = options.nonce.is_none().then(|| {
-            let (client, fence, options, nonce) =
-                (self.clone(), fence.clone(), options.clone(), nonce.clone());
+        let is_undone = options.nonce.is_none();
+        let options = AcquireOptions {
+            nonce: Some(options.nonce.clone().unwrap_or_else(Nonce::random)),
+            ..options.clone()
+        };
+        let undo = is_undone.then(|| {
+            let (client, fence, options) = (self.clone(), fence.clone(), options.clone());
             background_release::UndoGuard::new(async move {
-                // A repeated request returns the lease that may have been granted.
-                let release = || async {
-                    match client
-                        .request_lease(&fence, &options, kind, &nonce, UNDO_WAIT)
-                        .await
-                    {
-                        Ok(grant) => client.release_as(&grant.fence, &grant.token, kind.is_job()).await,
-                        Err(error) if error.is_held() => Ok(()),
-                        Err(error) => Err(error),
-                    }
-                };
+                let release = || client.undo_acquisition(&fence, kind, &options);
                 background_release::retry_until(&fence, Moment::now() + options.ttl, release).await;
             })
         });
-        let give_up = Moment::now() + options.wait;
-        let mut longest_wait = MAX_REQUEST_WAIT;
-        let granted = loop {
-            let attempt = || async {
-                let (sent, wait) = (Moment::now(), give_up.remaining().min(longest_wait));
-                match self.request_lease(fence, options, kind, &nonce, wait).await {
-                    Err(ClientError::NoAnswer { .. })
-                        if (MIN_PROXY_TIMEOUT..wait).contains(&sent.elapsed()) =>
-                    {
-                        Ok(Err(sent.elapsed()))
-                    }
-                    answer => answer.map(Ok),
-                }
-            };
-            match self.retry(attempt).await {
-                Ok(Ok(grant)) if grant.term.deadline.remaining() >= grant.term.ttl * 2 / 3 => {
-                    break Ok(grant);
-                }
-                // The deadline counts from before a long wait, so it is too early.
-                Ok(Ok(grant)) => match self.renew(&grant.fence, &grant.token).await {
-                    // This process was paused while it waited, and another client has had the fence since.
-                    Err(error) if error.is_lost() => {}
-                    renewed => break renewed,
-                },
-                // A proxy in between allows less time than the gateway, often 60 seconds.
-                Ok(Err(cut_off_after)) => longest_wait = cut_off_after * 3 / 4,
-                Err(error) if error.is_held() && error.is_retryable() && !give_up.has_passed() => {}
-                Err(error) => break Err(error),
+        let has_failed = AtomicBool::new(is_retry);
+        let granted = match self.wait_for_grant(fence, kind, &options, &has_failed).await {
+            Err(skip) if has_failed.into_inner() && may_name_caller(&skip, &options.label) => {
+                Err(ClientError::NoAnswer {
+                    gateway: self.url().to_owned(),
+                    detail: format!(
+                        "the job {fence} has not run here, and an earlier request for its lease may still \
+                         hold it. Retry the job after its TTL"
+                    ),
+                })
             }
+            granted => granted,
         };
         let is_outcome_known = match &granted {
             Ok(_) => true,
@@ -276,19 +263,103 @@ impl Client {
         granted
     }
 
+    /// Repeats a request until the wait is over. Sets `has_failed` if an attempt may have got the lease.
+    async fn wait_for_grant(
+        &self,
+        fence: &FenceName,
+        kind: LeaseKind,
+        options: &AcquireOptions,
+        has_failed: &AtomicBool,
+    ) -> Result<LeaseGrant, ClientError> {
+        let give_up = Moment::now() + options.wait;
+        let mut longest_wait = MAX_REQUEST_WAIT;
+        loop {
+            let attempt = || async {
+                let (sent, wait) = (Moment::now(), give_up.remaining().min(longest_wait));
+                let answer = self.request_lease(fence, options, kind, wait).await;
+                if answer.as_ref().is_err_and(ClientError::is_gateway_failure) {
+                    has_failed.store(true, Ordering::Relaxed);
+                }
+                match answer {
+                    Err(ClientError::NoAnswer { .. })
+                        if (MIN_PROXY_TIMEOUT..wait).contains(&sent.elapsed()) =>
+                    {
+                        Ok(Err(sent.elapsed()))
+                    }
+                    answer => answer.map(Ok),
+                }
+            };
+            match self.retry(attempt).await {
+                Ok(Ok(grant)) if grant.term.deadline.remaining() >= grant.term.ttl * 2 / 3 => {
+                    return Ok(grant);
+                }
+                // The deadline counts from before a long wait, so it is too early.
+                Ok(Ok(grant)) => {
+                    let timeout = (grant.term.ttl / 4).clamp(MIN_FIRST_RENEWAL_TIMEOUT, REQUEST_TIMEOUT);
+                    let renewal = || self.renew_once(&grant.fence, &grant.token, timeout, None);
+                    match self.retry(renewal).await {
+                        // This process was paused while it waited, and another client has had the fence since.
+                        Err(error) if error.is_lost() => {}
+                        renewed => return renewed,
+                    }
+                }
+                // A proxy in between allows less time than the gateway, often 60 seconds.
+                Ok(Err(cut_off_after)) => longest_wait = cut_off_after * 3 / 4,
+                Err(error) if error.is_held() && error.is_retryable() && !give_up.has_passed() => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Releases the lease that a request with these options has got, if any. The caller has given up on it.
+    #[doc(hidden)]
+    pub async fn undo_acquisition(
+        &self,
+        fence: &FenceName,
+        kind: LeaseKind,
+        options: &AcquireOptions,
+    ) -> Result<(), ClientError> {
+        let request = || self.request_lease(fence, options, kind.for_undo(), UNDO_WAIT);
+        match self.retry(request).await {
+            Ok(grant) => self.release_as(&grant.fence, &grant.token, kind.is_job()).await,
+            Err(error) if error.is_held() => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns whether the token is the current one of the fence, also if it needs a renewal after a restart.
+    #[doc(hidden)]
+    pub async fn is_current(&self, fence: &FenceName, token: &Token) -> Result<bool, ClientError> {
+        // The fence first, because the gateway stores a failed check as a refused write.
+        let may_be_current = |found: &FenceStatus| {
+            found.info.number == token.to_string() && (found.info.held || found.info.expires_in_ms.is_some())
+        };
+        let checked = match self.fence(fence).await {
+            Ok(Some(found)) if may_be_current(&found) => self.check(fence, token).await,
+            Ok(_) => return Ok(false),
+            // The right to hold leases is enough for a renewal.
+            Err(error) if error.is_problem("forbidden") => self.renew(fence, token).await.map(drop),
+            Err(error) => return Err(error),
+        };
+        match checked {
+            Err(error) if error.is_stale() || error.is_lost() => Ok(false),
+            Err(error) if !error.is_refused() => Err(error),
+            _ => Ok(true),
+        }
+    }
+
     async fn request_lease(
         &self,
         fence: &FenceName,
         options: &AcquireOptions,
         kind: LeaseKind,
-        nonce: &Nonce,
         wait: Duration,
     ) -> Result<LeaseGrant, ClientError> {
         let mut body = json!({
             "ttl": milliseconds(options.ttl),
             "wait": milliseconds(wait),
             "label": options.label,
-            "nonce": nonce.expose(),
+            "nonce": options.nonce.as_ref().map(Nonce::expose),
         });
         match kind {
             LeaseKind::Plain => {}
@@ -611,6 +682,15 @@ impl LeaseProvider for Client {
     fn lost() -> ClientError {
         ClientError::LeaseLost
     }
+}
+
+/// Returns whether a job is skipped for a holder that may be the caller. After a restart of the database,
+/// gateways up to 0.1.5 take the lease of an earlier attempt for that of another client.
+fn may_name_caller(error: &ClientError, label: &str) -> bool {
+    error.problem().is_some_and(|problem| {
+        problem.skip_reason == Some(SkipReason::Running)
+            && problem.holder.as_ref().is_none_or(|holder| holder.label == label)
+    })
 }
 
 fn milliseconds(duration: Duration) -> String {

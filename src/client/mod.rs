@@ -37,6 +37,7 @@ mod builder;
 mod error;
 mod fences;
 mod functions;
+mod gateways;
 mod health;
 mod history;
 mod lease;
@@ -64,21 +65,24 @@ pub use row_list::{RowFilter, RowList};
 pub use rows::{ReturningClient, Row, TableClient};
 pub use transaction::TransactionRequest;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-/// Client of one gateway, or of several behind one address. Clones share their connections.
+use gateways::Gateways;
+
+/// Client of one or several gateways. Clones share their connections.
 #[derive(Debug, Clone)]
 pub struct Client {
     http: reqwest::Client,
-    /// Without a slash at its end.
-    base_url: String,
+    gateways: Arc<Gateways>,
     retry_timeout: Duration,
-    is_loopback: bool,
     bearer_token: Option<bearer_token::BearerToken>,
 }
 
 impl Client {
     /// Returns a client without credentials. Does not connect yet.
+    ///
+    /// `url` may list several gateways, separated by commas. The client switches to the next one after a
+    /// failure.
     ///
     /// # Errors
     /// [`ClientError::Url`] if the URL is not that of a gateway, such as `http://127.0.0.1:7411`.
@@ -91,13 +95,26 @@ impl Client {
         ClientBuilder::new(url)
     }
 
-    /// URL of the gateway, without credentials.
+    /// URL of the gateway in use, without credentials.
     pub fn url(&self) -> &str {
-        &self.base_url
+        self.gateways.current()
     }
 
     /// Returns whether requests stay on this machine.
     pub fn is_loopback(&self) -> bool {
-        self.is_loopback
+        self.gateways.are_loopback
+    }
+
+    /// Returns a client for each of the gateways.
+    #[doc(hidden)]
+    pub fn each_gateway(&self) -> Vec<Self> {
+        let client = |url: &String| {
+            let gateways = Arc::new(Gateways::parse(url).ok()?);
+            Some(Self {
+                gateways,
+                ..self.clone()
+            })
+        };
+        self.gateways.urls().iter().filter_map(client).collect()
     }
 }

@@ -52,7 +52,7 @@ pub(super) struct Answer {
 impl Client {
     pub(super) fn request(&self, method: Method, path: &str) -> RequestBuilder {
         self.http
-            .request(method, format!("{}{path}", self.base_url))
+            .request(method, self.gateways.url_of(path))
             .timeout(REQUEST_TIMEOUT)
     }
 
@@ -91,7 +91,7 @@ impl Client {
         match self.retry(attempt).await {
             Err(error) if may_have_written.load(Ordering::Relaxed) && error.precedes_idempotency_check() => {
                 Err(ClientError::NoAnswer {
-                    gateway: self.base_url.clone(),
+                    gateway: self.url().to_owned(),
                     detail: format!("the write may have happened, and its retry failed: {error}"),
                 })
             }
@@ -100,26 +100,48 @@ impl Client {
     }
 
     /// Calls `attempt` until it succeeds, its error is not temporary, or the retry timeout has passed since
-    /// the first failure.
+    /// the first failure. Each gateway gets an attempt, however long the others took to fail.
     pub(super) fn retry<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         attempt: impl Fn() -> F,
     ) -> impl Future<Output = Result<T, ClientError>> {
         let mut give_up = None;
+        let mut untried = self.gateways.urls().len();
         Backoff::new(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE).retry(attempt, move |error, pause| {
             let give_up = *give_up.get_or_insert_with(|| Moment::now() + self.retry_timeout);
             let retry_after = error.problem().and_then(|problem| problem.retry_after);
             let pause = pause.max(retry_after.unwrap_or_default());
-            (error.is_temporary() && pause < give_up.remaining()).then_some(pause)
+            untried = untried.saturating_sub(1);
+            let may_retry = pause < give_up.remaining() || untried > 0 && !self.retry_timeout.is_zero();
+            (error.is_temporary() && may_retry).then_some(pause)
         })
+    }
+
+    /// Sends a request to the first gateway that accepts a connection.
+    pub(super) async fn send_once(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
+        let request = request
+            .build()
+            .map_err(|error| ClientError::Request(describe(&error.without_url())))?;
+        for _ in 1..self.gateways.urls().len() {
+            let copy = request.try_clone().expect("the body is in memory");
+            match self.send_to_current(copy).await {
+                Err(ClientError::Unreachable { .. }) => {}
+                answer => return answer,
+            }
+        }
+        self.send_to_current(request).await
+    }
+
+    async fn send_to_current(&self, mut request: reqwest::Request) -> Result<Answer, ClientError> {
+        let attempt = self.gateways.route(request.url_mut());
+        let answer = self.follow_redirects(request).await;
+        attempt.end(answer.as_ref().err());
+        answer
     }
 
     /// Sends a request, follows redirects of lease requests, and reads the whole answer. All of it within the
     /// request's timeout.
-    pub(super) async fn send_once(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
-        let mut request = request
-            .build()
-            .map_err(|error| ClientError::Request(describe(&error.without_url())))?;
+    async fn follow_redirects(&self, mut request: reqwest::Request) -> Result<Answer, ClientError> {
         let deadline = Moment::now() + request.timeout().copied().unwrap_or(REQUEST_TIMEOUT);
         let mut redirects = 0;
         loop {
@@ -130,7 +152,7 @@ impl Client {
             }
             request = match repeated {
                 Some(request) if status == StatusCode::TEMPORARY_REDIRECT => request,
-                _ => return Err(self.refusal(status, &headers, &body)),
+                _ => return Err(self.refusal(&url, status, &headers, &body)),
             };
             redirects += 1;
             *request.url_mut() = redirect::target(&url, &headers, redirects)?;
@@ -157,10 +179,7 @@ impl Client {
             let timeout = request.timeout().copied().unwrap_or(REQUEST_TIMEOUT);
             request.headers_mut().extend(self.authorization(timeout).await?);
         }
-        let gateway = match request.url().as_str().starts_with(&self.base_url) {
-            true => self.base_url.clone(),
-            false => redirect::origin(request.url()),
-        };
+        let gateway = self.gateways.name(request.url());
         let http = self.http.clone();
         let answer = async move {
             let response = http.execute(request).await?;
@@ -182,19 +201,23 @@ impl Client {
     /// Reads the error of an answer.
     pub(super) fn refusal(
         &self,
+        url: &url::Url,
         status: StatusCode,
         headers: &header::HeaderMap,
         body: &[u8],
     ) -> ClientError {
         let mut problem = match serde_json::from_slice::<ProblemDetails>(body) {
-            Ok(problem) => problem,
-            Err(_) if is_of_proxy(status) => {
+            // A proxy may send problem details, too.
+            Ok(problem) if problem.problem_type.starts_with("urn:fencegate:") || !is_of_proxy(status) => {
+                problem
+            }
+            _ if is_of_proxy(status) => {
                 return ClientError::NoAnswer {
-                    gateway: self.base_url.clone(),
+                    gateway: self.gateways.name(url),
                     detail: format!("a proxy in between answers {status}"),
                 };
             }
-            Err(_) => {
+            _ => {
                 let detail = format!("it has the status {status}, and no problem details");
                 return ClientError::Unexpected(detail);
             }

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 
-use super::{DEFAULT_TTL, Lease, LeaseGrant, Locks, context, default_label, kind::Acquire};
+use super::{DEFAULT_TTL, Lease, LeaseGrant, Locks, OuterLeases, default_label, kind::Acquire};
 use crate::{
     clock::Moment,
     error::{Error, RefusalReason},
@@ -124,7 +124,7 @@ impl Locks {
         name: &FenceName,
         asked: &Acquire,
     ) -> Result<Option<Lease>, Error> {
-        for (fence, token) in context::outer_leases() {
+        for (fence, token) in OuterLeases::from_environment().innermost_first() {
             let is_wanted = match asked.kind.slots() {
                 Some(limit) => name.slots(limit)?.contains(&fence),
                 None => fence == *name,
@@ -147,8 +147,10 @@ impl Locks {
         Ok(None)
     }
 
-    /// Returns whether the token is the current one of the fence in this database.
-    pub(super) async fn is_current(&self, fence: &FenceName, token: &Token) -> Result<bool, Error> {
+    /// Returns whether the token is the current one of the fence in this database, also if it needs a renewal
+    /// after a restart. No refusal is stored.
+    #[doc(hidden)]
+    pub async fn is_current(&self, fence: &FenceName, token: &Token) -> Result<bool, Error> {
         match self.fences.check(fence, &token.digest()).await {
             Err(Error::Refused(refusal)) => Ok(refusal.reason != RefusalReason::Stale),
             checked => checked.map(|()| true),

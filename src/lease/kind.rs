@@ -29,6 +29,12 @@ impl LeaseKind {
         matches!(self, Self::Once(_) | Self::OnceFor(_))
     }
 
+    /// The kind of request that finds an unanswered one's lease. A plain request returns a job's lease, too,
+    /// and neither reserves the fence nor begins a run.
+    pub(crate) fn for_undo(self) -> Self {
+        if self.is_job() { Self::Plain } else { self }
+    }
+
     pub(crate) fn reservation(self) -> Option<Duration> {
         match self {
             Self::Once(period) => Some(period),

@@ -16,6 +16,7 @@ mod locks;
 mod loss;
 mod options;
 mod outages;
+mod outer_leases;
 #[cfg(feature = "postgres-base")]
 mod pool;
 mod renewal;
@@ -43,6 +44,7 @@ pub use label::default_label;
 pub(crate) use locks::UNLIMITED_WAIT;
 pub use locks::{LeaseGrant, Locks};
 pub use options::{AcquireOptions, DEFAULT_TTL};
+pub use outer_leases::{LEASES_VARIABLE, OuterLeases};
 pub use renewal::LeaseProvider;
 use renewal::RenewedLease;
 pub use slots::MAX_SLOTS;
@@ -108,7 +110,7 @@ impl<P: LeaseProvider> Lease<P> {
         &self.renewed.token
     }
 
-    /// The TTL that was granted, which may be longer than the one requested.
+    /// The TTL of the latest grant or renewal. A lock service may grant more or less than was requested.
     pub fn ttl(&self) -> Duration {
         self.renewed.term.lock().ttl
     }

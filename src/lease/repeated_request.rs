@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{AcquireOptions, LeaseGrant, Locks, kind::Acquire};
+use super::{AcquireOptions, LeaseGrant, LeaseKind, Locks, kind::Acquire};
 use crate::{
     clock::Moment,
     database::DatabaseError,
@@ -58,6 +58,25 @@ impl Locks {
         match service.renew(fence, &owner).await {
             Err(Error::LeaseLost) => Ok(false),
             renewed => renewed.map(|_| true),
+        }
+    }
+
+    /// Releases the lease that a request with these options has got, if any. The caller has given up on it.
+    #[doc(hidden)]
+    pub async fn undo_acquisition(
+        &self,
+        fence: &FenceName,
+        kind: LeaseKind,
+        options: &AcquireOptions,
+    ) -> Result<(), Error> {
+        let options = AcquireOptions {
+            wait: Duration::ZERO,
+            ..options.clone()
+        };
+        match self.acquire_grant_as(fence, kind.for_undo(), options).await {
+            Ok(Ok(grant)) => self.release_as(&grant.fence, &grant.token, true).await.map(drop),
+            Ok(Err(_)) | Err(Error::Held { .. }) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use serde_json::json;
 
 use crate::{
-    support::{eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile},
+    support::{eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile, ports::Port},
     terminal::{Terminal, exit_status, json},
 };
 
@@ -68,6 +68,42 @@ async fn client_without_the_right_to_read_releases_its_lease() {
     let token = terminal.acquire("a");
     terminal.run(&format!("fencegate lease release a --token {token}"));
     terminal.acquire("a");
+}
+
+#[tokio::test]
+async fn only_a_failed_check_is_stored_as_a_refused_write() {
+    let terminal = Terminal::with_gateway(&[]).await;
+    let release = format!("fencegate lease release a --token {}", terminal.acquire("a"));
+    terminal.run(&release);
+    terminal.fail(76, &release);
+    let token = terminal.acquire("a");
+    terminal.fail(76, &release);
+    // The outer run holds a fence of the same name in another database.
+    terminal.run("fencegate run b --store sqlite:other.db -- fencegate run b -- true");
+    // The gateway stores refusals in batches, so the earlier ones would be there when this one is.
+    terminal.fail(77, &format!("fencegate check last --token {token}"));
+    let refused = || json(&terminal.run("fencegate rejections --json"));
+    eventually(CONDITION_TIMEOUT, async || {
+        refused().to_string().contains(r#""last""#)
+    })
+    .await;
+    assert_eq!(refused().as_array().unwrap().len(), 1, "{}", refused());
+}
+
+#[tokio::test]
+async fn commands_take_a_list_of_gateways() {
+    let mut terminal = Terminal::with_gateway(&["--allow-force-release"]).await;
+    let port = Port::reserve();
+    let down = format!("http://127.0.0.1:{}", port.number());
+    let up = terminal.variable("FENCEGATE_GATEWAY").to_owned();
+    terminal.set("FENCEGATE_GATEWAY", &format!("{down}, {up}"));
+    terminal.run("fencegate run a -- fencegate write a k v");
+    terminal.acquire("a");
+    terminal.run("fencegate lease release a --force");
+    let report = terminal.fail(69, "fencegate doctor >&2");
+    for url in [down, up] {
+        assert!(report.contains(&format!("gateway: {url}\n")), "{report}");
+    }
 }
 
 #[test]

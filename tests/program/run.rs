@@ -90,6 +90,20 @@ fn inner_run_of_the_same_fence_shares_the_lease() {
 }
 
 #[tokio::test]
+async fn inner_run_shares_a_lease_that_is_not_renewed_after_a_restart() {
+    let mut backend = Backend::postgres().await;
+    let mut terminal = Terminal::with_gateway_on(&backend.url, &[]).await;
+    // The lease of an outer run that has not noticed the restart yet.
+    let token = terminal.acquire("nightly");
+    terminal.set("FENCEGATE_LEASES", &format!("nightly/{token}"));
+    backend.postgres.as_mut().unwrap().restart().await;
+    for place in [format!("--store {}", backend.url), String::new()] {
+        let inner = format!("fencegate run nightly --wait 20s {place} -- sh -c 'echo $FENCING_TOKEN'");
+        assert_eq!(terminal.run(&inner).trim(), token);
+    }
+}
+
+#[tokio::test]
 async fn role_of_a_program_needs_only_usage_of_the_schema() {
     let (backend, mut terminal) = (Backend::postgres().await, Terminal::new());
     let mut session = backend.session().await;

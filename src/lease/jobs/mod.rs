@@ -186,12 +186,9 @@ impl Locks {
     async fn abandon(self, fence: FenceName, options: AcquireOptions) {
         let release = || {
             let (fence, options) = (fence.clone(), options.clone());
-            self.call(move |locks| async move {
-                match locks.acquire_grant(&fence, options).await {
-                    Err(Error::Held { .. }) => Ok(()),
-                    grant => locks.release_as(&fence, &grant?.token, true).await.map(drop),
-                }
-            })
+            self.call(
+                move |locks| async move { locks.undo_acquisition(&fence, LeaseKind::Plain, &options).await },
+            )
         };
         background_release::retry_until(&fence, Moment::now() + options.ttl, release).await;
     }

@@ -13,7 +13,7 @@ use crate::{
     clock::Moment,
     error::Error,
     fence::{RunRequest, ScheduledTime, ScheduledTimeError},
-    lease::{AcquireOptions, Lease, LeaseGrant, Locks, context, outages::is_outage},
+    lease::{AcquireOptions, Lease, LeaseGrant, Locks, OuterLeases, context, outages::is_outage},
     name::{FenceName, NameError},
     retry::Backoff,
 };
@@ -64,7 +64,7 @@ impl Locks {
             self.require_not_held_by_caller(&fence).await?;
         }
         self.call(move |locks| async move {
-            for (outer, token) in context::outer_leases() {
+            for (outer, token) in OuterLeases::from_environment().innermost_first() {
                 if outer == fence && locks.is_current(&fence, &token).await? {
                     return Err(Error::Option(format!(
                         "`fencegate run` holds {fence}, and only it can store a scheduled time: give it \

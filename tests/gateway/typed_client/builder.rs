@@ -4,12 +4,20 @@ use fencegate::client::{Client, ClientError};
 
 #[test]
 fn only_urls_of_gateways_are_accepted() {
-    for url in ["http://a", "https://a:1/behind/a/path/", "http://[::1]:7411"] {
+    for url in [
+        "http://a",
+        "https://a:1/behind/a/path/",
+        "http://[::1]:7411",
+        "http://a/, https://b/",
+    ] {
         assert!(!Client::new(url).unwrap().url().ends_with('/'), "{url}");
     }
     for url in "|a|ftp://a|127.0.0.1:7411|http://u:p@a|http://a?x|http://a#x|http://".split('|') {
-        assert!(matches!(Client::new(url), Err(ClientError::Url(_))), "{url}");
+        for url in [url, &format!("http://b,{url}")] {
+            assert!(matches!(Client::new(url), Err(ClientError::Url(_))), "{url}");
+        }
     }
+    assert_eq!(Client::new("http://a/b,c").unwrap().url(), "http://a/b,c");
 }
 
 #[test]

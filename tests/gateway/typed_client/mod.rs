@@ -2,6 +2,7 @@
 
 mod builder;
 mod credentials;
+mod gateways;
 mod leases;
 mod lost_responses;
 mod redirect_targets;

@@ -9,7 +9,7 @@ use std::{
 use fencegate::{
     AcquireOptions, DatabaseError, FenceName, Lease, Outcome,
     internal::{
-        lease::{LeaseGrant, LeaseKind},
+        lease::{LeaseKind, OuterLeases},
         retry::Backoff,
     },
 };
@@ -19,7 +19,6 @@ use super::{
     backend::Backend,
     error_messages::explain,
     exit_status::{ExitStatus, database_error},
-    outer_leases::OuterLeases,
     output::{describe_holder, format_milliseconds, note},
     settings::Settings,
 };
@@ -89,12 +88,21 @@ impl RunAcquisition<'_> {
             }
         }
         let is_outage = AtomicBool::new(false);
+        let is_retry = AtomicBool::new(false);
         let attempt = || async {
             let wait = match self.give_up {
                 None if self.kind.is_job() => Duration::ZERO,
                 _ => self.remaining(),
             };
-            let acquired = self.attempt(self.kind, wait).await;
+            let options = AcquireOptions {
+                wait,
+                ..self.options.clone()
+            };
+            let is_retry = is_retry.swap(true, Ordering::Relaxed);
+            let acquired = self
+                .backend
+                .acquire(self.fence, self.kind, options, is_retry)
+                .await;
             is_outage.store(
                 acquired.as_ref().is_err_and(|error| !is_conflict(error)),
                 Ordering::Relaxed,
@@ -114,25 +122,10 @@ impl RunAcquisition<'_> {
 
     /// Releases the fence if an attempt has acquired it that was dropped, or whose answer was lost.
     pub async fn abandon(&self) {
-        let released = async {
-            // A plain request returns a job's lease, too, and neither reserves the fence nor begins a run.
-            let kind = if self.kind.is_job() {
-                LeaseKind::Plain
-            } else {
-                self.kind
-            };
-            let grant = self.attempt(kind, Duration::ZERO).await?;
-            self.backend.release_unused(&grant.fence, &grant.token).await
-        };
-        let _ = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
-    }
-
-    async fn attempt(&self, kind: LeaseKind, wait: Duration) -> anyhow::Result<LeaseGrant> {
-        let options = AcquireOptions {
-            wait,
-            ..self.options.clone()
-        };
-        self.backend.acquire(self.fence, kind, options).await
+        let undo = self
+            .backend
+            .undo_acquisition(self.fence, self.kind, &self.options);
+        let _ = tokio::time::timeout(RELEASE_TIMEOUT, undo).await;
     }
 
     fn remaining(&self) -> Duration {

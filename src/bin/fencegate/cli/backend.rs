@@ -59,21 +59,36 @@ impl Backend {
         self.answer(locks.fences().protected_tables()).await
     }
 
-    /// Acquires a lease. If the run of a job is skipped, the error is a [`fencegate::Skip`].
+    /// Acquires a lease. If the run of a job is skipped, the error is a [`fencegate::Skip`]. `is_retry`: an
+    /// earlier call with the same nonce has failed.
     pub async fn acquire(
         &self,
         fence: &FenceName,
         kind: LeaseKind,
         options: AcquireOptions,
+        is_retry: bool,
     ) -> anyhow::Result<LeaseGrant> {
         match self {
             Self::Gateway(client) => {
-                let granted = client.acquire_grant_as(fence, kind, &options).await;
+                let granted = client.acquire_grant_as(fence, kind, &options, is_retry).await;
                 granted.map_err(|error| error.skip().map_or_else(|| error.into(), anyhow::Error::from))
             }
             Self::Servers { locks, .. } => Ok(self
                 .answer(locks.acquire_grant_as(fence, kind, options))
                 .await??),
+        }
+    }
+
+    /// Releases the lease that a request with these options has got, if any.
+    pub async fn undo_acquisition(
+        &self,
+        fence: &FenceName,
+        kind: LeaseKind,
+        options: &AcquireOptions,
+    ) -> anyhow::Result<()> {
+        match self {
+            Self::Gateway(client) => Ok(client.undo_acquisition(fence, kind, options).await?),
+            Self::Servers { locks, .. } => Ok(locks.undo_acquisition(fence, kind, options).await?),
         }
     }
 
@@ -95,9 +110,9 @@ impl Backend {
     pub async fn release(&self, fence: &FenceName, token: &Token) -> anyhow::Result<bool> {
         match self {
             Self::Gateway(client) => {
-                let checked = client.check(fence, token).await;
+                let is_current = client.is_current(fence, token).await;
                 client.release(fence, token).await?;
-                Ok(!checked.is_err_and(|error| error.is_stale()))
+                Ok(is_current.unwrap_or(true))
             }
             Self::Servers { locks, .. } => self.answer(locks.release(fence, token)).await,
         }
@@ -160,17 +175,9 @@ impl Backend {
 
     /// Returns whether a token is current. This is no attempt to write, so no refusal is stored as with [`Backend::check`].
     pub async fn is_current(&self, fence: &FenceName, token: &Token) -> anyhow::Result<bool> {
-        let checked = match self {
-            Self::Gateway(client) => client.check(fence, token).await.map_err(anyhow::Error::from),
-            Self::Servers { locks, .. } => {
-                let checked = locks.fences().check(fence, &token.digest()).await;
-                checked.map_err(|error| self.name_database(error.into()))
-            }
-        };
-        match checked {
-            Ok(()) => Ok(true),
-            Err(error) if ExitStatus::of(&error) == ExitStatus::Refused => Ok(false),
-            Err(error) => Err(error),
+        match self {
+            Self::Gateway(client) => Ok(client.is_current(fence, token).await?),
+            Self::Servers { locks, .. } => self.answer(locks.is_current(fence, token)).await,
         }
     }
 

@@ -112,6 +112,12 @@ impl ExitStatus {
     }
 }
 
+/// Returns whether the request may have had its effect despite the error.
+pub fn is_outcome_unknown(error: &anyhow::Error) -> bool {
+    ExitStatus::of(error) == ExitStatus::OutcomeUnknown
+        || error.downcast_ref().is_some_and(ClientError::is_outcome_unknown)
+}
+
 /// Returns the database's error among the causes of an error.
 pub fn database_error(error: &anyhow::Error) -> Option<&DatabaseError> {
     error.chain().find_map(as_database_error)

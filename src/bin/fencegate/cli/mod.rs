@@ -14,7 +14,6 @@ mod input;
 mod job;
 mod logging;
 mod opentelemetry;
-mod outer_leases;
 mod output;
 mod processes;
 mod settings;

@@ -18,7 +18,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Args)]
 #[command(next_help_heading = "Gateway")]
 pub struct GatewayArgs {
-    /// Gateway to use instead of the servers: http://127.0.0.1:7411
+    /// Gateway to use instead of the servers: http://127.0.0.1:7411. Separate several by commas
     #[arg(long, value_name = "URL", env)]
     gateway: Option<String>,
     /// File with the API key or JWT; FENCEGATE_API_KEY contains the key itself

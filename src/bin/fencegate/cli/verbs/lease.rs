@@ -10,8 +10,9 @@ use serde_json::{Value, json};
 
 use super::status::format_fences;
 use crate::cli::{
+    acquisition::RELEASE_TIMEOUT,
     args::{BackendArgs, NO_TOKEN, TokenArgs, values},
-    exit_status::{ExitStatus, Failure},
+    exit_status::{ExitStatus, Failure, is_outcome_unknown},
     output::{OutputArgs, describe_holder, fields, format_milliseconds, format_time, note, write_stdout},
     usage_error, user_and_host,
 };
@@ -171,7 +172,12 @@ impl AcquireCommand {
             label: self.label.unwrap_or_else(user_and_host),
             nonce: None,
         };
-        let grant = backend.acquire(fence, LeaseKind::Plain, options).await?;
+        let grant = backend.acquire(fence, LeaseKind::Plain, options, false).await;
+        if grant.as_ref().is_err_and(is_outcome_unknown) {
+            // The library undoes the request in the background.
+            let _ = tokio::time::timeout(RELEASE_TIMEOUT, fencegate::wait_for_releases()).await;
+        }
+        let grant = grant?;
         let (token, ttl) = (&grant.token, grant.term.ttl);
         let text = self
             .output

@@ -12,7 +12,10 @@ use anyhow::{Context, bail};
 use clap::Args;
 use fencegate::{
     AcquireOptions, DEFAULT_TTL, FenceName, Nonce, Skip, SkipReason,
-    internal::{fence::RunRequest, lease::LeaseKind},
+    internal::{
+        fence::RunRequest,
+        lease::{LEASES_VARIABLE, LeaseKind, OuterLeases},
+    },
 };
 use signal_hook::low_level::signal_name;
 use tokio::process::Command;
@@ -21,9 +24,8 @@ use crate::cli::{
     acquisition::{Acquired, RunAcquisition},
     args::{BackendArgs, WrittenTime, unread_database_hint, values},
     backend::Backend,
-    exit_status::{ExitStatus, Failure},
+    exit_status::{ExitStatus, Failure, is_outcome_unknown},
     host,
-    outer_leases::{LEASES_VARIABLE, OuterLeases},
     output::note,
     settings::Settings,
     signals::{exit_code, signals},
@@ -193,7 +195,7 @@ impl RunCommand {
                 return self.skip(error).map(Some);
             }
             Err(error) => {
-                if ExitStatus::of(&error) == ExitStatus::OutcomeUnknown {
+                if is_outcome_unknown(&error) {
                     acquisition.abandon().await;
                 }
                 return Err(error);

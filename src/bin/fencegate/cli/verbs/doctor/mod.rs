@@ -54,8 +54,8 @@ impl DoctorCommand {
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         let mut report = Report::default();
         let client = self.gateway.client()?;
-        if let Some(client) = &client {
-            gateway::check(&mut report, client).await;
+        for client in client.iter().flat_map(fencegate::client::Client::each_gateway) {
+            gateway::check(&mut report, &client).await;
         }
         if self.servers.are_given() || client.is_none() {
             self.check_servers(&mut report).await?;

@@ -4,15 +4,17 @@
 //! in one variable: `fence/token/fence/token`. Names and tokens contain no slash. The inner run checks the
 //! token before it uses it, since the same name may be another fence in another database.
 
-use fencegate::{FenceName, Token};
+use crate::{name::FenceName, token::Token};
 
+/// The variable that `fencegate run` sets for its command.
 pub const LEASES_VARIABLE: &str = "FENCEGATE_LEASES";
 
 /// Fences with their tokens, the innermost last.
-#[derive(Clone, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct OuterLeases(Vec<(FenceName, Token)>);
 
 impl OuterLeases {
+    /// Reads [`LEASES_VARIABLE`].
     pub fn from_environment() -> Self {
         Self::parse(&std::env::var(LEASES_VARIABLE).unwrap_or_default())
     }
@@ -28,6 +30,7 @@ impl OuterLeases {
         )
     }
 
+    /// Returns the innermost token of a fence.
     pub fn token(&self, fence: &FenceName) -> Option<&Token> {
         self.0
             .iter()
@@ -36,12 +39,18 @@ impl OuterLeases {
             .map(|lease| &lease.1)
     }
 
+    /// Returns the leases, the innermost first.
+    pub(super) fn innermost_first(self) -> impl Iterator<Item = (FenceName, Token)> {
+        self.0.into_iter().rev()
+    }
+
     /// Returns the names of the fences, with commas between them; an empty text without an outer run.
     pub fn fences(&self) -> String {
         let fences: Vec<_> = self.0.iter().map(|lease| lease.0.as_str()).collect();
         fences.join(", ")
     }
 
+    /// Adds the innermost lease.
     pub fn add(&mut self, fence: &FenceName, token: &Token) {
         self.0.push((fence.clone(), token.clone()));
     }

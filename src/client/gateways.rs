@@ -1,0 +1,126 @@
+//! The gateways of a client. It uses one of them until that fails, and then the next one.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use url::Url;
+
+use super::{ClientError, redirect};
+
+#[derive(Debug)]
+pub(super) struct Gateways {
+    /// At least one, each without a slash at its end.
+    urls: Vec<String>,
+    /// The index of the gateway in use.
+    current: AtomicUsize,
+    pub(super) are_loopback: bool,
+}
+
+impl Gateways {
+    /// Parses URLs that are separated by commas. The path of a single URL may contain commas, too.
+    pub(super) fn parse(text: &str) -> Result<Self, ClientError> {
+        let is_single = text
+            .split_once(',')
+            .is_none_or(|(first, rest)| first.matches('/').count() > 2 && !rest.contains("://"));
+        let urls = if is_single {
+            vec![parse_url(text)?]
+        } else {
+            text.split(',').map(parse_url).collect::<Result<_, _>>()?
+        };
+        Ok(Self {
+            are_loopback: urls.iter().all(is_loopback),
+            urls: urls
+                .iter()
+                .map(|url| url.as_str().trim_end_matches('/').to_owned())
+                .collect(),
+            current: AtomicUsize::new(0),
+        })
+    }
+
+    pub(super) fn urls(&self) -> &[String] {
+        &self.urls
+    }
+
+    pub(super) fn current(&self) -> &str {
+        &self.urls[self.current.load(Ordering::Relaxed)]
+    }
+
+    /// Returns the URL of a path. [`Gateways::route`] chooses the gateway when the request is sent.
+    pub(super) fn url_of(&self, path: &str) -> String {
+        format!("{}{path}", self.urls[0])
+    }
+
+    /// Points a URL from [`Gateways::url_of`] to the gateway in use.
+    pub(super) fn route(&self, url: &mut Url) -> Attempt<'_> {
+        let index = self.current.load(Ordering::Relaxed);
+        if let Some(path) = url.as_str().strip_prefix(&self.urls[0])
+            && let Ok(routed) = Url::parse(&format!("{}{path}", self.urls[index]))
+        {
+            *url = routed;
+        }
+        Attempt {
+            gateways: self,
+            index,
+            has_failed: true,
+        }
+    }
+
+    /// Returns the gateway that a request for this URL goes to, for errors.
+    pub(super) fn name(&self, url: &Url) -> String {
+        let serves = |gateway: &&String| url.as_str().starts_with(&format!("{gateway}/"));
+        let gateway = self.urls.iter().find(serves).cloned();
+        gateway.unwrap_or_else(|| redirect::origin(url))
+    }
+}
+
+/// A request to one gateway. Unless the gateway serves it, later requests go to the next one. That includes a
+/// request that its caller drops after a timeout.
+pub(super) struct Attempt<'a> {
+    gateways: &'a Gateways,
+    index: usize,
+    has_failed: bool,
+}
+
+impl Attempt<'_> {
+    pub(super) fn end(mut self, error: Option<&ClientError>) {
+        self.has_failed = error.is_some_and(ClientError::is_gateway_failure);
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if self.has_failed {
+            // Requests that fail together move on only once.
+            let next = (self.index + 1) % self.gateways.urls.len();
+            let current = &self.gateways.current;
+            let _ = current.compare_exchange(self.index, next, Ordering::Relaxed, Ordering::Relaxed);
+        }
+    }
+}
+
+fn parse_url(text: &str) -> Result<Url, ClientError> {
+    let url = Url::parse(text).map_err(|error| ClientError::Url(error.to_string()))?;
+    let detail = match url.scheme() {
+        "http" | "https" if !url.username().is_empty() || url.password().is_some() => {
+            "it contains a user or a password, which could end up in logs; give an API key instead".into()
+        }
+        "http" | "https" if url.query().is_some() || url.fragment().is_some() => {
+            "it contains a query or a fragment".into()
+        }
+        "http" | "https" => return Ok(url),
+        scheme => {
+            let hint = crate::url_scheme::hint(scheme, &["http", "https"]);
+            format!("it begins with {scheme}:{hint}")
+        }
+    };
+    Err(ClientError::Url(detail))
+}
+
+/// Returns whether requests to this URL stay on this machine.
+fn is_loopback(url: &Url) -> bool {
+    match url.host() {
+        Some(url::Host::Ipv4(address)) => address.is_loopback(),
+        Some(url::Host::Ipv6(address)) => address.is_loopback(),
+        Some(url::Host::Domain(name)) => name == "localhost",
+        None => false,
+    }
+}
