@@ -169,10 +169,12 @@ ifdef CLIENT
 test-http-client:
 	@tools/test-http-client $(URL) $(CLIENT)
 else
+HTTP_CLIENTS := http-python http-node http-rust
 test-http-client: program clients ## Test clients of the HTTP API through a proxy that makes trouble (URL=gateway CLIENT=command)
 	@tools/install-dependencies gateways
-	clients/servers.py --locks etcd --production --tables $(MAKE) --no-print-directory -j2 http-python http-node
-	clients/servers.py --locks zookeeper --production --tables $(MAKE) --no-print-directory -j2 http-python http-node
+	@cargo build --quiet --all-features --example http_job
+	clients/servers.py --locks etcd --production --tables $(MAKE) --no-print-directory -j3 $(HTTP_CLIENTS)
+	clients/servers.py --locks zookeeper --production --tables $(MAKE) --no-print-directory -j3 $(HTTP_CLIENTS)
 endif
 
 http-%: export TABLE := progress
@@ -184,6 +186,9 @@ http-python:
 
 http-node:
 	tools/test-http-client $(GATEWAY_URL) node clients/typescript/test/http-job.mjs
+
+http-rust:
+	tools/test-http-client $(GATEWAY_URL) target/debug/examples/http_job
 
 test-workers: program clients ## Run docker-compose.yml and docs/production.md, and restart the gateways of busy workers
 	@tools/install-dependencies gateways test
@@ -237,7 +242,7 @@ program:
 # With a low priority, because tests with short leases run meanwhile.
 all-tests:
 	nice cargo test --all-features --no-run --lib --bins --test '*'
-	nice cargo build --all-features --example behaviour
+	nice cargo build --all-features --example behaviour --example http_job
 
 clients: node-client $(VENV)/.ready
 

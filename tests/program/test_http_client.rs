@@ -10,7 +10,8 @@ async fn own_client_passes() {
     let write = "end=$(($(date +%s) + 2 * TTL)); while [ $(date +%s) -le $end ]; do fencegate write $FENCE k now; sleep 0.5; done";
     std::fs::write(terminal.file("write.sh"), write).unwrap();
     // `status` stands for any other request of a client, which must not count as a repetition.
-    let client = "sh -c 'exec >/dev/null; (sleep 1; fencegate status) & fencegate run $FENCE --ttl ${TTL}s -- sh write.sh'";
+    let client = "sh -c 'exec >/dev/null; (sleep 1; fencegate status) &
+        fencegate run $FENCE --ttl ${TTL}s ${ONCE_FOR:+--once-for $ONCE_FOR} -- sh write.sh'";
     // The tool allows a quarter of the TTL to stop the work, and a renewal has a third of it.
     let output = terminal.run(&format!("TTL=4 {TOOL} $FENCEGATE_GATEWAY {client}"));
     let passed = output.lines().filter(|line| line.starts_with("passed"));
