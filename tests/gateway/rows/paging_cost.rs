@@ -131,7 +131,7 @@ async fn assert_linear(served: &mut ServedTables) {
     })
     .await;
     println!("{counts:?}");
-    counts.retain(|read| read.rows > 3 * ROWS || read.index_blocks > ROWS / 2);
+    counts.retain(|read| read.rows > ROWS * 5 / 2 || read.index_blocks > ROWS / 4);
     assert!(counts.is_empty(), "{counts:#?}");
 }
 
