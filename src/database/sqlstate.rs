@@ -31,6 +31,7 @@ sqlstates! {
     TransactionResolutionUnknown = "08007",
     ProtocolViolation = "08P01",
     FeatureNotSupported = "0A000",
+    CardinalityViolation = "21000",
     InvalidParameterValue = "22023",
     NotNullViolation = "23502",
     ForeignKeyViolation = "23503",

@@ -105,12 +105,16 @@ pub(super) enum RequestRejection {
     TooLong,
     /// A write of many rows has not written all of them.
     Incomplete,
-    /// The argument for the fence has another value. The subject is the argument.
-    FenceArgument,
+    /// The row to be patched does not exist.
+    Absent,
+    /// The row does not meet the request's condition. The subject is its version, if it exists.
+    Unmet,
+    /// Two rows of an upsert have the same key.
+    RepeatedKey,
 }
 
 impl RequestRejection {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 12] = [
         Self::Token,
         Self::AlteredTable,
         Self::Skipped,
@@ -120,20 +124,24 @@ impl RequestRejection {
         Self::Generated,
         Self::TooLong,
         Self::Incomplete,
-        Self::FenceArgument,
+        Self::Absent,
+        Self::Unmet,
+        Self::RepeatedKey,
     ];
 
     fn sqlstate(self) -> String {
         format!("ZR{:03}", self as u8 + 1)
     }
 
-    /// Returns a condition that is true if this one is, and otherwise rejects the request. `subject` is a
-    /// list of expressions of type `text`.
-    pub(super) fn unless(self, condition: &str, subject: &str) -> String {
+    /// Returns a condition that rejects the request. `subject` is a list of expressions of type `text`.
+    pub(super) fn raise(self, subject: &str) -> String {
         let code = self.sqlstate();
-        format!(
-            "case when {condition} then true else fencegate.reject_request('{code}', array[{subject}]::text[]) end"
-        )
+        format!("fencegate.reject_request('{code}', array[{subject}]::text[])")
+    }
+
+    /// Returns a condition that is true if this one is, and otherwise rejects the request.
+    pub(super) fn unless(self, condition: &str, subject: &str) -> String {
+        format!("case when {condition} then true else {} end", self.raise(subject))
     }
 
     /// Returns the rejection that an error stands for, and its subject.

@@ -39,7 +39,8 @@ async fn rows_are_inserted_and_upserted_in_their_order(triggers: &str) {
         POST billing/tables/item | token: $t | prefer: resolution=merge-duplicates, return=representation
             | [{"id": 3, "name": "new"}, {"id": 101, "name": "B"}] -> 201 | [{"id": 3}, {"id": 101, "name": "B"}]
         POST billing/tables/item | token: $t | prefer: resolution=merge-duplicates
-            | [{"id": 1, "name": "p"}, {"id": "01", "name": "q"}] -> 409 row-refused | {"sqlstate": "21000"}
+            | [{"id": 1, "name": "p"}, {"id": "01", "name": "q"}, {"id": "+1", "price": 8}, {"id": 1, "name": "old", "price": 7}]
+        -> 200 | = {"inserted": 0, "updated": 4}
         POST billing/tables/item | token: $t | [] -> 200 | = {"inserted": 0, "updated": 0}
         POST billing/tables/item | token: $t | prefer: resolution=keep-both | [] -> 400 header-malformed
         POST billing/tables/item | token: $t | content-type: application/x-ndjson | {"id": 4, "name": "d"}
@@ -86,6 +87,7 @@ async fn error_names_its_line_and_no_row_is_written(triggers: &str) {
             "constraint",
             "known_parent",
         ),
+        (r#"{"id": 2, "name": "a\u0000"}"#, 422, "column", "name"),
         (r#"{"id": 2, "nmae": "n"}"#, 422, "column", "nmae"),
         (r#"{"id": 2, "name": "skip"}"#, 409, "fence", "billing"),
         ("[]", 400, "fence", "billing"),
@@ -200,6 +202,50 @@ async fn upsert_needs_no_more_than_its_update_would(triggers: &str) {
     for name in names {
         assert_eq!(served.rows(name).await, "(1,5,9) (2,2,2) (3,,3)", "{name}");
     }
+}
+
+#[tokio::test]
+async fn upsert_uses_all_partial_indexes_on_its_columns() {
+    let create = "
+        create table job (id serial primary key, name text, state text not null default 'new', n int);
+        create unique index on job (name) where state = 'new';
+        create unique index on job (name) include (n) where state = 'running';
+        insert into job (name, state) values ('a', 'new'), ('b', 'running'), ('c', 'done')";
+    let mut served = ServedTables::start(&[create], &["job:fence=billing"]).await;
+    let requests = r#"
+        POST billing/tables/job?on_conflict=name | token: $t | prefer: resolution=ignore-duplicates
+            | [{"name": "a"}, {"name": "b", "state": "running"}, {"name": "c"}] -> 201 | {"inserted": 1}
+        POST billing/tables/job?on_conflict=name | token: $t | prefer: resolution=merge-duplicates
+            | [{"name": "a", "n": 1}, {"name": "b", "state": "running", "n": 2}] -> 200 | {"updated": 2}
+    "#;
+    served.as_holder(requests).await;
+    let rows = "(1,a,new,1) (2,b,running,2) (3,c,done,) (6,c,new,)";
+    assert_eq!(served.rows("job").await, rows);
+}
+
+#[tokio::test]
+async fn table_with_the_most_columns_takes_many_rows() {
+    let names = (1..1600).map(|number| format!("c{number}"));
+    let columns: String = names.clone().map(|name| format!(", {name} smallint")).collect();
+    let create = format!("create table wide (id int primary key {columns})");
+    let mut served = ServedTables::start(&[&create], &["wide:fence=billing"]).await;
+    let token = served.client.acquire("billing").await;
+    let mut full = serde_json::Map::from_iter(names.map(|name| (name, 1.into())));
+    full.insert("id".into(), 1.into());
+    for (rows, status) in [
+        (json!([full, {"id": 2}]), 201),
+        (json!([{"id": 2, "c7": null}, full]), 200),
+    ] {
+        let request = served.client.request("POST", "/v1/fences/billing/tables/wide");
+        let request = request
+            .token(&token)
+            .header("prefer", "resolution=merge-duplicates");
+        request.body(rows.to_string()).await.expect(status);
+    }
+    assert_eq!(
+        served.rows("(select id, c7, c1599 from wide)").await,
+        "(1,1,1) (2,,)"
+    );
 }
 
 #[tokio::test]

@@ -92,7 +92,7 @@ async fn fence_column_accepts_every_spelling_of_the_fence(triggers: &str) {
         (PUT|PATCH) $lower/tables/seat/(1|3) | token: $t | {"tenant": ("$other"|null), "n": 9}
         -> 403 fence-mismatch
         PATCH $lower/tables/seat/1 | token: $t | {"tenant": "soon", "n": 9}
-        -> 422 row-invalid | {"detail": "column \"tenant\": *"}
+        -> 422 row-invalid | {"detail": "column \"tenant\" *UUID"}
 
         # Names of fences are text, so this is another fence.
         POST $upper/lease | {"ttl": "5m"} -> 201 | {"token": "<u>"}

@@ -10,6 +10,7 @@ mod like_psql;
 mod lists;
 mod outcomes;
 mod paging_cost;
+mod refusals;
 mod requests;
 mod round_trips;
 mod served_tables;

@@ -34,9 +34,12 @@ async fn table_that_cannot_be_served_stops_the_start() {
         ("guarded,guarded", "names guarded twice"),
         (
             "invoice:fence=a,public.invoice:fence=b",
-            "the same rows as invoice",
+            "the same rows as public.invoice",
         ),
-        ("event_1:fence=a,event:fence=b", "the same rows as event_1"),
+        (
+            "event_1:fence=a,event:fence=b",
+            "event_1 cannot be served: it has the same rows as event,",
+        ),
         ("unpaid:key=number:fence=a", "no column \"number\""),
         ("invoice=billing", "TABLE:fence=FENCE"),
     ] {
@@ -79,6 +82,51 @@ async fn settings_file_names_tables_in_any_schema_and_spelling() {
     client.exchange([], requests).await;
     eventually(CONDITION_TIMEOUT, async || process.log().contains("row-invalid")).await;
     assert!(!process.log().contains("secret"), "{}", process.log());
+}
+
+#[tokio::test]
+async fn checks_of_the_start_are_repeated_after_a_migration() {
+    let backend = Backend::postgres().await;
+    let mut sql = backend.session().await;
+    let create = "create table event (id int primary key, note text) partition by range (id);
+                  create table old_event (id int primary key, note text); insert into old_event values (1);
+                  create role gateway login; grant usage on schema fencegate to gateway;
+                  grant all on all tables in schema fencegate, public to gateway;
+                  grant execute on all routines in schema fencegate to gateway";
+    sql.must(create).await;
+    let program = Program::new();
+    let url = backend.url.replace("postgres@", "gateway@");
+    let tables = "--table=event:fence=a,old_event:fence=b";
+    let command = program.command(&["serve", "--listen=127.0.0.1:0", "--store", &url, tables]);
+    let (process, client) = program.serve(command).await;
+    let (a, b) = (client.acquire("a").await, client.acquire("b").await);
+    let until_both_respond = async |status| {
+        for path in ["/v1/fences/a/tables/event", "/v1/fences/b/tables/old_event"] {
+            eventually(CONDITION_TIMEOUT, async || {
+                client.get(path).await.status == status
+            })
+            .await;
+        }
+    };
+
+    sql.must("alter table event attach partition old_event default")
+        .await;
+    until_both_respond(503).await;
+    let requests = r#"
+        PATCH a/tables/event/1 | token: $a | {"note": "a"}
+        PATCH b/tables/old_event/1 | token: $b | {"note": "b"} -> 503 not-ready
+    "#;
+    client.exchange([("a", &a), ("b", &b)], requests).await;
+    assert_eq!(sql.text("select count(note) from event").await, "0");
+    sql.must("alter table event detach partition old_event").await;
+    until_both_respond(200).await;
+
+    sql.must("alter table old_event enable row level security").await;
+    eventually(CONDITION_TIMEOUT, async || {
+        client.get("/v1/fences/b/tables/old_event").await;
+        process.log().contains("row security shows no row of old_event")
+    })
+    .await;
 }
 
 async fn altered_table_needs_no_restart(triggers: &str) {

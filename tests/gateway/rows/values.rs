@@ -123,7 +123,9 @@ async fn value_that_does_not_fit_is_named_by_its_column(triggers: &str) {
     let tables = ["sample:fence=billing", "coded:fence=billing"];
     let mut served = ServedTables::start(&[TYPES, create, triggers], &tables).await;
     let requests = r#"
-        (GET|PUT|PATCH|DELETE) billing/tables/sample/(seven|1.5|%00|99999999999) | token: $t | {"n": 2}
+        (GET|PUT|PATCH|DELETE) billing/tables/sample/%00 | token: $t | {"n": 2}
+        -> 422 row-invalid | {"column": "id", "detail": "*NUL*"}
+        (GET|PUT|PATCH|DELETE) billing/tables/sample/(seven|1.5|99999999999) | token: $t | {"n": 2}
         -> 422 row-invalid | {"detail": "column \"id\": *"}
 
         # A long key is not cut off.

@@ -6,6 +6,7 @@ use serde_json::value::RawValue;
 
 use super::{
     catalog::{Column, TableDefinition},
+    fence_check::{FenceField, FenceType},
     types::{Shape, Type},
 };
 use crate::{
@@ -79,13 +80,16 @@ impl<'a> Scope<'a> {
         self.table.columns.get(name).ok_or_else(|| unknown_column(name))
     }
 
-    /// Checks a value of a body.
+    /// Checks a value of a body. In the fence column, it must name the fence.
     pub(super) fn value(self, name: &str, json: &'a RawValue) -> Result<ColumnValue<'a>, RowError> {
         let column = self.table.columns.get_key_value(name);
         let (name, column) = column.ok_or_else(|| unknown_column(name))?;
         let (types, oid) = (&self.table.types, column.type_oid);
         let text = types.text(oid, json);
         let text = text.map_err(|reason| RowError::Invalid(Violation::of_column(name, &reason)))?;
+        if self.table.fence_column() == Some(name) {
+            return self.own_fence(name, text.as_deref());
+        }
         let is_ambiguous = match types.base(oid).shape {
             Shape::Json => text.is_none(),
             // Citus cannot evaluate the comparison that an ambiguous value of these types needs.
@@ -136,13 +140,43 @@ impl<'a> Scope<'a> {
         values.map(|(name, text)| self.text(name, text)).collect()
     }
 
+    /// Like [`Scope::key`], to find a row under the fence. If the key names another fence, that part of it is
+    /// null, and matches no row.
+    pub(super) fn own_key(self, key: &RowKey) -> Result<Vec<ColumnValue<'a>>, RowError> {
+        let mut key = self.key(key)?;
+        let fence_column = self.table.fence_column();
+        if let Some(part) = key.iter_mut().find(|part| Some(part.name) == fence_column) {
+            part.text = match self.own_fence(part.name, part.text.as_deref()) {
+                Ok(fence) => fence.text,
+                Err(RowError::OtherFence(_)) => None,
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(key)
+    }
+
+    /// Checks that a text of the fence column names the fence, and returns the fence as that column's value.
+    pub(super) fn own_fence(self, name: &'a str, text: Option<&str>) -> Result<ColumnValue<'a>, RowError> {
+        let column = &self.table.columns[name];
+        let field = FenceField {
+            noun: "column",
+            name,
+            fence_type: FenceType::of(&self.table.types, column.type_oid).unwrap_or(FenceType::Text),
+            modifier: column.modifier,
+        };
+        Ok(ColumnValue {
+            name,
+            text: Some(field.check(text, self.fence)?.into()),
+            is_ambiguous: false,
+        })
+    }
+
     /// Returns the fence as the value that a new row gets, if the table has a column for it.
-    pub(super) fn fence_value(self) -> Option<ColumnValue<'a>> {
-        let name = self
-            .table
-            .fence_column()
-            .filter(|name| !self.table.columns[*name].is_generated)?;
-        self.text(name, self.fence.as_str()).ok()
+    pub(super) fn fence_value(self) -> Result<Option<ColumnValue<'a>>, RowError> {
+        let name = self.table.fence_column();
+        let name = name.filter(|name| !self.table.columns[*name].is_generated);
+        name.map(|name| self.own_fence(name, Some(self.fence.as_str())))
+            .transpose()
     }
 }
 

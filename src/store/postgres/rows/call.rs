@@ -2,10 +2,16 @@
 
 use sqlx::Row;
 
-use super::{RowWriter, builder::at_most, catalog::Returns, failure};
+use super::{
+    RowWriter,
+    builder::at_most,
+    catalog::Returns,
+    failure,
+    fence_check::{FenceField, FenceType},
+};
 use crate::store::{
     FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult,
-    postgres::statement::{Parameters, RequestRejection},
+    postgres::statement::Parameters,
 };
 
 impl RowWriter<'_> {
@@ -24,11 +30,10 @@ impl RowWriter<'_> {
         }
         let (mut parameters, mut arguments, mut conversions) =
             (Parameters::default(), Vec::new(), Vec::new());
-        let mut is_allowed = String::from("true");
         for argument in &function.arguments {
             let (name, oid) = (argument.name.as_str(), argument.type_oid);
             let is_fence = matches!(&call.function.fence, FunctionFence::Argument(fence) if fence == name);
-            let text = match members.get(name) {
+            let mut text = match members.get(name) {
                 Some(json) => function
                     .types
                     .text(oid, json)
@@ -38,14 +43,16 @@ impl RowWriter<'_> {
                 None if argument.has_default => continue,
                 None => return Err(invalid(name, "is missing, and has no default").into()),
             };
-            let value = function.types.cast(oid, -1, &parameters.text(text.clone()));
             if is_fence {
-                // Otherwise the holders of `7` and of `07` would both work for tenant 7.
-                let fence = parameters.text(call.fence.to_string());
-                let subject = parameters.text(name.to_owned());
-                is_allowed =
-                    RequestRejection::FenceArgument.unless(&format!("{value}::text = {fence}"), &subject);
+                let field = FenceField {
+                    noun: "argument",
+                    name,
+                    fence_type: FenceType::of(&function.types, oid).unwrap_or(FenceType::Text),
+                    modifier: -1,
+                };
+                text = Some(field.check(text.as_deref(), &call.fence)?.to_owned());
             }
+            let value = function.types.cast(oid, -1, &parameters.text(text.clone()));
             let variadic = if argument.is_variadic { "variadic " } else { "" };
             arguments.push(format!("{variadic}{} => {value}", argument.identifier));
             let mut conversion = Parameters::default();
@@ -75,7 +82,7 @@ impl RowWriter<'_> {
         let json = at_most(self.transaction.limits.max_length, &json);
         // A function that finds nothing to do may rely on a commit that no standby has yet.
         let statement = parameters.finish(format!(
-            "select {json} as json, fencegate.require_durable_commit() where {is_allowed}"
+            "select {json} as json, fencegate.require_durable_commit()"
         ));
         self.enter().await?;
         let rows = match self.session.fetch(statement.into_query()).await {

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     database::{DatabaseError, SqlClass, SqlState},
     store::{
-        RowError, RowKey, StoreError, Violation,
+        RowError, RowKey, StoreError, Version, Violation,
         postgres::{
             session::RequestSession,
             statement::{RequestRejection, Statement, classify_own},
@@ -62,6 +62,12 @@ pub(super) fn is_raised(error: &sqlx::Error) -> bool {
         && of_postgres(error).is_some_and(|error| error.routine() == Some(RAISE_ROUTINE))
 }
 
+/// Returns whether a subquery of the statement itself, and not of a function, has found a second row.
+pub(super) fn is_second_row(error: &sqlx::Error) -> bool {
+    SqlState::CardinalityViolation.matches(error)
+        && of_postgres(error).is_some_and(|error| error.r#where().is_none())
+}
+
 /// Returns the error for the caller.
 pub(in crate::store::postgres) fn classify(error: sqlx::Error) -> StoreError {
     if let Some((rejection, subject)) = RequestRejection::of(&error) {
@@ -111,11 +117,13 @@ fn of_rejection(rejection: RequestRejection, subject: Vec<String>) -> Option<Row
             "a row was skipped: a trigger or a policy has left it out or changed its key, or its key is in use \
              under a different fence",
         )),
-        RequestRejection::FenceArgument => RowError::OtherFence(Violation::of_named(
-            "argument",
-            first,
-            "must be the fence of the path, in the spelling of its type: leave it out, and check the fence's name",
-        )),
+        RequestRejection::Absent => RowError::Absent,
+        RequestRejection::Unmet => RowError::Condition {
+            current: first.parse().ok().map(Version),
+        },
+        RequestRejection::RepeatedKey => {
+            RowError::Constraint(Violation::new("several rows have the same key"))
+        }
         RequestRejection::KeyInBody => {
             of_column("differs from the row's key, which cannot change: leave it out")
         }

@@ -4,11 +4,8 @@
 //! indexes, and plans for the size of this tenant. Only the position is a parameter. A worker that repeats its
 //! filter therefore repeats a prepared statement.
 
-use std::str::FromStr;
-
 use async_trait::async_trait;
 use sqlx::{Row, postgres::PgRow};
-use uuid::Uuid;
 
 use super::{
     Definitions,
@@ -322,33 +319,15 @@ impl<'a> List<'a> {
 fn fence_filter(scope: Scope) -> Option<Filter> {
     let column = scope.table.fence_column()?;
     let fence = scope.fence.as_str();
-    let is_value = match scope
-        .table
-        .types
-        .base(scope.table.columns[column].type_oid)
-        .name
-        .as_str()
-    {
-        "smallint" => is_text_of::<i16>(fence),
-        "integer" => is_text_of::<i32>(fence),
-        "bigint" => is_text_of::<i64>(fence),
-        "uuid" => is_text_of::<Uuid>(fence),
-        _ => true,
-    };
-    let predicate = if is_value {
-        Predicate::Compare("=", fence.to_owned())
-    } else {
-        Predicate::In(Vec::new())
+    // No row has the fence `07` in a column of numbers.
+    let predicate = match scope.own_fence(column, Some(fence)) {
+        Ok(_) => Predicate::Compare("=", fence.to_owned()),
+        Err(_) => Predicate::In(Vec::new()),
     };
     Some(Filter {
         column: column.to_owned(),
         predicate,
     })
-}
-
-/// Returns whether a value of this type is printed as this text. No row has the fence `07` in a number.
-fn is_text_of<T: FromStr + ToString>(text: &str) -> bool {
-    text.parse::<T>().is_ok_and(|value| value.to_string() == text)
 }
 
 /// Returns whether a value may be one such as `today`, which a prepared statement would keep for ever.

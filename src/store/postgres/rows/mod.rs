@@ -9,6 +9,7 @@ mod call;
 mod catalog;
 mod completion;
 mod failure;
+mod fence_check;
 mod list;
 mod read;
 mod single;

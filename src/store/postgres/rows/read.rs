@@ -48,7 +48,7 @@ impl Request for ReadRequest<'_> {
         _: Prepared<'_>,
     ) -> Result<Option<JsonRow>, StoreError> {
         let scope = Scope::new(definitions.table(self.table), self.fence)?;
-        let key = scope.key(self.key)?;
+        let key = scope.own_key(self.key)?;
         let mut sql = StatementBuilder::new(scope);
         let (table, json) = (&scope.table.identifier, at_most(self.max_length, ROW_JSON));
         let (is_own, has_key, types) = (sql.is_own(), sql.has_key(&key), sql.require_cached_types());

@@ -1,14 +1,16 @@
 //! The write of one row.
 //!
 //! One statement enters the fence, writes, and checks what it has written. It raises an error unless all is
-//! right, so it can commit by itself. Only a put of a new row needs a second one.
+//! right, so it can commit by itself. No check that can fail may come after it. Only a put of a new row needs a
+//! second statement.
 
-use sqlx::Row;
+use sqlx::{Row, postgres::PgRow};
 
 use super::{
     Reread, RowWriter,
     builder::{ColumnValue, ROW_JSON, ROW_VERSION, Scope, StatementBuilder, at_most},
     failure,
+    fence_check::FenceInputs,
 };
 use crate::{
     database::SqlState,
@@ -18,12 +20,17 @@ use crate::{
     },
 };
 
+/// The success of a write that changes nothing may rest on a commit that no standby has yet.
+const DURABLE: &str = "fencegate.require_durable_commit() is not null";
+
 /// A change, checked against the definition of its table.
 struct RowRequest<'a> {
     scope: Scope<'a>,
     /// The key in the path. It is empty for an insert.
     key: Vec<ColumnValue<'a>>,
-    /// Values for the key and the fence column whose text is not that of the path. They are only compared.
+    /// The value of a new row's fence column, unless the key has it.
+    fence: Option<ColumnValue<'a>>,
+    /// Values for the key whose text is not that of the path. They are only compared.
     respelled: Vec<ColumnValue<'a>>,
     /// The other values of the body.
     values: Vec<ColumnValue<'a>>,
@@ -35,20 +42,31 @@ struct WriteParts {
     statement: String,
     /// Conditions on that row, which reject the request.
     checks: Vec<String>,
-    /// Evaluated if no row was written. It is the version of the row that exists, or null.
+    /// A condition that is evaluated if no row was written, and may reject the request.
     otherwise: String,
     returns_key: bool,
 }
 
-/// The result of a statement.
-enum RowOutcome {
-    Written {
-        version: Version,
-        key: Option<RowKey>,
-        json: Option<String>,
-    },
-    /// Nothing was written. This is the version of the row that exists.
-    Unwritten(Option<Version>),
+/// The result of a statement that has written its row.
+struct WrittenRow {
+    version: Version,
+    json: Option<String>,
+    key: Option<RowKey>,
+}
+
+impl WrittenRow {
+    /// Parses the array that a statement selects: the version, the JSON, and the values of the key.
+    fn parse(rows: &[PgRow]) -> Option<Option<Self>> {
+        let texts: Option<Vec<Option<String>>> = rows.first()?.try_get(0).ok()?;
+        let Some(mut texts) = texts.map(Vec::into_iter) else {
+            return Some(None);
+        };
+        let version = Version(texts.next()??.parse().ok()?);
+        let json = texts.next()?;
+        let key: Vec<_> = texts.collect::<Option<_>>()?;
+        let key = (!key.is_empty()).then_some(RowKey(key));
+        Some(Some(Self { version, json, key }))
+    }
 }
 
 impl<'a> RowWriter<'a> {
@@ -67,23 +85,22 @@ impl<'a> RowWriter<'a> {
         if scope.table.has_citus {
             self.enter().await?;
         }
-        let mut outcome = RowOutcome::Unwritten(None);
-        if change.key().is_some() {
-            outcome = self.change(&request, change, *condition).await?;
+        let mut inputs = FenceInputs::new(scope);
+        if !matches!(change, RowChange::Delete(_)) {
+            inputs.add_row(request.values.iter().chain(&request.key));
         }
-        let existed = matches!(outcome, RowOutcome::Written { .. });
-        if let RowOutcome::Unwritten(current) = outcome {
-            if current.is_some() || !condition.holds(None) {
-                return Err(RowError::Condition { current }.into());
-            }
-            outcome = match change {
-                RowChange::Patch(..) => return Err(RowError::Absent.into()),
-                RowChange::Delete(_) => return Ok(WriteResult::new(None, false)),
-                RowChange::Insert(_) | RowChange::Put(..) => Box::pin(self.insert(&request)).await?,
-            };
+        if let Err(error) = self.check_generated_fence(&inputs).await {
+            return Err(Box::pin(self.explain_row(&request, error)).await);
         }
-        let RowOutcome::Written { version, key, json } = outcome else {
-            return Err(RowError::Skipped.into());
+        let changed = match change {
+            RowChange::Insert(_) => None,
+            _ => self.change(&request, change, *condition).await?,
+        };
+        let existed = changed.is_some();
+        let WrittenRow { version, key, json } = match changed {
+            Some(written) => written,
+            None if matches!(change, RowChange::Delete(_)) => return Ok(WriteResult::new(None, false)),
+            None => Box::pin(self.insert(&request)).await?,
         };
         let is_deleted = matches!(change, RowChange::Delete(_));
         if let Some(key) = key.as_ref().filter(|_| scope.table.has_late_effects) {
@@ -101,42 +118,37 @@ impl<'a> RowWriter<'a> {
         })
     }
 
+    /// Updates or deletes the row. Returns `None` if a put or a delete finds no row, and may go on without one.
     async fn change(
         &mut self,
         request: &RowRequest<'a>,
         change: &RowChange,
         condition: Condition,
-    ) -> Result<RowOutcome, StoreError> {
+    ) -> Result<Option<WrittenRow>, StoreError> {
         let mut sql = StatementBuilder::new(request.scope);
         if !request.scope.table.has_citus {
             let write = request.change(&mut sql, change, condition);
             return self.execute(request, sql, write).await;
         }
         // Citus allows no version in the `where` of a write, and runs a subquery even if its result is not
-        // needed. So the row is locked and checked first.
-        let lock = request.lock(&mut sql);
-        let current = match Box::pin(self.execute(request, sql, lock)).await? {
-            RowOutcome::Written { version, .. } => Some(version),
-            RowOutcome::Unwritten(_) => None,
+        // needed. So the row is locked and checked first, in the open transaction.
+        let lock = request.lock(&mut sql, without_row(change, condition));
+        let Some(current) = Box::pin(self.execute(request, sql, lock)).await? else {
+            return Ok(None);
         };
+        let current = Some(current.version);
         if !condition.holds(current) {
-            return Ok(RowOutcome::Unwritten(current));
-        }
-        if current.is_none() {
-            self.session
-                .control("select fencegate.require_durable_commit()")
-                .await?;
-            return Ok(RowOutcome::Unwritten(None));
+            return Err(RowError::Condition { current }.into());
         }
         let mut sql = StatementBuilder::new(request.scope);
         let write = WriteParts {
-            otherwise: reject_as_skipped(),
+            otherwise: RequestRejection::Skipped.raise(""),
             ..request.change(&mut sql, change, Condition::Always)
         };
         Box::pin(self.execute(request, sql, write)).await
     }
 
-    async fn insert(&mut self, request: &RowRequest<'a>) -> Result<RowOutcome, StoreError> {
+    async fn insert(&mut self, request: &RowRequest<'a>) -> Result<WrittenRow, StoreError> {
         let mut sql = StatementBuilder::new(request.scope);
         let write = request.insert(&mut sql);
         self.execute(request, sql, write)
@@ -149,7 +161,8 @@ impl<'a> RowWriter<'a> {
                     RowError::Duplicate(violation).into()
                 }
                 error => error,
-            })
+            })?
+            .ok_or_else(malformed_result)
     }
 
     async fn execute(
@@ -157,38 +170,28 @@ impl<'a> RowWriter<'a> {
         request: &RowRequest<'a>,
         sql: StatementBuilder<'a>,
         write: WriteParts,
-    ) -> Result<RowOutcome, StoreError> {
+    ) -> Result<Option<WrittenRow>, StoreError> {
         let statement = self.statement(request, sql, write);
-        let rows = match self.session.write(statement.into_query()).await {
-            Ok(rows) => rows,
-            Err(error) => {
-                let values = request
-                    .values
-                    .iter()
-                    .chain(&request.respelled)
-                    .chain(&request.key);
-                let fence = request.scope.fence_value();
-                let values = values.chain(&fence).collect();
-                return Err(Box::pin(failure::explain(self.session, request.scope, values, error)).await);
-            }
-        };
-        // A primary key does not cover the tables that inherit from its table. These have late effects, so a
-        // transaction is open.
-        let [row] = &rows[..] else {
-            return Err(RowError::Constraint(Violation::new("several rows have this key")).into());
-        };
-        Ok(match row.try_get::<Option<i64>, _>("version")? {
-            Some(version) => RowOutcome::Written {
-                version: Version(version),
-                key: row.try_get::<Option<_>, _>("key")?.map(RowKey),
-                json: row.try_get("json")?,
-            },
-            None => RowOutcome::Unwritten(row.try_get::<Option<i64>, _>("current")?.map(Version)),
-        })
+        match self.session.write(statement.into_query()).await {
+            Ok(rows) => WrittenRow::parse(&rows).ok_or_else(malformed_result),
+            Err(error) => Err(Box::pin(self.explain_row(request, error)).await),
+        }
     }
 
-    /// Postgres evaluates the left side of the join first, so the triggers of a protected table find the
-    /// token. Safety does not rest on that order: any rejection rolls the whole statement back.
+    async fn explain_row(&mut self, request: &RowRequest<'a>, error: sqlx::Error) -> StoreError {
+        // A primary key does not cover the tables that inherit from its table, and a migration may just have
+        // added a column to it. With row security, the subquery may be a policy's.
+        if failure::is_second_row(&error) && !request.scope.table.has_row_security {
+            return RowError::Constraint(Violation::new("several rows have this key")).into();
+        }
+        let values = request.values.iter().chain(&request.respelled);
+        let values = values.chain(&request.key).chain(&request.fence);
+        failure::explain(self.session, request.scope, values.collect(), error).await
+    }
+
+    /// Postgres evaluates the `where` first, so the triggers of a protected table find the token. Safety does not
+    /// rest on that order: any rejection rolls the whole statement back. The subquery fails if a second row was
+    /// written.
     fn statement(
         &mut self,
         request: &RowRequest<'a>,
@@ -209,8 +212,8 @@ impl<'a> RowWriter<'a> {
         );
         let checks = all_of([sql.require_own()].into_iter().chain(checks));
         let key = match returns_key {
-            true => format!("array[{}]", sql.key_texts()),
-            false => "null::text[]".into(),
+            true => format!(", {}", sql.key_texts()),
+            false => String::new(),
         };
         let json = match self.transaction.returns_rows {
             true => at_most(self.transaction.limits.max_length, ROW_JSON),
@@ -222,10 +225,9 @@ impl<'a> RowWriter<'a> {
         );
         sql.finish(format!(
             "with written as ({statement})
-             select w.version, w.key, w.json, case when w.version is null then {otherwise} end as current
-               from (select {enter} and {types} and {respelled} offset 0) checked
-               left join (select case when {checks} then {ROW_VERSION} end as version, {key} as key, {json} as json
-                            from written t offset 0) w on true"
+             select coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end from written t),
+                             case when not ({otherwise}) then array[]::text[] end)
+              where {enter} and {types} and {respelled}"
         ))
     }
 
@@ -252,10 +254,18 @@ impl<'a> RowRequest<'a> {
     fn new(scope: Scope<'a>, change: &'a RowChange) -> Result<Self, RowError> {
         let mut request = Self {
             scope,
-            key: change.key().map_or(Ok(Vec::new()), |key| scope.key(key))?,
+            key: change.key().map_or(Ok(Vec::new()), |key| scope.own_key(key))?,
+            fence: None,
             respelled: Vec::new(),
             values: Vec::new(),
         };
+        if matches!(change, RowChange::Insert(_) | RowChange::Put(..)) {
+            let fence_column = scope.table.fence_column();
+            match request.key.iter().find(|part| Some(part.name) == fence_column) {
+                Some(part) => drop(scope.own_fence(part.name, part.text.as_deref())?),
+                None => request.fence = scope.fence_value()?,
+            }
+        }
         for (name, json) in change.members().iter() {
             let value = scope.value(name, json)?;
             match request.text_in_path(name) {
@@ -278,9 +288,6 @@ impl<'a> RowRequest<'a> {
     /// Returns a condition that rejects the request unless a value of the body equals that of the path.
     fn require_as_in_path(&self, sql: &mut StatementBuilder<'a>, value: &ColumnValue<'a>) -> String {
         let (name, given) = (value.name, sql.value(value));
-        if self.scope.table.fence_column() == Some(name) {
-            return RequestRejection::OtherFence.unless(&sql.is_fence(&given), "");
-        }
         let text = sql.text(self.text_in_path(name));
         let (null, equals, in_path) = (sql.null_of(name), sql.operator(name, "="), sql.cast(name, &text));
         let is_same = format!("coalesce({null}, {given}) {equals} {in_path}");
@@ -288,13 +295,13 @@ impl<'a> RowRequest<'a> {
     }
 
     /// Locks the row, and changes nothing.
-    fn lock(&self, sql: &mut StatementBuilder<'a>) -> WriteParts {
+    fn lock(&self, sql: &mut StatementBuilder<'a>, otherwise: String) -> WriteParts {
         let table = &self.scope.table.identifier;
         let is_row = format!("{} and {}", sql.is_own(), sql.has_key(&self.key));
         WriteParts {
             statement: format!("select t.* from {table} t where {is_row} for no key update"),
             checks: Vec::new(),
-            otherwise: "null::bigint".into(),
+            otherwise,
             returns_key: false,
         }
     }
@@ -313,21 +320,21 @@ impl<'a> RowRequest<'a> {
         };
         let filter = format!("where {is_row} and {holds}");
         // A row that meets the condition and was not written has been skipped.
-        let is_unmet = RequestRejection::Skipped.unless(&format!("not ({holds})"), "");
+        let skipped = RequestRejection::Skipped.raise("");
         // Postgres prepares an expression at each execution, even one that it cannot reach.
-        let current = match condition {
-            Condition::Always | Condition::Present => "0::bigint",
-            Condition::Absent | Condition::Version(_) => ROW_VERSION,
+        let with_row = match condition {
+            Condition::Always | Condition::Present => skipped,
+            Condition::Absent | Condition::Version(_) => {
+                let unmet = RequestRejection::Unmet.raise(&format!("{ROW_VERSION}::text"));
+                format!("case when {holds} then {skipped} else {unmet} end")
+            }
         };
-        let mut otherwise =
-            format!("(select case when {is_unmet} then {current} end from {table} t where {is_row} limit 1)");
-        // The success of a write that changes nothing may rest on a commit that no standby has yet.
-        let durable = "fencegate.require_durable_commit() is not null";
+        let otherwise = format!(
+            "coalesce((select {with_row} from {table} t where {is_row} limit 1), {})",
+            without_row(change, condition)
+        );
         let mut checks = Vec::new();
         let statement = if let RowChange::Delete(_) = change {
-            if condition.holds(None) {
-                otherwise = format!("coalesce({otherwise}, case when not {durable} then 0 end)");
-            }
             format!("delete from {table} t {filter} returning t.*")
         } else {
             let is_computed = |value: &&ColumnValue<'a>| {
@@ -347,7 +354,7 @@ impl<'a> RowRequest<'a> {
                     assignments.join(", ")
                 )
             } else {
-                checks.push(durable.into());
+                checks.push(DURABLE.into());
                 let is_locked = matches!(condition, Condition::Present | Condition::Version(_));
                 let lock = if is_locked { " for no key update" } else { "" };
                 format!("select t.* from {table} t {filter}{lock}")
@@ -408,11 +415,7 @@ impl<'a> RowRequest<'a> {
         let table = self.scope.table;
         let is_generated = |value: &&ColumnValue<'a>| table.columns[value.name].is_generated;
         let (generated, values): (Vec<_>, Vec<_>) = self.values.iter().partition(is_generated);
-        let fence = self
-            .scope
-            .fence_value()
-            .filter(|fence| self.key.iter().all(|part| part.name != fence.name));
-        let values = self.key.iter().chain(&fence).chain(values);
+        let values = self.key.iter().chain(&self.fence).chain(values);
         let (names, values): (Vec<_>, Vec<_>) = values
             .map(|value| (sql.identifier(value.name), sql.value(value)))
             .unzip();
@@ -436,16 +439,23 @@ impl<'a> RowRequest<'a> {
         WriteParts {
             statement: format!("insert into {} as t {source} returning t.*", table.identifier),
             checks,
-            otherwise: reject_as_skipped(),
+            otherwise: RequestRejection::Skipped.raise(""),
             returns_key: true,
         }
     }
 }
 
-/// Returns the [`WriteParts::otherwise`] of a statement that has to write its row.
-fn reject_as_skipped() -> String {
-    format!(
-        "case when {} then 0::bigint end",
-        RequestRejection::Skipped.unless("false", "")
-    )
+/// Returns the [`WriteParts::otherwise`] of a change whose row does not exist.
+fn without_row(change: &RowChange, condition: Condition) -> String {
+    match change {
+        _ if !condition.holds(None) => RequestRejection::Unmet.raise(""),
+        RowChange::Patch(..) => RequestRejection::Absent.raise(""),
+        RowChange::Delete(_) => DURABLE.into(),
+        RowChange::Insert(_) | RowChange::Put(..) => "true".into(),
+    }
+}
+
+/// The statement may have committed itself, so the error must not say that nothing was written.
+fn malformed_result() -> StoreError {
+    StoreError::Unconfirmed("its result is malformed".into())
 }

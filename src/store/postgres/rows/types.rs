@@ -162,10 +162,11 @@ impl Types {
         Ok(Some(text))
     }
 
-    /// Rejects a text that Postgres would misread.
+    /// Rejects a text that Postgres would misread, or reject without naming its column.
     pub(super) fn check(&self, oid: TypeOid, text: &str) -> Result<(), String> {
         let text = text.trim_ascii();
         let reason = match self.base(oid).shape {
+            _ if text.contains('\0') => "contains a NUL character, which Postgres cannot store: remove it",
             Shape::Date | Shape::TimestampTz if whole_digits(text) > Some(MAX_DATE_DIGITS) => {
                 "expects a date, not seconds since 1970: send ISO 8601, such as \"2026-12-27T09:30:00Z\""
             }

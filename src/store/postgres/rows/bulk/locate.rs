@@ -3,7 +3,7 @@
 //! It looks for the shortest start of the body that fails with the same error, by bisection. The caller always gets
 //! the error of the whole body, because a part can fail for other reasons, such as a reference to a later row.
 
-use super::{Bulk, BulkError, in_row};
+use super::{BEGIN_STATEMENT, Bulk, BulkError, in_row};
 use crate::{
     database::SqlState,
     store::{
@@ -91,7 +91,8 @@ impl<'a> RowWriter<'a> {
 
     /// Rolls back, and writes these rows. Returns `None` if the search cannot go on, as after a cancel.
     async fn try_rows(&mut self, bulk: &Bulk<'a>, indexes: &[usize], error: &sqlx::Error) -> Option<Replay> {
-        self.session.control("rollback to savepoint bulk").await.ok()?;
+        let roll_back = format!("rollback to savepoint bulk; {BEGIN_STATEMENT}");
+        self.session.control(&roll_back).await.ok()?;
         let first = bulk.next_source(indexes).await.ok()?;
         match self.write_rows(bulk, indexes, first).await {
             Ok(_) => Some(Replay::Written),

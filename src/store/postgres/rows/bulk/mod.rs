@@ -3,6 +3,7 @@
 //! They are one statement, so they can refer to each other, and statement triggers run once. Only a body that SQL
 //! cannot express in one statement takes several: see [`Bulk::statement_length`].
 
+mod conflict_target;
 mod locate;
 mod source;
 mod statement;
@@ -12,10 +13,11 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
-use sqlx::Row;
+use sqlx::{Row, postgres::PgRow};
 use tokio::task::coop;
 
 use self::{
+    conflict_target::ConflictTarget,
     source::RowSource,
     statement::{BulkStatement, RESET_CONFLICTS},
 };
@@ -23,16 +25,22 @@ use super::{
     Definitions, FIRE_DEFERRED_TRIGGERS, RowWriter,
     builder::{ROW_JSON, Scope, StatementBuilder, at_most},
 };
-use crate::store::{
-    BulkOperation, Resolution, StoreError, WriteResult, WrittenRows, postgres::statement::all_of,
+use crate::{
+    database::SqlState,
+    store::{
+        BulkOperation, Resolution, StoreError, WriteResult, WrittenRows,
+        postgres::statement::{RequestRejection, all_of},
+    },
 };
+
+/// Lets the next statement be rolled back alone.
+const BEGIN_STATEMENT: &str = "savepoint bulk_statement";
 
 /// The rows of a request, and the definition of their table.
 struct Bulk<'a> {
     scope: Scope<'a>,
     operation: &'a BulkOperation,
-    /// The columns by which existing rows are found.
-    target: &'a [String],
+    target: ConflictTarget<'a>,
     /// Whether the statements return the keys of their rows, which are then read again.
     needs_keys: bool,
 }
@@ -68,10 +76,10 @@ impl<'a> PreparedBulk<'a> {
         let bulk = Bulk {
             scope,
             operation,
-            target: operation.on_conflict.as_ref().unwrap_or(&scope.table.key),
+            target: ConflictTarget::new(scope.table, operation.on_conflict.as_deref()),
             needs_keys: may_leave_fence || returns_rows,
         };
-        for name in bulk.target {
+        for name in bulk.target.columns {
             scope.column(name)?;
         }
         let indexes: Vec<_> = (0..operation.rows.count()).collect();
@@ -88,7 +96,9 @@ impl<'a> RowWriter<'a> {
     ) -> Result<WriteResult, StoreError> {
         self.enter().await?;
         // An upsert that changes nothing may rely on a commit that no standby has yet.
-        let start = format!("select fencegate.require_durable_commit(); {RESET_CONFLICTS}; savepoint bulk");
+        let start = format!(
+            "select fencegate.require_durable_commit(); {RESET_CONFLICTS}; savepoint bulk; {BEGIN_STATEMENT}"
+        );
         self.session.control(&start).await?;
         match self.write_rows(&bulk, &indexes, first).await {
             Ok(result) => Ok(result),
@@ -106,26 +116,37 @@ impl<'a> RowWriter<'a> {
     ) -> Result<WriteResult, BulkError> {
         let mut counts = WrittenRows::default();
         let mut keys = Vec::<String>::new();
+        let target_clause = bulk.target.clause(self.session).await?;
+        let mut max_length = usize::MAX;
         loop {
-            indexes = &indexes[source.count..];
-            let defaults = if source.has_gaps() {
-                self.defaults(bulk.scope).await?
-            } else {
-                HashMap::new()
-            };
-            let query = BulkStatement::new(bulk, source).build(&defaults).into_query();
-            // An upsert is planned each time: a plan from the time when the table was small would read it all.
-            for row in self.session.fetch(query.persistent(!bulk.is_upsert())).await? {
-                let count = |name| row.try_get(name).map(|count: i64| count as usize);
-                counts.updated += count("updated")?;
-                counts.inserted += count("written")? - count("updated")?;
-                keys.extend(row.try_get::<Option<String>, _>("keys")?);
+            let length = source.count;
+            match self.write_statement(bulk, source, &target_clause).await {
+                Ok(rows) => {
+                    for row in rows {
+                        let count = |name| row.try_get(name).map(|count: i64| count as usize);
+                        counts.updated += count("updated")?;
+                        counts.inserted += count("written")? - count("updated")?;
+                        keys.extend(row.try_get::<Option<String>, _>("keys")?);
+                    }
+                    indexes = &indexes[length..];
+                    if indexes.is_empty() {
+                        break;
+                    }
+                    max_length = max_length.saturating_mul(2);
+                    let next = format!("release {BEGIN_STATEMENT}; {RESET_CONFLICTS}; {BEGIN_STATEMENT}");
+                    self.session.control(&next).await?;
+                }
+                // Only Postgres knows that two keys are equal if they are rounded, generated or spelled differently.
+                Err(error) if bulk.is_upsert() && length > 1 && is_repeated_key(&error) => {
+                    max_length = length / 2;
+                    self.session
+                        .control(&format!("rollback to {BEGIN_STATEMENT}"))
+                        .await?;
+                }
+                Err(error) => return Err(error.into()),
             }
-            if indexes.is_empty() {
-                break;
-            }
-            source = bulk.next_source(indexes).await.map_err(BulkError::Value)?;
-            self.session.control(RESET_CONFLICTS).await?;
+            let next = &indexes[..indexes.len().min(max_length)];
+            source = bulk.next_source(next).await.map_err(BulkError::Value)?;
         }
         self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await?;
         let rows = if bulk.needs_keys {
@@ -137,6 +158,25 @@ impl<'a> RowWriter<'a> {
             body: Some(rows.unwrap_or_else(|| serde_json::json!(counts).to_string())),
             ..WriteResult::new(None, counts.inserted == 0)
         })
+    }
+
+    async fn write_statement(
+        &mut self,
+        bulk: &Bulk<'a>,
+        source: RowSource<'a>,
+        target_clause: &str,
+    ) -> Result<Vec<PgRow>, sqlx::Error> {
+        self.check_generated_fence(&source.fence_inputs).await?;
+        let defaults = if source.has_gaps() {
+            self.defaults(bulk.scope).await?
+        } else {
+            HashMap::new()
+        };
+        let query = BulkStatement::new(bulk, source, target_clause)
+            .build(&defaults)
+            .into_query();
+        // An upsert is planned each time: a plan from the time when the table was small would read it all.
+        self.session.fetch(query.persistent(!bulk.is_upsert())).await
     }
 
     /// Returns the expressions of the columns' defaults. They are not cached, so that no row gets an old one.
@@ -188,18 +228,17 @@ impl<'a> Bulk<'a> {
         RowSource::new(self.scope, &self.operation.rows, &indexes[..length]).await
     }
 
-    /// Returns how many of these rows the next statement takes. That is all of them, with three exceptions:
+    /// Returns how many of these rows the next statement takes. That is all of them, with four exceptions:
     ///
     /// - An upsert has a key twice, and a statement can change a row only once.
     /// - Only some rows have an identity column, and the role may not call its `nextval` for the others.
-    /// - The rows of an upsert have different members, and Citus allows no subquery in `on conflict`.
+    /// - Only some rows of an upsert have a column that a trigger watches. It would fire for the others, too.
+    /// - The rows of an upsert have different members, and the workers of Citus cannot tell them apart.
     async fn statement_length(&self, indexes: &[usize]) -> usize {
         let table = self.scope.table;
-        let needs_same_members = table.has_citus && self.is_upsert();
-        let uniform = table
-            .columns
-            .iter()
-            .filter(|(_, column)| needs_same_members || column.has_private_sequence);
+        let uniform = table.columns.iter().filter(|(_, column)| {
+            column.has_private_sequence || self.is_upsert() && (column.has_update_trigger || table.has_citus)
+        });
         let uniform: Vec<_> = uniform.map(|(name, _)| name).collect();
         if indexes.is_empty() || uniform.is_empty() && !self.is_upsert() {
             return indexes.len();
@@ -212,6 +251,7 @@ impl<'a> Bulk<'a> {
             let row = self.operation.rows.members(index);
             let names = self
                 .target
+                .columns
                 .iter()
                 .filter(|name| table.fence_column() != Some(name));
             let texts = names.map(|name| self.scope.value(name, row.get(name)?).ok()?.text);
@@ -226,6 +266,14 @@ impl<'a> Bulk<'a> {
         }
         indexes.len()
     }
+}
+
+fn is_repeated_key(error: &sqlx::Error) -> bool {
+    SqlState::CardinalityViolation.matches(error)
+        || matches!(
+            RequestRejection::of(error),
+            Some((RequestRejection::RepeatedKey, _))
+        )
 }
 
 fn in_row(index: usize, error: StoreError) -> StoreError {

@@ -1,7 +1,7 @@
-//! The rows of one statement, as a single parameter.
+//! The rows of one statement, as two parameters whose lengths do not depend on how many members a row omits.
 //!
-//! The parameter is a JSON array of objects, so its length does not depend on how many members a row omits. The
-//! member `c0` has the text of the first column, and `n0` marks an explicit null in it.
+//! The first is a JSON array of objects, in which the member `c0` has the text of the first column. The second lists
+//! the columns that each row has, such as `,0,2,`. It is only sent if the rows have different members.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,10 @@ use tokio::task::coop;
 use super::in_row;
 use crate::store::{
     RowBatch, StoreError,
-    postgres::rows::builder::{ColumnValue, Scope, StatementBuilder},
+    postgres::rows::{
+        builder::{ColumnValue, Scope, StatementBuilder},
+        fence_check::FenceInputs,
+    },
 };
 
 pub(super) struct RowSource<'a> {
@@ -18,11 +21,14 @@ pub(super) struct RowSource<'a> {
     /// The columns that any row has, and the fence column.
     pub columns: BTreeMap<&'a str, SourceColumn>,
     pub count: usize,
+    pub fence_inputs: FenceInputs<'a>,
     json: Vec<u8>,
+    /// The lists of the rows' members, separated by semicolons.
+    members: String,
 }
 
 pub(super) struct SourceColumn {
-    /// The number in its names.
+    /// The number in its name.
     pub number: String,
     /// The number of rows that have it.
     count: usize,
@@ -41,80 +47,91 @@ impl<'a> RowSource<'a> {
             scope,
             columns: BTreeMap::new(),
             count: indexes.len(),
+            fence_inputs: FenceInputs::new(scope),
             json: b"[".into(),
+            members: String::new(),
         };
+        let mut values = Vec::new();
         for &index in indexes {
             coop::consume_budget().await;
-            source.separate();
-            source.json.push(b'{');
+            values.clear();
             for (name, json) in rows.members(index).iter() {
-                let value = scope
-                    .value(name, json)
-                    .map_err(|error| in_row(index, error.into()))?;
-                if !scope.table.columns[name].is_generated {
-                    source.add(&value);
-                }
+                let value = scope.value(name, json);
+                values.push(value.map_err(|error| in_row(index, error.into()))?);
             }
-            source.json.push(b'}');
+            source.add_row(&values);
         }
         source.json.push(b']');
-        if let Some(fence) = scope.fence_value() {
-            column(&mut source.columns, fence.name);
+        if let Some(fence) = scope.fence_value()? {
+            column(&mut source.columns, fence.name).count = source.count;
         }
         Ok(source)
     }
 
-    fn separate(&mut self) {
-        if !matches!(self.json.last(), Some(b'[' | b'{')) {
-            self.json.push(b',');
+    fn add_row(&mut self, values: &[ColumnValue<'a>]) {
+        let table = self.scope.table;
+        self.fence_inputs.add_row(values.iter());
+        self.members += if self.members.is_empty() { "," } else { ";," };
+        separate(&mut self.json);
+        self.json.push(b'{');
+        for value in values {
+            if !table.columns[value.name].is_generated && table.fence_column() != Some(value.name) {
+                self.add_value(value);
+            }
         }
+        self.json.push(b'}');
     }
 
-    fn add(&mut self, value: &ColumnValue<'a>) {
-        self.separate();
+    fn add_value(&mut self, value: &ColumnValue<'a>) {
         let column = column(&mut self.columns, value.name);
         column.count += 1;
         column.is_ambiguous |= value.is_ambiguous;
-        let prefix = if value.text.is_some() { "\"c" } else { "\"n" };
-        for part in [prefix, &column.number, "\":"] {
-            self.json.extend_from_slice(part.as_bytes());
+        self.members.extend([&column.number, ","]);
+        if let Some(text) = &value.text {
+            separate(&mut self.json);
+            for part in ["\"c", &column.number, "\":"] {
+                self.json.extend_from_slice(part.as_bytes());
+            }
+            serde_json::to_writer(&mut self.json, text).expect("a text can be written to memory");
         }
-        let text = value.text.as_deref().unwrap_or_default();
-        serde_json::to_writer(&mut self.json, text).expect("a text can be written to memory");
     }
 
     /// Returns whether every row has a value for this column. The path gives it the fence.
     pub(super) fn is_complete(&self, name: &str) -> bool {
-        let is_fence = self.scope.table.fence_column() == Some(name);
         self.columns
             .get(name)
-            .is_some_and(|column| is_fence || column.count == self.count)
+            .is_some_and(|column| column.count == self.count)
     }
 
     /// Returns whether some rows omit a column that others have.
     pub(super) fn has_gaps(&self) -> bool {
-        !self.columns.keys().all(|name| self.is_complete(name))
+        self.columns.values().any(|column| column.count < self.count)
     }
 
-    /// Moves the rows into a parameter, and returns their query. It selects the row's number `n` from 1. For the
-    /// first column it selects the value `c0`, and whether the row has it as `has0`.
+    /// Returns the condition that a row has this column. `members` is the expression of that row's list.
+    pub(super) fn has(&self, name: &str, members: &str) -> String {
+        match self.columns.get(name) {
+            None => "false".into(),
+            Some(column) if column.count == self.count => "true".into(),
+            Some(column) => format!("pg_catalog.strpos({members}, ',{},') > 0", column.number),
+        }
+    }
+
+    /// Moves the rows into parameters, and returns their query. It selects the row's number `n` from 1, the value `c0`
+    /// for the first column, and the row's `members` if there are gaps.
     pub(super) fn query(&mut self, sql: &mut StatementBuilder<'a>) -> String {
         let table = self.scope.table;
         let json = String::from_utf8(std::mem::take(&mut self.json)).expect("JSON is UTF-8");
         let json = sql.parameters.text(json);
-        let mut members = Vec::new();
+        let members = std::mem::take(&mut self.members);
+        let mut fields = Vec::new();
         let mut results = String::new();
-        for (&name, SourceColumn { number, count, .. }) in &self.columns {
+        for (&name, SourceColumn { number, .. }) in &self.columns {
             let mut text = format!("c{number}");
-            let mut has = String::from("true");
-            members.push(format!("{text} text"));
-            if *count < self.count {
-                members.push(format!("n{number} text"));
-                has = format!("coalesce({text}, n{number}) is not null");
-            }
             if table.fence_column() == Some(name) {
-                let fence = sql.text(Some(self.scope.fence.as_str()));
-                text = format!("(case when {has} then {text} else {fence} end)");
+                text = sql.text(Some(self.scope.fence.as_str()));
+            } else {
+                fields.push(format!("{text} text"));
             }
             let mut value = sql.cast(name, &text);
             // Switching the time zone for each value would take longer than writing the row.
@@ -124,16 +141,29 @@ impl<'a> RowSource<'a> {
                     "case when current_setting('timezone') = 'UTC' then {text}::{base} else {value} end"
                 );
             }
-            results += &format!(", {value} as c{number}, {has} as has{number}");
+            results += &format!(", {value} as c{number}");
         }
-        if members.is_empty() {
-            members.push("unused text".into());
+        if fields.is_empty() {
+            fields.push("unused text".into());
         }
-        format!(
-            "select ordinality as n {results}
-               from rows from (pg_catalog.json_to_recordset({json}::json) as ({})) with ordinality",
-            members.join(", ")
-        )
+        let mut functions = format!(
+            "pg_catalog.json_to_recordset({json}::json) as ({})",
+            fields.join(", ")
+        );
+        if self.has_gaps() {
+            functions += &format!(
+                ", pg_catalog.string_to_table({}, ';')",
+                sql.parameters.text(members)
+            );
+            results += ", string_to_table as members";
+        }
+        format!("select ordinality as n {results} from rows from ({functions}) with ordinality")
+    }
+}
+
+fn separate(json: &mut Vec<u8>) {
+    if !matches!(json.last(), Some(b'[' | b'{')) {
+        json.push(b',');
     }
 }
 

@@ -1,7 +1,7 @@
 //! The statement that writes many rows: `insert ... select`, and for an upsert `on conflict`.
 //!
 //! `on conflict` checks the row that it would insert, even if the key exists. So it cannot update a row whose
-//! object omits a column that is `not null`. Such an upsert updates the existing rows first, in the same statement.
+//! object omits a column that is `not null`. The same statement updates such rows first, and inserts the rest.
 //!
 //! In all parts, `t` is a row of the table, and `s` one of the [`RowSource`].
 
@@ -23,19 +23,28 @@ const COUNT_CONFLICT: &str =
     "set_config('fencegate.conflicts', (current_setting('fencegate.conflicts')::int + 1)::text, true) <> ''";
 const CONFLICTS: &str = "current_setting('fencegate.conflicts')::int8";
 
+/// `on conflict` does not tell which row of the source has met the conflict. But Postgres writes each row before it
+/// reads the next one, so the `select` can leave the row's members in a setting.
+const REMEMBER_MEMBERS: &str = "set_config('fencegate.members', s.members, true) is not null";
+const MEMBERS_OF_CONFLICT: &str = "current_setting('fencegate.members')";
+const MEMBERS_OF_SOURCE: &str = "s.members";
+
 pub(super) struct BulkStatement<'a, 'b> {
     bulk: &'b Bulk<'a>,
     table: &'a TableDefinition,
     source: RowSource<'a>,
+    /// What follows `on conflict`.
+    target_clause: &'b str,
     sql: StatementBuilder<'a>,
 }
 
 impl<'a, 'b> BulkStatement<'a, 'b> {
-    pub(super) fn new(bulk: &'b Bulk<'a>, source: RowSource<'a>) -> Self {
+    pub(super) fn new(bulk: &'b Bulk<'a>, source: RowSource<'a>, target_clause: &'b str) -> Self {
         Self {
             bulk,
             table: bulk.scope.table,
             source,
+            target_clause,
             sql: StatementBuilder::new(bulk.scope),
         }
     }
@@ -44,14 +53,15 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
     /// as JSON arrays. `defaults` has expressions by the names of their columns.
     pub(super) fn build(mut self, defaults: &HashMap<String, String>) -> Statement {
         let source = self.source.query(&mut self.sql);
-        let writes = if self.updates_first() {
+        let update_first = self.update_first();
+        let writes = if let Some(condition) = &update_first {
             format!(
                 "updated as ({}),
                  missing as (select * from source where n not in (select n from updated)),
                  inserted as ({}),
                  written as (table updated union all
                              select (array(select n from missing))[row_number() over ()], * from inserted)",
-                self.update(),
+                self.update(condition),
                 self.insert("missing", defaults),
             )
         } else {
@@ -64,7 +74,11 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         }
         let has_strays = format!("bool_or(({}) is not true)", self.sql.is_own());
         checks.push(RequestRejection::OtherFence.unless(&format!("{has_strays} is not true"), ""));
-        let order = if self.updates_first() { "order by w.n" } else { "" };
+        let order = if update_first.is_some() {
+            "order by w.n"
+        } else {
+            ""
+        };
         let keys = if self.bulk.needs_keys {
             format!(
                 "string_agg(to_json(array[{}])::text, ',' {order})",
@@ -103,42 +117,54 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
 
     /// Returns whether the rows have the columns by which existing rows are found.
     fn has_target(&self) -> bool {
-        self.bulk
-            .target
+        let mut columns = self.bulk.target.columns.iter();
+        columns.all(|name| self.source.columns.contains_key(&**name))
+    }
+
+    /// Returns the condition that `on conflict` cannot update the row `s`, if that may hold for any row. It depends
+    /// on that row alone, so the same triggers fire for a row whichever rows are sent with it.
+    ///
+    /// Only `on conflict` can tell whether a row belongs into a partial index.
+    fn update_first(&self) -> Option<String> {
+        if !self.bulk.is_upsert() || !self.has_target() || self.bulk.target.is_partial() {
+            return None;
+        }
+        if self.table.has_children || !self.bulk.target.allows_do_update() {
+            return Some("true".into());
+        }
+        let conditions = self.table.columns.iter().filter_map(|(name, column)| {
+            let has = || self.source.has(name, MEMBERS_OF_SOURCE);
+            if column.is_needed && !self.source.is_complete(name) {
+                Some(format!("not {}", has()))
+            } else {
+                (column.is_always_identity && self.source.columns.contains_key(&**name)).then(has)
+            }
+        });
+        conditions.reduce(|all, next| all + " or " + &next)
+    }
+
+    /// Updates the existing rows of those in the source that meet the condition.
+    fn update(&mut self, condition: &str) -> String {
+        let columns = self.bulk.target.columns;
+        let values = columns
             .iter()
-            .all(|name| self.source.columns.contains_key(&**name))
-    }
-
-    /// Returns whether Postgres rejects `on conflict` for the target.
-    fn has_deferrable_target(&self) -> bool {
-        self.table.has_deferrable_key && self.bulk.operation.on_conflict.is_none()
-    }
-
-    /// Returns whether this is an upsert that `on conflict` cannot do alone.
-    fn updates_first(&self) -> bool {
-        let cannot_insert = self.table.columns.iter().any(|(name, column)| {
-            column.is_needed && !self.source.is_complete(name)
-                || column.is_always_identity && self.source.columns.contains_key(&**name)
-        });
-        self.bulk.is_upsert()
-            && self.has_target()
-            && (cannot_insert || self.table.has_children || self.has_deferrable_target())
-    }
-
-    fn update(&mut self) -> String {
-        let matches = self.bulk.target.iter().map(|name| {
-            let number = &self.source.columns[&**name].number;
-            self.sql.compare(name, "=", &format!("s.c{number}"))
-        });
-        let matches = all_of(matches);
+            .map(|name| format!("s.c{}", self.source.columns[&**name].number));
+        let values: Vec<_> = values.collect();
+        let matches = columns.iter().zip(&values);
+        let matches = all_of(matches.map(|(name, value)| self.sql.compare(name, "=", value)));
+        // Of two rows with one key, `update` would silently use one.
+        let key = values.join(", ");
+        let is_unique =
+            RequestRejection::RepeatedKey.unless(&format!("count(*) = count(distinct ({key}))"), "");
         // A part of the join. As a filter it would seem to leave one row, which invites a quadratic plan.
-        let is_own = format!("case when s.n > 0 then {} end", self.sql.is_own());
-        let assignments = self.assignments(
-            |_, number| format!("s.c{number}"),
-            |number| format!("s.has{number}"),
+        let is_own = format!(
+            "case when s.n > 0 and ({condition}) then {} end",
+            self.sql.is_own()
         );
+        let assignments = self.assignments(|_, number| format!("s.c{number}"), MEMBERS_OF_SOURCE);
         format!(
-            "update {} t set {assignments} from source s where {matches} and {is_own}
+            "update {} t set {assignments} from source s
+              where (select {is_unique} from source s where num_nulls({key}) = 0) and {matches} and {is_own}
              returning s.n, true as is_updated, {}",
             self.table.identifier,
             self.returning()
@@ -148,13 +174,14 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
     fn insert(&mut self, rows: &str, defaults: &HashMap<String, String>) -> String {
         let mut names = Vec::new();
         let mut values = Vec::new();
-        let mut checks = Vec::new();
+        let mut conditions = Vec::new();
         for (&name, column) in &self.source.columns {
             let number = &column.number;
+            let has = self.source.has(name, MEMBERS_OF_SOURCE);
             // Postgres rejects an insert that names such a column, even if all rows that have it were updated.
-            if self.table.columns[name].is_always_identity && self.updates_first() {
+            if self.table.columns[name].is_always_identity && self.update_first().is_some() {
                 let subject = self.sql.text(Some(name));
-                checks.push(RequestRejection::Generated.unless(&format!("not s.has{number}"), &subject));
+                conditions.push(RequestRejection::Generated.unless(&format!("not {has}"), &subject));
                 continue;
             }
             names.push(self.sql.identifier(name));
@@ -162,11 +189,14 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
                 match defaults.get(name).filter(|_| !self.source.is_complete(name)) {
                     Some(default) => {
                         let base = &self.sql.base_type(name).name;
-                        format!("case when s.has{number} then s.c{number} else ({default})::{base} end")
+                        format!("case when {has} then s.c{number} else ({default})::{base} end")
                     }
                     None => format!("s.c{number}"),
                 },
             );
+        }
+        if self.bulk.is_upsert() && self.source.has_gaps() {
+            conditions.push(REMEMBER_MEMBERS.into());
         }
         let names = if names.is_empty() {
             String::new()
@@ -185,67 +215,53 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
              returning {is_updated} as is_updated, {}",
             self.table.identifier,
             values.join(", "),
-            all_of(checks),
+            all_of(conditions),
             self.returning(),
         )
     }
 
     fn on_conflict(&mut self) -> String {
-        let target = self.target(|name| self.sql.identifier(name).to_owned());
+        let target = &self.bulk.target;
+        let clause = self.target_clause;
         match self.bulk.operation.resolution {
             None => return String::new(),
-            Some(Resolution::Ignore) => return format!("on conflict ({target}) do nothing"),
-            Some(Resolution::Merge) if self.has_deferrable_target() => return String::new(),
-            // These rows are new. If a sequence lags behind the table, they must not replace other rows.
-            Some(Resolution::Merge) if !self.has_target() && self.bulk.operation.on_conflict.is_none() => {
-                return String::new();
-            }
+            Some(Resolution::Ignore) => return format!("on conflict {clause} do nothing"),
+            Some(Resolution::Merge) if !target.allows_do_update() => return String::new(),
+            Some(Resolution::Merge) if !target.is_named && !self.has_target() => return String::new(),
             Some(Resolution::Merge) => {}
         }
         let mut conditions = vec![self.sql.is_own()];
-        // A row whose key comes from a default or a trigger cannot be matched with its members.
-        if self.source.has_gaps() {
-            conditions.push(self.excluded_is_among("true"));
+        // A row without its key is new. If a sequence lags behind the table, it must not replace another row.
+        if !target.is_named {
+            let columns = target.columns.iter();
+            conditions.extend(columns.map(|name| self.source.has(name, MEMBERS_OF_CONFLICT)));
         }
         if !self.table.has_citus {
             conditions.push(COUNT_CONFLICT.into());
         }
-        let assignments = self.assignments(
-            |column, _| format!("excluded.{column}"),
-            |number| self.excluded_is_among(&format!("s.has{number}")),
-        );
+        let assignments = self.assignments(|column, _| format!("excluded.{column}"), MEMBERS_OF_CONFLICT);
         format!(
-            "on conflict ({target}) do update set {assignments} where {}",
+            "on conflict {clause} do update set {assignments} where {}",
             all_of(conditions)
         )
     }
 
-    fn target(&self, item: impl Fn(&str) -> String) -> String {
-        let items: Vec<_> = self.bulk.target.iter().map(|name| item(name)).collect();
-        items.join(", ")
-    }
-
-    /// Returns the condition that the row of a conflict is one of these rows of the source. The subquery does not
-    /// depend on that row, so Postgres runs it once, into a hash table.
-    fn excluded_is_among(&self, condition: &str) -> String {
-        if !self.has_target() {
-            return "false".into();
-        }
-        let excluded = self.target(|name| format!("excluded.{}", self.sql.identifier(name)));
-        let keys = self.target(|name| format!("s.c{}", self.source.columns[name].number));
-        format!("({excluded}) in (select {keys} from source s where {condition})")
-    }
-
-    /// Returns a `set` list in which each row keeps the columns that it omits. `value` gets a column's identifier
-    /// and its number in the source, and `has` that number.
-    fn assignments(&self, value: impl Fn(&str, &str) -> String, has: impl Fn(&str) -> String) -> String {
+    /// Returns a `set` list in which each row keeps its key, and the columns that it omits. `value` gets a column's
+    /// identifier and its number in the source. `members` is the expression of the row's list of members.
+    fn assignments(&self, value: impl Fn(&str, &str) -> String, members: &str) -> String {
+        let target = self.bulk.target.columns;
         let is_assignable = |name: &str| {
             let column = &self.table.columns[name];
             !column.is_always_identity && !column.is_generated
         };
+        let identifies_row = |name: &str| {
+            self.table.is_in_key(name)
+                || self.table.fence_column() == Some(name)
+                || target.iter().any(|column| column == name)
+        };
         let mut assignments = Vec::new();
         for (&name, column) in &self.source.columns {
-            if !is_assignable(name) || self.bulk.target.iter().any(|target| target == name) {
+            if !is_assignable(name) || identifies_row(name) {
                 continue;
             }
             let identifier = self.sql.identifier(name);
@@ -253,16 +269,14 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
                 .sql
                 .new_value(name, &value(identifier, &column.number), column.is_ambiguous);
             if !self.source.is_complete(name) {
-                value = format!(
-                    "case when {} then {value} else t.{identifier} end",
-                    has(&column.number)
-                );
+                let has = self.source.has(name, members);
+                value = format!("case when {has} then {value} else t.{identifier} end");
             }
             assignments.push(format!("{identifier} = {value}"));
         }
         // The list must not be empty, although the rows have only their keys.
         if assignments.is_empty() {
-            let mut names = self.bulk.target.iter().chain(self.table.columns.keys());
+            let mut names = target.iter().chain(self.table.columns.keys());
             let name = names
                 .find(|name| is_assignable(name))
                 .unwrap_or(&self.table.key[0]);

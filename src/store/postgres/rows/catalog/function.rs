@@ -5,18 +5,11 @@ use serde::Deserialize;
 use super::internal_object;
 use crate::store::{
     Function, FunctionFence, RowError,
-    postgres::rows::types::{TypeOid, Types},
+    postgres::rows::{
+        fence_check::FenceType,
+        types::{TypeOid, Types},
+    },
 };
-
-/// The types in which each value has one text, so that no two fences mean the same value.
-const FENCE_TYPES: [&str; 6] = [
-    "text",
-    "character varying",
-    "uuid",
-    "smallint",
-    "integer",
-    "bigint",
-];
 
 /// A function as `function.sql` describes it.
 #[derive(Deserialize)]
@@ -96,7 +89,10 @@ impl FunctionDefinition {
         }
         if let FunctionFence::Argument(name) = &function.fence {
             let argument = found.arguments.iter().find(|argument| argument.name == *name);
-            if !argument.is_some_and(|argument| FENCE_TYPES.contains(&types.name(argument.type_oid))) {
+            if argument
+                .and_then(|argument| FenceType::of(&types, argument.type_oid))
+                .is_none()
+            {
                 return unusable(&format!(
                     "it has no argument {name:?} of type text, varchar, uuid or integer"
                 ));

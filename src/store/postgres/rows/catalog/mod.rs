@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 pub(super) use self::{
     function::{FunctionDefinition, Returns},
-    table::{Column, TableDefinition},
+    table::{Column, TableDefinition, UniqueIndex, UniqueIndexKind},
 };
 use super::types::Types;
 use crate::{
@@ -63,6 +63,8 @@ impl Definitions {
 pub(in crate::store::postgres) struct Catalog {
     pool: database::PrimaryPool,
     settings: OnceLock<SessionSettings>,
+    /// The tables that are served for writing. No two of them may share rows.
+    writable: OnceLock<Vec<Arc<Table>>>,
     tables: Cache<TableDefinition>,
     functions: Cache<FunctionDefinition>,
 }
@@ -72,6 +74,7 @@ impl Catalog {
         Self {
             pool,
             settings: OnceLock::new(),
+            writable: OnceLock::new(),
             tables: Cache(Mutex::default()),
             functions: Cache(Mutex::default()),
         }
@@ -130,7 +133,23 @@ impl Catalog {
         if let Some(definition) = self.tables.get(&table.name, max_age) {
             return Ok(definition);
         }
-        let described = Box::pin(self.describe(TABLE_QUERY, &table.sql_name)).await;
+        let last = self.tables.last(&table.name);
+        let definition = Box::pin(self.read_table(table)).await?;
+        if last.is_some_and(|last| last != definition) {
+            for warning in Box::pin(self.warnings(table, &definition)).await {
+                tracing::warn!("{warning}");
+            }
+        }
+        Ok(definition)
+    }
+
+    /// Reads and checks a definition, at the gateway's start and whenever the cached one is too old.
+    async fn read_table(&self, table: &Table) -> Result<Arc<TableDefinition>, StoreError> {
+        let others = self.writable.get().into_iter().flatten();
+        let others = others.filter(|other| other.name != table.name);
+        let others: Vec<_> = others.map(|other| other.sql_name.as_str()).collect();
+        let query = || self.query(TABLE_QUERY, &table.sql_name).bind(&others);
+        let described = self.describe(query).await;
         let definition = described.and_then(|(found, types)| Ok(TableDefinition::new(table, found, types)?));
         self.tables.replace(&table.name, definition)
     }
@@ -143,25 +162,25 @@ impl Catalog {
         if let Some(definition) = self.functions.get(&function.name, max_age) {
             return Ok(definition);
         }
-        let described = Box::pin(self.describe(FUNCTION_QUERY, &function.sql_name)).await;
+        let described = Box::pin(self.describe(|| self.query(FUNCTION_QUERY, &function.sql_name))).await;
         let definition =
             described.and_then(|(found, types)| Ok(FunctionDefinition::new(function, found, types)?));
         self.functions.replace(&function.name, definition)
     }
 
-    /// Returns the descriptions of all objects with this name, and their types.
+    fn query(&self, query: &'static str, name: &str) -> database::PgQuery<'static> {
+        let settings = self.settings.get().cloned().unwrap_or_default();
+        sqlx::query(query)
+            .bind(name)
+            .bind(settings.time_zone)
+            .bind(settings.date_style)
+    }
+
+    /// Returns the descriptions of all objects that the query finds, and their types.
     async fn describe<T: DeserializeOwned>(
         &self,
-        query: &'static str,
-        name: &str,
+        query: impl Fn() -> database::PgQuery<'static> + Send + Sync,
     ) -> Result<(Vec<T>, Types), StoreError> {
-        let settings = self.settings.get().cloned().unwrap_or_default();
-        let query = || {
-            sqlx::query(query)
-                .bind(name)
-                .bind(&settings.time_zone)
-                .bind(&settings.date_style)
-        };
         let row = database::one(&self.pool, query).await?;
         let descriptions: Option<Json<Vec<T>>> = row.try_get("descriptions")?;
         let (Json(types), Json(locale)) = (row.try_get("types")?, row.try_get("locale")?);
@@ -176,31 +195,11 @@ impl Catalog {
         functions: &[Arc<Function>],
     ) -> Result<Vec<String>, StoreError> {
         let (mut warnings, mut suspected_time_zone) = (Vec::new(), None);
-        let mut owners: HashMap<i64, &Table> = HashMap::new();
+        let writable = tables.iter().filter(|table| table.key.is_none());
+        let _ = self.writable.set(writable.cloned().collect());
         for table in tables {
-            let definition = self.table(table, Duration::ZERO).await?;
-            // Under two names, the holders of two fences could write the same row.
-            let family = definition.family.iter().filter(|_| definition.is_writable);
-            if let Some(other) = family.filter_map(|oid| owners.insert(*oid, table)).last() {
-                let reason = format!(
-                    "it has the same rows as {}, which is served too. Name only one of them",
-                    other.name
-                );
-                return Err(table.unusable(&reason).into());
-            }
-            if !definition.may_select {
-                warnings.push(format!(
-                    "the gateway's database role may not read the table {}: grant it select, and the \
-                     privileges to write",
-                    table.name
-                ));
-            } else if definition.has_row_security && !self.has_visible_row(&definition).await {
-                warnings.push(format!(
-                    "row security shows no row of {} to the gateway's database role: if the table has rows, \
-                     add a policy for that role",
-                    table.name
-                ));
-            }
+            let definition = self.read_table(table).await?;
+            warnings.extend(self.warnings(table, &definition).await);
             suspected_time_zone.clone_from(&definition.types.locale.suspected_time_zone);
         }
         for function in functions {
@@ -214,6 +213,24 @@ impl Catalog {
             )
         }));
         Ok(warnings)
+    }
+
+    /// Returns what keeps the gateway's role from using a table that can be served.
+    async fn warnings(&self, table: &Table, definition: &TableDefinition) -> Vec<String> {
+        let name = &table.name;
+        if !definition.may_select {
+            vec![format!(
+                "the gateway's database role may not read the table {name}: grant it select, and the \
+                 privileges to write"
+            )]
+        } else if definition.has_row_security && !self.has_visible_row(definition).await {
+            vec![format!(
+                "row security shows no row of {name} to the gateway's database role: if the table has rows, \
+                 add a policy for that role"
+            )]
+        } else {
+            Vec::new()
+        }
     }
 
     async fn has_visible_row(&self, table: &TableDefinition) -> bool {
@@ -248,6 +265,10 @@ impl<T> Cache<T> {
         }
         *read_at = Instant::now();
         None
+    }
+
+    fn last(&self, name: &str) -> Option<Arc<T>> {
+        self.0.lock().get(name).map(|(definition, _)| definition.clone())
     }
 
     fn replace(&self, name: &str, definition: Result<T, StoreError>) -> Result<Arc<T>, StoreError> {

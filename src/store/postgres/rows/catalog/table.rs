@@ -1,6 +1,6 @@
 //! What statements have to know about a table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
@@ -18,7 +18,7 @@ pub(super) struct RelationDescription {
     /// `relkind` of `pg_class`.
     kind: char,
     is_internal: bool,
-    family: Vec<i64>,
+    shares_rows_with: Option<String>,
     fence: Option<String>,
     fence_column: Option<String>,
     may_select: bool,
@@ -26,7 +26,7 @@ pub(super) struct RelationDescription {
     has_citus: bool,
     has_late_effects: bool,
     has_children: bool,
-    has_deferrable_key: bool,
+    unique_indexes: Vec<UniqueIndex>,
     key: Vec<String>,
     columns: BTreeMap<String, Column>,
 }
@@ -47,13 +47,32 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     pub has_late_effects: bool,
     /// Whether other tables inherit from it. Its unique indexes do not cover their rows.
     pub has_children: bool,
-    pub has_deferrable_key: bool,
+    /// Those on columns, including the primary key.
+    pub unique_indexes: Vec<UniqueIndex>,
     pub has_citus: bool,
     pub has_row_security: bool,
     /// Whether the role may read any column. Writes need that, too, because they return the key.
     pub may_select: bool,
-    /// The oids of the table, its partitions and its children.
-    pub family: Vec<i64>,
+}
+
+#[derive(PartialEq, Deserialize)]
+pub(in crate::store::postgres::rows) struct UniqueIndex {
+    pub oid: i64,
+    /// Its name, which its constraint has too. It is quoted for SQL.
+    pub identifier: String,
+    pub columns: BTreeSet<String>,
+    pub kind: UniqueIndexKind,
+}
+
+/// In the order in which `on conflict` prefers them. It fails if any index on its columns is deferrable.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(in crate::store::postgres::rows) enum UniqueIndexKind {
+    Deferrable,
+    Plain,
+    Partial,
+    /// `without overlaps`.
+    Temporal,
 }
 
 #[derive(PartialEq, Deserialize)]
@@ -64,6 +83,8 @@ pub(in crate::store::postgres::rows) struct Column {
     /// `atttypmod` of `pg_attribute`.
     pub modifier: i32,
     pub is_generated: bool,
+    /// The columns from which it is generated.
+    pub generated_from: Vec<String>,
     pub is_identity: bool,
     pub is_always_identity: bool,
     /// Whether it is an identity column whose `nextval` the role may not call.
@@ -71,6 +92,8 @@ pub(in crate::store::postgres::rows) struct Column {
     pub is_nullable: bool,
     /// Whether an insert that omits it may fail. `on conflict` checks that even if the row exists.
     pub is_needed: bool,
+    /// Whether a trigger `update of` this column exists, which fires whenever a statement assigns to it.
+    pub has_update_trigger: bool,
     can_name_fence: bool,
 }
 
@@ -109,6 +132,12 @@ impl TableDefinition {
                 "it has no column {name:?}. Separate the columns of a key by slashes"
             ));
         }
+        // Under two names, the holders of two fences could write the same row.
+        if let Some(other) = relation.shares_rows_with.as_ref().filter(|_| table.key.is_none()) {
+            return unusable(&format!(
+                "it has the same rows as {other}, which is served too. Name only one of them"
+            ));
+        }
         let fence = choose_fence(table, &relation)?;
         if let TableFence::Column(name) = &fence
             && !relation
@@ -131,10 +160,9 @@ impl TableDefinition {
             is_writable: table.key.is_none(),
             has_late_effects: relation.has_late_effects,
             has_children: relation.has_children,
-            has_deferrable_key: relation.has_deferrable_key,
+            unique_indexes: relation.unique_indexes,
             has_citus: relation.has_citus,
             has_row_security: relation.has_row_security,
-            family: relation.family,
         })
     }
 

@@ -1,15 +1,26 @@
 -- Describes the relation $1, which is its name in SQL or else its exact spelling. Takes no lock on it.
-with recursive relation as (
-    select c.*, n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace
-     where c.oid = coalesce(
-               case when $1 ~ '^(("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)(\.(?!$)|$)){1,2}$'
-                    then to_regclass($1) end,
+-- $4 has the names of the other tables that the gateway writes.
+with recursive named (name, is_other, oid) as (
+    select name, place > 1, coalesce(
+               case when name ~ '^(("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)(\.(?!$)|$)){1,2}$'
+                    then to_regclass(name) end,
                to_regclass((select string_agg(quote_ident(part), '.' order by place)
-                              from unnest(string_to_array($1, '.')) with ordinality as s (part, place))))
+                              from unnest(string_to_array(name, '.')) with ordinality as s (part, place))))
+      from unnest(array[$1] || $4::text[]) with ordinality as n (name, place)
+), relation as (
+    select c.*, n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace
+     where c.oid = (select oid from named where not is_other)
 ), family (oid) as (
     select oid from relation
      union
     select i.inhrelid from family join pg_inherits i on i.inhparent = family.oid
+), sharing_rows (oid) as (
+    select oid from family
+     union
+    select i.inhparent from sharing_rows join pg_inherits i on i.inhrelid = sharing_rows.oid
+), own_trigger as (
+    select t.* from pg_trigger t
+     where t.tgrelid = any (array(select oid from family)) and not starts_with(t.tgname, 'fencegate_')
 ), attribute as (
     select a.* from relation c join pg_attribute a on a.attrelid = c.oid
      where a.attnum > 0 and not a.attisdropped
@@ -30,6 +41,18 @@ with recursive relation as (
             or exists (select from pg_constraint k
                         where k.conrelid = a.attrelid and k.contype = 'c' and a.attnum = any (k.conkey)
                           and (cardinality(k.conkey) > 1 or not a.atthasdef)))
+), generated (name, input) as (
+    -- Before Postgres 15, the column has these dependencies, and not its expression.
+    select a.attname, input.attname
+      from attribute a
+      join pg_attrdef e on (e.adrelid, e.adnum) = (a.attrelid, a.attnum)
+      join pg_depend d on (d.refclassid, d.refobjid) = ('pg_class'::regclass, a.attrelid)
+                      and (d.classid, d.objid, d.objsubid) in (('pg_attrdef'::regclass, e.oid, 0),
+                                                               ('pg_class'::regclass, a.attrelid, a.attnum))
+      join attribute input on input.attnum = d.refobjsubid and input.attnum <> a.attnum
+     where a.attgenerated <> ''
+), watched (name) as (
+    select a.attname from own_trigger t join pg_attribute a on a.attrelid = t.tgrelid and a.attnum = any (t.tgattr)
 ), root_type (oid) as (
     select atttypid from attribute
 ), description as (
@@ -38,7 +61,7 @@ with recursive relation as (
         'schema', c.nspname,
         'kind', c.relkind,
         'is_internal', c.nspname in ('fencegate', 'pg_catalog'),
-        'family', array(select oid::int8 from family order by 1),
+        'shares_rows_with', (select min(name) from named where is_other and oid in (table sharing_rows)),
         'fence', p.fence,
         'fence_column', p.fence_column,
         'may_select', has_any_column_privilege(c.oid, 'select'),
@@ -46,15 +69,24 @@ with recursive relation as (
         'has_citus', exists (select from pg_extension e where e.extname = 'citus'),
         -- All but triggers before a row (bits 1 and 2), and foreign keys that change rows.
         'has_late_effects', c.relhasrules or (c.relkind = 'r' and c.relhassubclass)
-            or exists (select from pg_trigger t
-                        where t.tgrelid = any (array(select oid from family)) and t.tgtype & 3 <> 3
-                          and case when t.tgisinternal
-                                   then t.tgfoid in ('"RI_FKey_cascade_upd"'::regproc, '"RI_FKey_setnull_upd"'::regproc,
-                                                     '"RI_FKey_setdefault_upd"'::regproc)
-                                   else not starts_with(t.tgname, 'fencegate_') end),
+            or exists (select from own_trigger t
+                        where t.tgtype & 3 <> 3
+                          and (not t.tgisinternal
+                               or t.tgfoid in ('"RI_FKey_cascade_upd"'::regproc, '"RI_FKey_setnull_upd"'::regproc,
+                                               '"RI_FKey_setdefault_upd"'::regproc))),
         'has_children', c.relkind = 'r' and c.relhassubclass,
-        'has_deferrable_key', exists (select from pg_constraint k
-                                       where k.conrelid = c.oid and k.contype = 'p' and k.condeferrable),
+        'unique_indexes', array(
+            select json_build_object(
+                       'oid', i.indexrelid::int8,
+                       'identifier', (select quote_ident(relname) from pg_class where oid = i.indexrelid),
+                       'columns', array(select attname from attribute
+                                         where attnum = any (i.indkey[0:i.indnkeyatts - 1])),
+                       'kind', case when i.indisexclusion then 'temporal'
+                                    when not i.indimmediate then 'deferrable'
+                                    when i.indpred is not null then 'partial' else 'plain' end)
+              from pg_index i
+             where i.indrelid = c.oid and i.indisunique and i.indisvalid and i.indexprs is null
+             order by i.indexrelid),
         'key', array(select a.attname
                        from pg_constraint k, unnest(k.conkey) with ordinality as u (number, place), attribute a
                       where k.conrelid = c.oid and k.contype = 'p' and a.attnum = u.number
@@ -64,6 +96,8 @@ with recursive relation as (
                                'modifier', a.atttypmod, 'is_generated', a.attgenerated <> '',
                                'is_identity', a.attidentity <> '', 'is_always_identity', a.attidentity = 'a',
                                'is_nullable', a.attnum in (table nullable), 'is_needed', a.attnum in (table needed),
+                               'generated_from', array(select input from generated where name = a.attname order by 1),
+                               'has_update_trigger', a.attname in (table watched),
                                'has_private_sequence', case when a.attidentity = 'd' then has_sequence_privilege(
                                    pg_get_serial_sequence(c.oid::regclass::text, a.attname), 'usage, update')
                                    is not true else false end,
