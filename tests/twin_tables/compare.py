@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Sends generated requests to one table, and the equivalent SQL to its twin: `make test-twin-tables`.
 
-Both must end with the same rows, the same SQLSTATE, and the same number of runs of each trigger.
+Both must end with the same rows, the same SQLSTATE, and the same number of runs of each trigger. The
+upserts of keys.py have a second judge: the same rows, sent to a third table one at a time.
 
 DATABASE_URL names a database with fencegate's schema, which may have Citus. SEEDS=100 tries more pairs of
 tables, and FENCEGATE_SEED=7 repeats one.
@@ -13,21 +14,26 @@ import json
 import os
 import sys
 import time
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from http.client import HTTPConnection
 from random import Random
 from typing import Any, NamedTuple
 
+import keys
 import psycopg
 import writes
-from tables import FENCE, FUNCTIONS, ISOLATION_LEVELS, SIDES, Pair
+from keys import FENCE_MISMATCH, KeyedTables
+from tables import FENCE, FUNCTIONS, ISOLATION_LEVELS, Pair
 from writes import Write
 
 from servers import Servers, accepts_connections, fencegate
 
 Connection = psycopg.Connection[tuple[Any, ...]]
+Tables = Pair | KeyedTables
 
 URL = os.environ["DATABASE_URL"]
 WRITES = 25
@@ -55,7 +61,7 @@ def column(connection: Connection, query: str) -> list[Any]:
 
 
 class Comparison:
-    def __init__(self, pair: Pair, port: int, token: str) -> None:
+    def __init__(self, pair: Tables, port: int, token: str) -> None:
         self.pair = pair
         self.port = port
         self.token = token
@@ -66,16 +72,25 @@ class Comparison:
         self.admin.close()
         self.user.close()
 
-    def request(self, write: Write) -> str | None:
+    def request(self, write: Write, side: str = "served") -> str | None:
         headers = {"Fencing-Token": self.token}
         if write.resolution:
             headers["Prefer"] = f"resolution={write.resolution}"
-        path = f"/v1/fences/{FENCE}/tables/{self.pair.name('served')}{write.path}"
+        path = f"/v1/fences/{FENCE}/tables/{self.pair.name(side)}{write.path}"
         with closing(HTTPConnection("127.0.0.1", self.port)) as gateway:
             gateway.request(write.method, path, json.dumps(write.body) if write.body else None, headers)
             response = gateway.getresponse()
             body = response.read()
-        return None if response.status < 300 else str(json.loads(body).get("sqlstate", body))
+        if response.status < 300:
+            return None
+        problem = json.loads(body)
+        is_mismatch = problem["type"].endswith(":fence-mismatch")
+        return FENCE_MISMATCH if is_mismatch else str(problem.get("sqlstate", body))
+
+    def single_requests(self, write: Write) -> str | None:
+        assert isinstance(write.body, list)
+        errors = (self.request(replace(write, body=[row]), "single") for row in write.body)
+        return next(filter(None, errors), None)
 
     def statement(self, write: Write) -> str | None:
         try:
@@ -99,33 +114,46 @@ class Comparison:
     def outcome(self, side: str, write: Write) -> Outcome:
         table = self.pair.name(side)
         before = self.trigger_runs(table)
+        send: dict[str, Callable[[Write], str | None]] = {
+            "served": self.request,
+            "twin": self.statement,
+            "single": self.single_requests,
+        }
         with ThreadPoolExecutor(1) as pool, self.admin.transaction():
             if write.blocker:
                 self.admin.execute("select fencegate.enter(%s, %s)", [FENCE, self.token])
                 self.admin.execute(write.blocker.format(table=table).encode())
-            result = pool.submit(self.request if side == "served" else self.statement, write)
+            result = pool.submit(send[side], write)
             if write.blocker:
                 self.until_blocked(result)
         runs = {name: runs - before[name] for name, runs in self.trigger_runs(table).items()}
-        rows = self.admin.execute(f"table {table} order by id".encode()).fetchall()
+        rows = self.admin.execute(self.pair.state(side).encode()).fetchall()
         return Outcome(result.result(), rows, None if result.result() else runs)
+
+    def next_write(self, random: Random) -> Write:
+        if isinstance(self.pair, KeyedTables):
+            return self.pair.write(random)
+        existing = column(self.admin, f"select id from {self.pair.name('twin')} order by id")
+        write = writes.generate(random, self.pair, existing)
+        return replace(write, blocker="") if random.random() < 0.8 else write
 
     def first_difference(self) -> str | None:
         random = Random(self.pair.seed)
         for _ in range(WRITES):
-            existing = column(self.admin, f"select id from {self.pair.name('twin')} order by id")
-            write = writes.generate(random, self.pair, existing)
-            if random.random() < 0.8:
-                write.blocker = ""
-            served, twin = (self.outcome(side, write) for side in SIDES)
-            for name, ours, theirs in zip(Outcome._fields, served, twin, strict=True):
-                if ours != theirs:
-                    return f"{name} of {self.pair}\n  {write}\n  gateway: {ours}\n  SQL:     {theirs}"
+            write = self.next_write(random)
+            served = self.outcome("served", write)
+            # Requests of one row each are not rolled back together.
+            for side in ["twin"] if served.sqlstate else self.pair.sides[1:]:
+                for name, ours, theirs in zip(
+                    Outcome._fields, served, self.outcome(side, write), strict=True
+                ):
+                    if ours != theirs:
+                        return f"{name} of {self.pair}\n  {write}\n  served: {ours}\n  {side}: {theirs}"
         return None
 
 
-def create_tables(admin: Connection, pairs: list[Pair]) -> None:
-    admin.execute(FUNCTIONS)
+def create_tables(admin: Connection, pairs: list[Tables]) -> None:
+    admin.execute(FUNCTIONS + keys.FUNCTIONS)
     for isolation in ISOLATION_LEVELS:
         name = role(isolation)
         statements = f"""
@@ -134,12 +162,12 @@ def create_tables(admin: Connection, pairs: list[Pair]) -> None:
             grant execute on all routines in schema fencegate to {name}"""
         admin.execute(statements.encode())
     for pair in pairs:
-        for side in SIDES:
+        for side in pair.sides:
             for statement in pair.create(side):
                 admin.execute(statement.encode())
 
 
-def start_gateway(servers: Servers, isolation: str, pairs: list[Pair]) -> int:
+def start_gateway(servers: Servers, isolation: str, pairs: list[Tables]) -> int:
     port = servers.free_port()
     command = [fencegate(), "serve", f"--listen=127.0.0.1:{port}", f"--store={url_of(isolation)}"]
     command += [pair.flag() for pair in pairs if pair.isolation == isolation]
@@ -152,13 +180,15 @@ def main() -> int:
     seeds = [int(seed)] if seed else range(int(os.environ.get("SEEDS", 24)))
     with psycopg.connect(URL, autocommit=True) as admin:
         on_citus = "citus" in column(admin, "select extname from pg_extension")
-        pairs = [Pair.generate(seed, on_citus) for seed in seeds]
+        version = admin.info.server_version // 10000
+        pairs: list[Tables] = [Pair.generate(seed, on_citus) for seed in seeds]
+        pairs += [KeyedTables.generate(seed, on_citus, version) for seed in seeds]
         create_tables(admin, pairs)
         [token] = column(admin, f"select fencegate.acquire('{FENCE}', '1 h')")
     with Servers() as servers, ThreadPoolExecutor(4) as pool:
         ports = {isolation: start_gateway(servers, isolation, pairs) for isolation in ISOLATION_LEVELS}
 
-        def compare(pair: Pair) -> str | None:
+        def compare(pair: Tables) -> str | None:
             with closing(Comparison(pair, ports[pair.isolation], token)) as comparison:
                 return comparison.first_difference()
 

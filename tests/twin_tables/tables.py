@@ -7,7 +7,6 @@ from random import Random
 
 FENCE = "billing"
 ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"]
-SIDES = ["served", "twin"]
 
 FUNCTIONS = """
 create domain label as text default 'of the domain';
@@ -42,6 +41,8 @@ class Pair:
     # The call that gives a table to Citus, or nothing.
     distribution: str
 
+    sides = ("served", "twin")
+
     @staticmethod
     def generate(seed: int, on_citus: bool) -> Pair:
         random = Random(seed)
@@ -67,6 +68,9 @@ class Pair:
     def flag(self) -> str:
         fence = "fence-column=ledger" if self.has_fence_column else f"fence={FENCE}"
         return f"--table={self.name('served')}:{fence}"
+
+    def state(self, side: str) -> str:
+        return f"table {self.name(side)} order by id"
 
     def counters(self) -> list[tuple[str, str]]:
         return [(trigger, event) for trigger in self.triggers for event in ("insert", "update", "delete")]

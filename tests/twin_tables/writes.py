@@ -54,14 +54,15 @@ def upsert(rows: list[Row]) -> str:
     return f"{insert(rows)} on conflict (id) do update set {', '.join(map(assignment, members(rows)))}"
 
 
-def update_or_insert(rows: list[Row], existing: list[int]) -> str:
+def update_or_insert(rows: list[Row], existing: list[int], has_policy: bool) -> str:
     """One statement for an upsert that `on conflict` cannot do, because rows omit a column that is needed."""
-    old = [row for row in rows if row["id"] in existing]
+    old = [row for row in rows if row["id"] in existing and (has_policy or "name" not in row)]
     updates = ", ".join(
         f"u{row['id']} as (update {{table}} set {assignments(row, members([row]))} where id = {row['id']})"
         for row in old
     )
-    return f"with {updates} {insert([row for row in rows if row not in old])}"
+    others = [row for row in rows if row not in old]
+    return f"with {updates} {insert(others) if has_policy else upsert(others)}"
 
 
 def generate(random: Random, pair: Pair, existing: list[int]) -> Write:
@@ -118,7 +119,8 @@ def generate(random: Random, pair: Pair, existing: list[int]) -> Write:
         case "partial" | "upsert":
             body = flawed(rows(old[1:], "price") + rows(new, "name"))
             body.insert(random.randint(0, len(body)), {"id": key, "price": 5})
-            return Write("POST", "", body, update_or_insert(body, existing), "merge-duplicates", lock)
+            sql = update_or_insert(body, existing, pair.has_policy)
+            return Write("POST", "", body, sql, "merge-duplicates", lock)
         case _:
             body = flawed(rows(new, "name")) if random.random() < 0.8 else rows([*new, key], "name")
             return Write("POST", "", body, insert(body))
