@@ -192,7 +192,8 @@ http-rust:
 
 test-workers: program clients ## Run docker-compose.yml and docs/production.md, and restart the gateways of busy workers
 	@tools/install-dependencies gateways test
-	@PYTHONPATH=clients $(MAKE) --no-print-directory -j4 workers-etcd workers-zookeeper workers-compose workers-page
+	@PYTHONPATH=clients $(MAKE) --no-print-directory -j4 \
+		workers-etcd workers-zookeeper workers-compose workers-page workers-doctor
 
 workers-compose:
 	tools/with-version docker-compose docker-compose config --format json | $(PYTHON) tests/deployment/compose.py
@@ -200,6 +201,10 @@ workers-compose:
 workers-page:
 	$(PYTHON) tests/deployment/production_page.py etcd
 	$(PYTHON) tests/deployment/production_page.py zookeeper
+
+workers-doctor:
+	$(PYTHON) tests/deployment/doctor.py etcd
+	$(PYTHON) tests/deployment/doctor.py zookeeper
 
 workers-etcd workers-zookeeper:
 	$(PYTHON) tests/deployment/restarts.py $(@:workers-%=%)

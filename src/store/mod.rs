@@ -17,9 +17,9 @@ use std::{fmt, sync::Arc};
 pub use idempotency::{IdempotencyKey, TransactionOutcome};
 pub use merge_patch::{MergeError, MergePatch};
 pub use rows::{
-    BulkOperation, Columns, Function, FunctionCall, FunctionFence, JsonRow, Limits, Resolution, ResultMemory,
-    RowBatch, RowChange, RowError, RowKey, RowOperation, RowPage, RowQuery, Served, SessionSettings, Table,
-    TableFence, Violation, WrittenRows,
+    BulkOperation, Columns, FindingEffect, Function, FunctionCall, FunctionFence, JsonRow, Limits,
+    Resolution, ResultMemory, RowBatch, RowChange, RowError, RowKey, RowOperation, RowPage, RowQuery, Served,
+    ServedFinding, SessionSettings, Table, TableFence, Violation, WrittenRows,
 };
 pub use stats::{BatchObserver, BatchStats, StoreLoad};
 pub use transaction::{Operation, RecordOperation, Transaction};
@@ -348,15 +348,15 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Sets what the sessions for rows and functions begin with. Only the first call counts.
     fn set_session_settings(&self, _settings: SessionSettings) {}
 
-    /// Checks that these tables and functions can be served, and returns warnings for the operator.
+    /// Checks whether these tables and functions can be served, and returns the findings about all of them.
     ///
     /// # Errors
-    /// [`RowError::Unusable`] if one cannot.
+    /// [`StoreError::Database`] if the database cannot tell.
     async fn check_served(
         &self,
         _tables: &[Arc<Table>],
         _functions: &[Arc<Function>],
-    ) -> Result<Vec<String>, StoreError> {
+    ) -> Result<Vec<ServedFinding>, StoreError> {
         Ok(Vec::new())
     }
 

@@ -290,6 +290,52 @@ async fn publication_of_all_tables_is_named_with_a_remedy_that_works() {
 }
 
 #[tokio::test]
+async fn all_served_tables_are_checked_in_one_run() {
+    let (mut terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
+    let mut session = Session::open(&server.url()).await;
+    let create = "
+        create role gateway login; alter database postgres owner to gateway;
+        create table log (line text);
+        create schema closed; create table closed.invoice (id int primary key);
+        create table unreadable (id int primary key, note text); grant select (note), insert on unreadable to gateway;
+        create table numbered (id serial primary key);
+        create function next_id() returns int return 1; revoke execute on function next_id from public;
+        create table computed (id int primary key default next_id());
+        create table secured (id int primary key); insert into secured values (1);
+        alter table secured enable row level security; create policy readers on secured for select using (true);
+        grant select, insert on closed.invoice, numbered, computed, secured to gateway";
+    session.must(create).await;
+    terminal.set("DATABASE_URL", &server.url().replace("postgres@", "gateway@"));
+    terminal.run("fencegate migrate");
+    let tables = ["closed.invoice", "unreadable", "numbered", "computed", "secured"];
+    let fixable = tables.map(|table| format!("--table {table}:fence=f")).join(" ");
+    let problems = [
+        ("warning", "table missing cannot be served"),
+        ("warning", "table log cannot be served"),
+        ("warning", "may not use its schema"),
+        ("warning", "may not read the table unreadable"),
+        ("warning", "may not use the sequence numbered_id_seq"),
+        ("warning", "may not call next_id()"),
+        ("warning", "may not insert any row, for lack of a policy"),
+        ("note", "may not delete or update rows of the table numbered"),
+    ];
+    let all = format!("--table missing:fence=f,log:fence=f {fixable}");
+    for finding in check(&terminal, &all, WARNINGS_STATUS, problems) {
+        let remedy = finding["remedy"].as_str().unwrap_or_default();
+        if finding["severity"] == "warning" && !remedy.contains("--table") {
+            session.must(&remedy.replace("...", "true")).await;
+        }
+    }
+    check(&terminal, &fixable, HEALTHY_STATUS, []);
+    let mut gateway = Session::open(terminal.variable("DATABASE_URL")).await;
+    for (table, id) in tables.into_iter().zip(["2", "2", "default", "default", "2"]) {
+        gateway
+            .must(&format!("insert into {table} (id) values ({id}) returning id"))
+            .await;
+    }
+}
+
+#[tokio::test]
 async fn broken_protections_are_found() {
     let (mut terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
     terminal.set("DATABASE_URL", &server.url());

@@ -306,6 +306,23 @@ impl PrimaryPool {
         servers.map(|server| address(&server.options)).collect()
     }
 
+    /// Returns the address of each server that accepts no connection now, and why, if the URL names several.
+    pub async fn unreachable_servers(&self) -> Vec<(String, DatabaseError)> {
+        let options = self
+            .several_servers()
+            .map_or(Vec::new(), |servers| servers.list.all());
+        let attempts = options.iter().map(async |options| {
+            match within(self.connect_timeout(), encryption_fallback::connect(options)).await {
+                Ok((connection, _)) => {
+                    let _ = sqlx::Connection::close(connection).await;
+                    None
+                }
+                Err(error) => Some((address(options), error.into())),
+            }
+        });
+        join_all(attempts).await.into_iter().flatten().collect()
+    }
+
     /// Returns why no connection can be opened now. sqlx repeats attempts that fail, and reports only a timeout.
     pub async fn problem(&self) -> Option<DatabaseError> {
         if let Some(servers) = self.several_servers() {

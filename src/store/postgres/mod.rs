@@ -34,8 +34,8 @@ use self::{
 };
 use super::{
     BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Record, RecordInfo, RowKey, RowPage, RowQuery,
-    Served, SessionSettings, Store, StoreError, StoreLoad, Table, Transaction, TransactionOutcome, Value,
-    Version, transaction::prefix_end,
+    Served, ServedFinding, SessionSettings, Store, StoreError, StoreLoad, Table, Transaction,
+    TransactionOutcome, Value, Version, transaction::prefix_end,
 };
 use crate::{
     database::{
@@ -205,7 +205,7 @@ impl Store for PostgresStore {
         &self,
         tables: &[Arc<Table>],
         functions: &[Arc<Function>],
-    ) -> Result<Vec<String>, StoreError> {
+    ) -> Result<Vec<ServedFinding>, StoreError> {
         self.runner.catalog().check(tables, functions).await
     }
 

@@ -2,6 +2,7 @@
 
 mod columns;
 mod error;
+mod finding;
 mod function;
 mod key;
 mod query;
@@ -15,6 +16,7 @@ use serde_json::value::RawValue;
 pub use self::{
     columns::{Columns, Members, RowBatch},
     error::{RowError, Violation},
+    finding::{FindingEffect, ServedFinding},
     function::{Function, FunctionCall, FunctionFence},
     key::RowKey,
     query::{Filter, Predicate, RowPage, RowQuery, SortColumn},

@@ -22,6 +22,7 @@ async fn table_that_cannot_be_served_stops_the_start() {
             "missing:fence=a",
             "table missing cannot be served: it does not exist",
         ),
+        ("missing:fence=a,log:fence=a", "table log cannot be served"),
         ("no.where:fence=a", "it does not exist"),
         ("log:fence=a", "it has no primary key"),
         ("unpaid:fence=a", "it is not a table"),

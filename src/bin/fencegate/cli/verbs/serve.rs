@@ -9,7 +9,7 @@ use fencegate::{
     internal::{
         connect, gateway,
         gateway::Config,
-        store::{Function, SessionSettings, Store, StoreError, Table},
+        store::{FindingEffect, Function, ServedFinding, SessionSettings, Store, StoreError, Table},
     },
 };
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -231,13 +231,18 @@ async fn check_store(store: &dyn Store) -> anyhow::Result<()> {
 /// starts all the same, and checks each one with its first request.
 async fn check_served(store: &dyn Store, config: &Config) -> anyhow::Result<()> {
     match store.check_served(&config.tables, &config.functions).await {
-        Ok(warnings) => warnings.iter().for_each(|warning| tracing::warn!("{warning}")),
+        Ok(findings) => {
+            let is_unusable = |finding: &&ServedFinding| finding.effect == FindingEffect::Unusable;
+            let (unusable, others): (Vec<_>, Vec<_>) = findings.iter().partition(is_unusable);
+            others.into_iter().for_each(ServedFinding::log);
+            let errors: Vec<_> = unusable.iter().map(ToString::to_string).collect();
+            anyhow::ensure!(errors.is_empty(), errors.join("\n"));
+        }
         Err(StoreError::Database(
             error @ (DatabaseError::Unavailable(_) | DatabaseError::NotMigrated(_)),
         )) => {
             tracing::warn!(%error, "the tables cannot be checked yet");
         }
-        Err(error @ StoreError::Row(_)) => return Err(error.into()),
         Err(error) => {
             return Err(error).context("checking --table, --function, --time-zone and --date-style");
         }

@@ -1,5 +1,6 @@
 //! Definitions of the served tables and functions: read from the catalog, and cached for a moment.
 
+mod check;
 mod function;
 mod table;
 
@@ -11,7 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use sqlx::{AssertSqlSafe, Row, types::Json};
+use sqlx::{Row, types::Json};
 use tokio::time::Instant;
 
 pub(super) use self::{
@@ -20,8 +21,10 @@ pub(super) use self::{
 };
 use super::types::Types;
 use crate::{
-    database::{DatabaseError, postgres as database},
-    store::{Function, Served, SessionSettings, StoreError, Table, postgres::session::TimeSettings},
+    database::postgres as database,
+    store::{
+        Function, Served, ServedFinding, SessionSettings, StoreError, Table, postgres::session::TimeSettings,
+    },
 };
 
 /// How long a definition is used before it is read again.
@@ -136,9 +139,8 @@ impl Catalog {
         let last = self.tables.last(&table.name);
         let definition = Box::pin(self.read_table(table)).await?;
         if last.is_some_and(|last| last != definition) {
-            for warning in Box::pin(self.warnings(table, &definition)).await {
-                tracing::warn!("{warning}");
-            }
+            let findings = Box::pin(self.check_privileges(table, &definition)).await;
+            findings.iter().flatten().for_each(ServedFinding::log);
         }
         Ok(definition)
     }
@@ -186,60 +188,6 @@ impl Catalog {
         let (Json(types), Json(locale)) = (row.try_get("types")?, row.try_get("locale")?);
         let descriptions = descriptions.map(|Json(descriptions)| descriptions);
         Ok((descriptions.unwrap_or_default(), Types::new(types, locale)))
-    }
-
-    /// Checks that these tables and functions can be served together, and returns warnings.
-    pub(in crate::store::postgres) async fn check(
-        &self,
-        tables: &[Arc<Table>],
-        functions: &[Arc<Function>],
-    ) -> Result<Vec<String>, StoreError> {
-        let (mut warnings, mut suspected_time_zone) = (Vec::new(), None);
-        let writable = tables.iter().filter(|table| table.key.is_none());
-        let _ = self.writable.set(writable.cloned().collect());
-        for table in tables {
-            let definition = self.read_table(table).await?;
-            warnings.extend(self.warnings(table, &definition).await);
-            suspected_time_zone.clone_from(&definition.types.locale.suspected_time_zone);
-        }
-        for function in functions {
-            let definition = self.function(function, Duration::ZERO).await?;
-            suspected_time_zone.clone_from(&definition.types.locale.suspected_time_zone);
-        }
-        warnings.extend(suspected_time_zone.map(|zone: String| {
-            format!(
-                "defaults and triggers run in UTC, but the server writes its log in {zone}: if psql uses that \
-                 zone too, start the gateway with --time-zone {zone}"
-            )
-        }));
-        Ok(warnings)
-    }
-
-    /// Returns what keeps the gateway's role from using a table that can be served.
-    async fn warnings(&self, table: &Table, definition: &TableDefinition) -> Vec<String> {
-        let name = &table.name;
-        if !definition.may_select {
-            vec![format!(
-                "the gateway's database role may not read the table {name}: grant it select, and the \
-                 privileges to write"
-            )]
-        } else if definition.has_row_security && !self.has_visible_row(definition).await {
-            vec![format!(
-                "row security shows no row of {name} to the gateway's database role: if the table has rows, \
-                 add a policy for that role"
-            )]
-        } else {
-            Vec::new()
-        }
-    }
-
-    async fn has_visible_row(&self, table: &TableDefinition) -> bool {
-        let query = || sqlx::query(AssertSqlSafe(format!("select from {} limit 1", table.identifier)));
-        // A locked table tells nothing. A policy that fails hides all rows.
-        matches!(
-            database::optional(&self.pool, query).await,
-            Ok(Some(_)) | Err(DatabaseError::Unavailable(_))
-        )
     }
 }
 

@@ -186,7 +186,16 @@ async fn check_schema(
 
 /// Checks that the servers of the URL are a primary and its standbys.
 async fn check_one_primary(report: &mut Report, pool: &PrimaryPool) {
-    let servers = pool.writable_servers().await;
+    let (servers, unreachable) = tokio::join!(pool.writable_servers(), pool.unreachable_servers());
+    for (address, error) in unreachable {
+        report
+            .add(
+                Warning,
+                format!("the server {address} in the URL accepts no connection: {error}"),
+            )
+            .why("fencegate cannot use it after a failover")
+            .remedy("start that server and check its pg_hba.conf, or remove it from --store");
+    }
     if servers.len() > 1 {
         report
             .add(

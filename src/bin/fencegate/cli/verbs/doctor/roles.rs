@@ -62,7 +62,10 @@ pub async fn check_limited_role(
     if is_gateway {
         report
             .add(Down, format!("the role {role} may not run a gateway: {error}"))
-            .why("a gateway with this role serves nothing, and its tables cannot be checked")
+            .why(
+                "a gateway with this role cannot serve the tables in --table. To check an application's \
+                 role, leave that setting out",
+            )
             .remedy(membership);
     } else if may_use {
         let finding =

@@ -2,9 +2,15 @@
 
 use std::sync::Arc;
 
-use fencegate::internal::{connect, store::Table};
+use fencegate::internal::{
+    connect,
+    store::{FindingEffect, Table},
+};
 
-use super::report::{Report, Severity::Warning};
+use super::report::{
+    Report,
+    Severity::{Note, Warning},
+};
 
 pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::Result<()> {
     if tables.is_empty() {
@@ -12,16 +18,25 @@ pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::
     }
     let (_, store) = connect::open(url, None).await?;
     let tables: Vec<_> = tables.iter().cloned().map(Arc::new).collect();
-    let checked = store.check_served(&tables, &[]).await;
-    let problems = checked.unwrap_or_else(|error| vec![error.to_string()]);
-    if problems.is_empty() {
-        report.ok("the served tables exist, and this role may read them");
+    let findings = store.check_served(&tables, &[]).await?;
+    if findings.is_empty() {
+        report.ok("the served tables exist, and this role has the privileges that they need");
     }
-    for problem in problems {
+    for finding in findings {
+        let (severity, reason) = match finding.effect {
+            FindingEffect::Unusable => (Warning, "a gateway with these settings does not start"),
+            FindingEffect::FailingRequests => (Warning, "requests for this table fail, or miss rows"),
+            FindingEffect::LimitedWrites => (Note, "such requests are rejected, which you may intend"),
+            FindingEffect::OtherTimeZone => (
+                Note,
+                "a gateway without --time-zone may write other times than psql",
+            ),
+        };
+        let remedy = finding.remedy.as_deref();
         report
-            .add(Warning, problem)
-            .why("a gateway with these settings cannot serve its tables as intended")
-            .remedy("correct the table or its privileges, or remove it from --table");
+            .add(severity, finding.problem)
+            .why(reason)
+            .remedy(remedy.unwrap_or("correct the table, or remove it from --table"));
     }
     Ok(())
 }

@@ -1,0 +1,136 @@
+//! Checks the served tables and functions, for the gateway's start and for `fencegate doctor`.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use sqlx::{AssertSqlSafe, Row};
+
+use super::{Catalog, TableDefinition};
+use crate::{
+    database::{DatabaseError, postgres as database},
+    store::{FindingEffect, Function, ServedFinding, StoreError, Table},
+};
+
+impl Catalog {
+    /// Checks whether these tables and functions can be served together. Returns the findings about all of them.
+    pub(in crate::store::postgres) async fn check(
+        &self,
+        tables: &[Arc<Table>],
+        functions: &[Arc<Function>],
+    ) -> Result<Vec<ServedFinding>, StoreError> {
+        // A table in a closed schema would fail the descriptions of all tables that are compared with it.
+        let schema_grants = self.missing_schema_grants(tables).await;
+        let is_closed = |table: &Table| {
+            schema_grants
+                .as_ref()
+                .is_ok_and(|grants| grants.contains_key(&table.sql_name))
+        };
+        let writable = tables
+            .iter()
+            .filter(|table| table.key.is_none() && !is_closed(table));
+        // Also while the database is down, because the gateway starts then.
+        let _ = self.writable.set(writable.cloned().collect());
+        let schema_grants = schema_grants?;
+
+        let mut findings = Vec::new();
+        let mut suspected_time_zone = None;
+        for table in tables {
+            if let Some(grant) = schema_grants.get(&table.sql_name) {
+                let error = table.unusable("the gateway's database role may not use its schema");
+                findings.push(ServedFinding {
+                    remedy: Some(grant.clone()),
+                    ..error.into()
+                });
+                continue;
+            }
+            match self.read_table(table).await {
+                Ok(definition) => {
+                    findings.extend(self.check_privileges(table, &definition).await?);
+                    suspected_time_zone.clone_from(&definition.types.locale.suspected_time_zone);
+                }
+                Err(StoreError::Row(error)) => findings.push(error.into()),
+                Err(error) => return Err(error),
+            }
+        }
+        for function in functions {
+            match self.function(function, Duration::ZERO).await {
+                Ok(definition) => {
+                    suspected_time_zone.clone_from(&definition.types.locale.suspected_time_zone)
+                }
+                Err(StoreError::Row(error)) => findings.push(error.into()),
+                Err(error) => return Err(error),
+            }
+        }
+        findings.extend(suspected_time_zone.map(|zone: String| ServedFinding {
+            effect: FindingEffect::OtherTimeZone,
+            problem: format!("defaults and triggers run in UTC, but the server writes its log in {zone}"),
+            remedy: Some(format!(
+                "if psql uses that zone too, start the gateway with --time-zone {zone}"
+            )),
+        }));
+        Ok(findings)
+    }
+
+    /// Returns the grant for each table whose schema the role may not use, by the table's name in SQL.
+    async fn missing_schema_grants(
+        &self,
+        tables: &[Arc<Table>],
+    ) -> Result<HashMap<String, String>, DatabaseError> {
+        if tables.is_empty() {
+            return Ok(HashMap::new());
+        }
+        let names = database::column(tables, |table| table.sql_name.as_str());
+        let query = || sqlx::query(include_str!("closed_schemas.sql")).bind(&names);
+        let rows = database::rows(&self.pool, query).await?;
+        rows.iter()
+            .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+            .collect()
+    }
+
+    /// Returns what keeps the gateway's role from using a table that can be served.
+    pub(super) async fn check_privileges(
+        &self,
+        table: &Table,
+        definition: &TableDefinition,
+    ) -> Result<Vec<ServedFinding>, DatabaseError> {
+        let name = &table.name;
+        let key = definition.key.iter().map(String::as_str);
+        let columns: Vec<_> = key.chain(definition.fence_column()).collect();
+        let query = || {
+            sqlx::query(include_str!("privileges.sql"))
+                .bind(&definition.identifier)
+                .bind(&columns)
+                .bind(definition.is_writable)
+        };
+        let mut findings = Vec::new();
+        for row in database::rows(&self.pool, query).await? {
+            let action: &str = row.try_get("action")?;
+            let effect = if row.try_get("may_be_intended")? {
+                FindingEffect::LimitedWrites
+            } else {
+                FindingEffect::FailingRequests
+            };
+            findings.push(ServedFinding {
+                effect,
+                problem: format!("the gateway's database role may not {action} the table {name}"),
+                remedy: row.try_get("remedy")?,
+            });
+        }
+        if definition.may_select && definition.has_row_security && !self.has_visible_row(definition).await {
+            findings.push(ServedFinding {
+                effect: FindingEffect::FailingRequests,
+                problem: format!("row security shows no row of {name} to the gateway's database role"),
+                remedy: Some("if the table has rows, add a policy for that role".into()),
+            });
+        }
+        Ok(findings)
+    }
+
+    async fn has_visible_row(&self, table: &TableDefinition) -> bool {
+        let query = || sqlx::query(AssertSqlSafe(format!("select from {} limit 1", table.identifier)));
+        // A locked table tells nothing. A policy that fails hides all rows.
+        matches!(
+            database::optional(&self.pool, query).await,
+            Ok(Some(_)) | Err(DatabaseError::Unavailable(_))
+        )
+    }
+}
