@@ -159,7 +159,8 @@ test-generated-client: program $(VENV)/.ready ## Use rows through a client that 
 	@PYTHONPATH=clients clients/servers.py $(PYTHON) tools/test-generated-client
 
 test-twin-tables: program $(VENV)/.ready ## Compare generated requests for rows with the same writes in SQL (SEEDS=100)
-	@PYTHONPATH=clients clients/servers.py $(PYTHON) tests/twin_tables/compare.py
+	@tools/install-dependencies gateways
+	@PYTHONPATH=clients $(PYTHON) tests/twin_tables/compare.py
 
 test-deploy: ## Check the files for Kubernetes and systemd
 	@tools/install-dependencies deploy

@@ -318,7 +318,7 @@ def doctor_wants_fencegate_on_the_coordinator(cluster: Cluster) -> None:
 def rows_are_written_as_by_plain_sql(cluster: Cluster) -> None:
     command = [sys.executable, str(ROOT / "tests/twin_tables/compare.py")]
     url = cluster.coordinator.url + "?sslmode=disable"
-    subprocess.run(command, env={"SEEDS": "6", **os.environ, "DATABASE_URL": url}, check=True)
+    subprocess.run([*command, url], env={"SEEDS": "6", **os.environ}, check=True)
 
 
 def main(clients: list[str]) -> int:

@@ -4,22 +4,23 @@
 Both must end with the same rows, the same SQLSTATE, and the same number of runs of each trigger. The
 upserts of keys.py have a second judge: the same rows, sent to a third table one at a time.
 
-DATABASE_URL names a database with fencegate's schema, which may have Citus. SEEDS=100 tries more pairs of
-tables, and FENCEGATE_SEED=7 repeats one.
+The servers are those of docs/production.md, with a login and a gateway for each isolation level. An argument
+names another database with fencegate's schema, such as one with Citus. SEEDS=100 tries more pairs of tables,
+and FENCEGATE_SEED=7 repeats one.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import ssl
 import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
-from functools import partial
-from http.client import HTTPConnection
+from http.client import HTTPSConnection
 from random import Random
 from typing import Any, NamedTuple
 
@@ -30,12 +31,12 @@ from keys import FENCE_MISMATCH, KeyedTables
 from tables import FENCE, FUNCTIONS, ISOLATION_LEVELS, Pair
 from writes import Write
 
-from servers import Servers, accepts_connections, fencegate
+from production import Production, scram_secret
+from servers import Servers
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 Tables = Pair | KeyedTables
 
-URL = os.environ["DATABASE_URL"]
 WRITES = 25
 # Longer than a lock timeout after which a gateway might begin again.
 BLOCKED_SECONDS = 0.4
@@ -52,35 +53,33 @@ def role(isolation: str) -> str:
     return isolation.replace(" ", "_")
 
 
-def url_of(isolation: str) -> str:
-    return URL.replace("postgres@", f"{role(isolation)}@")
-
-
 def column(connection: Connection, query: str) -> list[Any]:
     return [row[0] for row in connection.execute(query.encode())]
 
 
 class Comparison:
-    def __init__(self, pair: Tables, port: int, token: str) -> None:
+    def __init__(self, pair: Tables, production: Production, proxy: str, token: str) -> None:
         self.pair = pair
-        self.port = port
+        tls = ssl.create_default_context(cafile=production.variables["GATEWAY_CA"])
+        self.gateway = HTTPSConnection(proxy.removeprefix("https://"), context=tls)
+        self.key = production.variables["GATEWAY_API_KEY"]
         self.token = token
-        self.admin = psycopg.connect(URL, autocommit=True)
-        self.user = psycopg.connect(url_of(pair.isolation), autocommit=True)
+        self.admin = psycopg.connect(production.variables["DATABASE_URL"], autocommit=True)
+        self.user = psycopg.connect(production.url_of(role(pair.isolation)), autocommit=True)
 
     def close(self) -> None:
+        self.gateway.close()
         self.admin.close()
         self.user.close()
 
     def request(self, write: Write, side: str = "served") -> str | None:
-        headers = {"Fencing-Token": self.token}
+        headers = {"Authorization": f"Bearer {self.key}", "Fencing-Token": self.token}
         if write.resolution:
             headers["Prefer"] = f"resolution={write.resolution}"
         path = f"/v1/fences/{FENCE}/tables/{self.pair.name(side)}{write.path}"
-        with closing(HTTPConnection("127.0.0.1", self.port)) as gateway:
-            gateway.request(write.method, path, json.dumps(write.body) if write.body else None, headers)
-            response = gateway.getresponse()
-            body = response.read()
+        self.gateway.request(write.method, path, json.dumps(write.body) if write.body else None, headers)
+        response = self.gateway.getresponse()
+        body = response.read()
         if response.status < 300:
             return None
         problem = json.loads(body)
@@ -152,44 +151,64 @@ class Comparison:
         return None
 
 
-def create_tables(admin: Connection, pairs: list[Tables]) -> None:
-    admin.execute(FUNCTIONS + keys.FUNCTIONS)
+def create_logins(admin: Connection, password: str, has_shipped_roles: bool) -> None:
     for isolation in ISOLATION_LEVELS:
         name = role(isolation)
         statements = f"""
-            create role {name} login; alter role {name} set default_transaction_isolation = '{isolation}';
-            grant usage on schema fencegate to {name}; grant all on all tables in schema fencegate to {name};
-            grant execute on all routines in schema fencegate to {name}"""
+            create role {name} login password '{scram_secret(password)}';
+            alter role {name} set default_transaction_isolation = '{isolation}';"""
+        if has_shipped_roles:
+            statements += f"grant fencegate_gateway to {name}; alter role {name} set role fencegate_gateway"
+        else:
+            statements += f"""
+                grant usage on schema fencegate to {name};
+                grant all on all tables in schema fencegate to {name};
+                grant execute on all routines in schema fencegate to {name}"""
         admin.execute(statements.encode())
+
+
+def create_tables(owner: Connection, pairs: list[Tables]) -> None:
+    owner.execute(FUNCTIONS + keys.FUNCTIONS)
     for pair in pairs:
         for side in pair.sides:
             for statement in pair.create(side):
-                admin.execute(statement.encode())
+                owner.execute(statement.encode())
 
 
-def start_gateway(servers: Servers, isolation: str, pairs: list[Tables]) -> int:
-    port = servers.free_port()
-    command = [fencegate(), "serve", f"--listen=127.0.0.1:{port}", f"--store={url_of(isolation)}"]
-    command += [pair.flag() for pair in pairs if pair.isolation == isolation]
-    servers.start(role(isolation), command, partial(accepts_connections, port))
-    return port
+def start_gateway(production: Production, isolation: str, pairs: list[Tables]) -> str:
+    """Returns the URL of its proxy."""
+    port = production.servers.free_port()
+    flags = [pair.flag() for pair in pairs if pair.isolation == isolation]
+    production.start_gateway(port, f"--store={production.store_url_of(role(isolation))}", *flags)
+    return production.start_proxy(port, port)
 
 
-def main() -> int:
+def main(production: Production, other_database: str | None) -> int:
+    if other_database:
+        production.variables |= {"DATABASE_URL": other_database, "APP_DATABASE_URL": other_database}
+    else:
+        production.start_database()
+    production.start_lock_service("etcd")
+    production.configure_gateways()
     seed = os.environ.get("FENCEGATE_SEED")
     seeds = [int(seed)] if seed else range(int(os.environ.get("SEEDS", 24)))
-    with psycopg.connect(URL, autocommit=True) as admin:
+    with psycopg.connect(production.variables["DATABASE_URL"], autocommit=True) as admin:
         on_citus = "citus" in column(admin, "select extname from pg_extension")
         version = admin.info.server_version // 10000
         pairs: list[Tables] = [Pair.generate(seed, on_citus) for seed in seeds]
         pairs += [KeyedTables.generate(seed, on_citus, version) for seed in seeds]
-        create_tables(admin, pairs)
+        create_logins(admin, production.password, has_shipped_roles=not other_database)
+        if not on_citus:
+            admin.execute("create extension btree_gist")
+        with psycopg.connect(production.variables["APP_DATABASE_URL"], autocommit=True) as owner:
+            create_tables(owner, pairs)
         [token] = column(admin, f"select fencegate.acquire('{FENCE}', '1 h')")
-    with Servers() as servers, ThreadPoolExecutor(4) as pool:
-        ports = {isolation: start_gateway(servers, isolation, pairs) for isolation in ISOLATION_LEVELS}
+    with ThreadPoolExecutor(4) as pool:
+        used = {pair.isolation for pair in pairs}
+        proxies = {isolation: start_gateway(production, isolation, pairs) for isolation in used}
 
         def compare(pair: Tables) -> str | None:
-            with closing(Comparison(pair, ports[pair.isolation], token)) as comparison:
+            with closing(Comparison(pair, production, proxies[pair.isolation], token)) as comparison:
                 return comparison.first_difference()
 
         differences = [difference for difference in pool.map(compare, pairs) if difference]
@@ -198,4 +217,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with Servers() as servers:
+        sys.exit(main(Production(servers), sys.argv[1] if len(sys.argv) > 1 else None))
