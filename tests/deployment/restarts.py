@@ -4,6 +4,8 @@
 
 The servers are those of docs/production.md, with a shorter drain notice.
 
+ZooKeeper has its default settings, so it shortens the workers' TTL of ten minutes to 40 seconds.
+
 Neither worker handles any error, so each must end with its first lease, and with each step written once.
 """
 
@@ -18,13 +20,14 @@ from checks import TIMEOUT, query, wait_until
 from production import Production
 from servers import ROOT, Servers, fencegate
 
-TTL = 15
+REQUESTED_TTL = {"etcd": 15, "zookeeper": 600}
+GRANTED_TTL = {"etcd": 15, "zookeeper": 40}
 # Still longer than nginx keeps an idle connection.
 DRAIN_NOTICE = "--drain-notice=3s"
-PYTHON = f"""
+PYTHON = """
 import itertools, os, time, fencegate
 locks = fencegate.Client(gateway=os.environ["GATEWAY"], api_key_file="key", ssl="ca.pem")
-with locks.lock("python", ttl={TTL}) as lease:
+with locks.lock("python", ttl=int(os.environ["TTL"])) as lease:
     progress = lease.table("progress")
     for step in itertools.takewhile(lambda _: not os.path.exists("stop"), itertools.count(1)):
         progress.insert(dict())
@@ -37,7 +40,7 @@ import {{ existsSync, readFileSync }} from 'node:fs'
 import {{ setTimeout }} from 'node:timers/promises'
 import {{ Client }} from '{ROOT.as_uri()}/clients/typescript/dist/index.js'
 const options = {{ gateway: process.env.GATEWAY, apiKeyFile: 'key', tls: {{ ca: readFileSync('ca.pem') }} }}
-await new Client(undefined, options).lock('node', {{ ttl: {TTL * 1000} }}, async (lease) => {{
+await new Client(undefined, options).lock('node', {{ ttl: process.env.TTL * 1000 }}, async (lease) => {{
   const progress = lease.table('progress')
   for (let step = 1; !existsSync('stop'); step++) {{
     await progress.insert({{}})
@@ -107,10 +110,9 @@ def test(servers: Servers, service: str) -> None:
     [old_entry] = re.findall(r'"\w+:\w+"', (servers.folder / "clients.toml").read_text())
     new_key, new_entry = deployment.new_key()
     (servers.folder / "key").write_text(deployment.first_key)
+    variables = {"GATEWAY": deployment.proxy, "TTL": str(REQUESTED_TTL[service])}
     for name, command in WORKERS.items():
-        servers.start(
-            name, command, lambda: True, GATEWAY=deployment.proxy, PYTHONPATH=str(ROOT / "clients/python")
-        )
+        servers.start(name, command, lambda: True, **variables, PYTHONPATH=str(ROOT / "clients/python"))
     deployment.await_progress()
 
     deployment.accept(old_entry, new_entry)
@@ -122,10 +124,10 @@ def test(servers: Servers, service: str) -> None:
     deployment.restart(deployment.ports, signal.SIGKILL)
 
     # By then, whatever the killed gateways had in the lock service has expired.
-    expiry = query(deployment.store, f"select now() + '{2 * TTL} s'")
-    deployment.await_both(
-        "renew a TTL later", f"select name from fencegate.fences where expires_at > '{expiry}'"
-    )
+    ttl = GRANTED_TTL[service]
+    expiry = query(deployment.store, f"select now() + '{2 * ttl} s'")
+    is_renewed = f"expires_at between '{expiry}' and now() + '{ttl} s'"
+    deployment.await_both("renew a TTL later", f"select name from fencegate.fences where {is_renewed}")
     (servers.folder / "stop").touch()
     for name in WORKERS:
         assert servers.processes[name].wait(TIMEOUT) == 0, deployment.log(name)
