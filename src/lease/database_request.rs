@@ -106,11 +106,19 @@ impl<'a> DatabaseRequest<'a> {
         self.request.waits = (!self.asked.options.wait.is_zero()).then_some(keeps_place && !is_last);
         let response = match self.acquire().await {
             Ok(Acquisition::Granted(fence, token)) => {
+                let mut term = Term::new(sent, self.request.ttl);
+                // After a slow response, the work must not begin with a lease that seems lost.
+                if term.deadline.remaining() < term.ttl * 2 / 3 {
+                    match self.locks.renew(&fence, &token).await {
+                        Err(Error::LeaseLost) => return Ok(Response::Changed),
+                        // After another error, the holder's renewals try again.
+                        renewed => term = renewed.unwrap_or(term),
+                    }
+                }
                 if let Some(undo) = self.unanswered.take() {
                     undo.disarm();
                 }
                 self.locks.states.set_number(&fence, token.number);
-                let term = Term::new(sent, self.request.ttl);
                 return Ok(Response::Granted(LeaseGrant { fence, token, term }));
             }
             Ok(Acquisition::NotGranted { number, .. }) if number != self.request.over => {
