@@ -29,7 +29,9 @@ type Pool struct {
 	mu       sync.Mutex
 	idle     []*Conn
 	answered time.Time
-	isClosed bool
+	// When a request was last sent, and got no response.
+	unanswered time.Time
+	isClosed   bool
 }
 
 // Conn runs each request at read committed, whatever the default of the role is.
@@ -108,8 +110,18 @@ func (p *Pool) send(
 	}
 	if err = explain(ctx, err); lease.IsOutage(err) {
 		go closeAll(p.takeIdle()) // They went the same way.
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.unanswered = time.Now()
 	}
 	return row, sent, err
+}
+
+// HasLostAnswerSince reports whether a request since then got no response. It may have been executed.
+func (p *Pool) HasLostAnswerSince(since time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.unanswered.After(since)
 }
 
 // awaitSlot waits as long as the requests ahead get responses.

@@ -23,6 +23,8 @@ const (
 	lastRequestTimeout = 3 * time.Second
 	// holderTimeout is the time for the query that names the holder, after the wait.
 	holderTimeout = time.Second
+	// maxUndos limits the requests of a client that wait to be undone after an outage.
+	maxUndos = 16
 	// heldWithoutExpiry is the SQLSTATE for a fence whose holder has an external lock.
 	heldWithoutExpiry = "ZF007"
 
@@ -47,7 +49,7 @@ func (s *Service) Acquire(ctx context.Context, request *Request) (*lease.Lease, 
 	} else if outer, err := s.shareOuter(ctx, request); outer != nil || err != nil {
 		return outer, err
 	}
-	a := &acquisition{Request: request, service: s, nonce: newNonce()}
+	a := newAcquisition(s, request)
 	granted, err := s.obtain(ctx, a.wait)
 	if err == context.DeadlineExceeded && request.Wait > 0 {
 		if held := a.describeHolder(context.WithoutCancel(ctx)); held != nil {
@@ -83,6 +85,16 @@ type acquisition struct {
 	*Request
 	service *Service
 	nonce   string
+	began   time.Time
+}
+
+func newAcquisition(s *Service, request *Request) *acquisition {
+	return &acquisition{Request: request, service: s, nonce: newNonce(), began: time.Now()}
+}
+
+// hasLostAnswer reports whether a request may have been granted, although the caller got no lease.
+func (a *acquisition) hasLostAnswer() bool {
+	return a.service.pool.HasLostAnswerSince(a.began) || a.service.renewer.pool.HasLostAnswerSince(a.began)
 }
 
 // wait polls for the lease. When ctx ends, it makes one last request, which gives up its place.
@@ -113,9 +125,13 @@ func (a *acquisition) wait(ctx context.Context) (*lease.Lease, error) {
 				a.service.logger().Warn("waiting for a lock without an expiry", "error", a.lockHeld(ctx))
 			}
 			responded, pause, hasWarned = time.Now(), retryPause, true
-		case lease.IsOutage(err) && time.Since(responded) < longestOutage:
+		case lease.IsOutage(err) && !isLast && time.Since(responded) < longestOutage:
 			pause = retryPause
 		default:
+			// A late undo would hold the lock of a job for a moment, and another client would skip that job.
+			if lease.IsOutage(err) && a.Once == 0 && a.hasLostAnswer() {
+				a.service.inBackground(a.undo)
+			}
 			return nil, err
 		}
 		if isLast {
@@ -141,10 +157,7 @@ func (a *acquisition) poll(waiting context.Context, waits bool) (*lease.Lease, t
 		seconds, _ := strconv.ParseFloat(row[2], 64)
 		return nil, time.Duration(seconds * float64(time.Second)), nil
 	}
-	var tokens lease.Tokens
-	for i, text := range strings.Fields(row[1]) {
-		tokens = append(tokens, lease.Token{Fence: cmp.Or(row[0], a.Fences[i]), Text: text})
-	}
+	tokens := a.tokensIn(row)
 	// After a slow response, little of the TTL may be left.
 	if time.Since(sent) > a.TTL/3 {
 		sql, args := tokens.Call("renew")
@@ -158,6 +171,35 @@ func (a *acquisition) poll(waiting context.Context, waits bool) (*lease.Lease, t
 	s.renewer.add(granted, a.TTL, sent)
 	a.limitHold(granted)
 	return granted, 0, nil
+}
+
+// undo repeats the request after an outage, and releases its lease. Others would wait for the whole TTL.
+func (a *acquisition) undo() {
+	s := a.service
+	defer s.undos.Add(-1)
+	if s.undos.Add(1) > maxUndos {
+		return
+	}
+	ctx, cancel := context.WithTimeout(s.open, a.TTL)
+	defer cancel()
+	for ; ctx.Err() == nil; Sleep(ctx, retryPause, nil) {
+		sql, args := a.query(false)
+		row, err := s.pool.QueryOnce(ctx, connection.RequestTimeout, sql, args...)
+		if err == nil && row[1] != "" {
+			sql, args = a.tokensIn(row).Query(releaseCall(lease.Unused, false))
+			_, err = s.pool.QueryOnce(context.WithoutCancel(ctx), lastRequestTimeout, sql, args...)
+		}
+		if !lease.IsOutage(err) {
+			return
+		}
+	}
+}
+
+func (a *acquisition) tokensIn(row []string) (tokens lease.Tokens) {
+	for i, text := range strings.Fields(row[1]) {
+		tokens = append(tokens, lease.Token{Fence: cmp.Or(row[0], a.Fences[i]), Text: text})
+	}
+	return tokens
 }
 
 func (a *acquisition) query(waits bool) (sql string, args []string) {

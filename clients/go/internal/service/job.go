@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"fencegate.invalid/fencegate/internal/connection"
@@ -33,14 +34,18 @@ func (s *Service) AcquireJob(ctx context.Context, request *Request) (*lease.Leas
 	defer cancel()
 	single := *request
 	single.Wait = 0
-	a := &acquisition{Request: &single, service: s, nonce: newNonce()}
+	a := newAcquisition(s, &single)
 	for pause := firstJobPause; ; pause = min(2*pause, longestJobPause) {
 		isLast := waiting.Err() != nil
 		if granted, err := s.obtain(ctx, a.outlastOutage); granted != nil || err != nil {
 			return granted, Skip{}, err
 		}
 		skip := s.querySkip(ctx, request)
-		if request.WaitForRun == 0 || skip.Reason != "running" && skip.Reason != "" {
+		mayBeRunning := skip.Reason == "running" || skip.Reason == ""
+		if request.WaitForRun == 0 && mayBeRunning && a.mayHoldUnknowingly(ctx) {
+			return nil, Skip{}, fmt.Errorf("%w: the job %q has not run here, and the unanswered request may "+
+				"still hold its lock: retry the job after its TTL", lease.ErrNoAnswer, request.Fences[0])
+		} else if request.WaitForRun == 0 || !mayBeRunning {
 			return nil, skip, nil
 		}
 		if Sleep(waiting, pause, nil); errors.Is(ctx.Err(), context.Canceled) {
@@ -70,6 +75,17 @@ func (a *acquisition) outlastOutage(ctx context.Context) (*lease.Lease, error) {
 			return nil, err
 		}
 	}
+}
+
+// mayHoldUnknowingly reports whether the holder may be an earlier request of this acquisition. A retry does
+// not find its own lease after a failover, nor on an older schema after a crash.
+func (a *acquisition) mayHoldUnknowingly(ctx context.Context) bool {
+	if !a.hasLostAnswer() {
+		return false
+	}
+	var holder struct{ Label string }
+	err := a.service.ScanHolder(ctx, a.Fences[0], &holder)
+	return err != nil || strings.HasPrefix(a.Label, holder.Label) // The database cuts a long label.
 }
 
 func (a *acquisition) tryJob(ctx context.Context) (*lease.Lease, error) {

@@ -39,6 +39,8 @@ type Service struct {
 	refusals  *refusals
 	queues    localQueues
 	identity  atomic.Pointer[identity]
+	// How many requests wait to be undone after an outage.
+	undos atomic.Int32
 
 	// Ends with Close.
 	open       context.Context

@@ -27,6 +27,7 @@ final class Acquisition {
       """
       select null, string_to_array(token, ' '), null
         from fencegate.acquire_once_for(?, fencegate.scheduled_time(?), ?::interval, ?, ?%s) token""";
+  private static final String RELEASE_UNUSED = "select fencegate.release(?, ?, unused => true)";
   private static final String HOLDER =
       """
       select format('another client holds the lock "%s"', name) || coalesce(': ' || to_json(label), '')
@@ -80,6 +81,7 @@ final class Acquisition {
   private final List<String> names;
   private final Terms terms;
   private final UUID nonce = UUID.randomUUID();
+  private final Deadline began = Deadline.after(Duration.ZERO);
   private final Deadline giveUp;
 
   /** The names that have no grant yet. */
@@ -146,6 +148,15 @@ final class Acquisition {
       }
       giveBack();
     }
+  }
+
+  /** A retry does not find its own lease after a failover, nor on an older schema after a crash. */
+  boolean mayHoldUnknowingly() {
+    // The database cuts a long label.
+    return service.pool.hasLostAnswerSince(began)
+        && Holder.query(service.pool, names.get(0))
+            .map(holder -> terms.label.startsWith(holder.label()))
+            .orElse(true);
   }
 
   /**
@@ -234,6 +245,10 @@ final class Acquisition {
       row = request(waits);
     } catch (NoAnswerException e) {
       if (!waits || lastAnswer == null || lastAnswer.plus(MAX_OUTAGE).hasPassed()) {
+        // A late undo would hold a job's lock for a moment, and another client would skip the job.
+        if (!terms.isJob() && service.pool.hasLostAnswerSince(began)) {
+          service.undos.add(terms.ttl, this::undo);
+        }
         throw e;
       }
       return;
@@ -249,16 +264,46 @@ final class Acquisition {
       return;
     }
     lastAnswer = sent;
-    if (row[1] instanceof String[] tokens) {
-      for (int i = 0; i < tokens.length; i++) {
-        var token = new Token(row[0] instanceof String slot ? slot : missing.get(i), tokens[i]);
-        var grant = new Grant(service, token, Grant.Kind.ACQUIRED, terms.ttl);
-        grant.extendFrom(sent);
-        keep(grant);
-      }
-      missing.clear();
+    if (row[1] != null) {
+      accept(tokensIn(row), sent);
     } else if (row[2] instanceof Double seconds) {
       pause = Duration.ofNanos((long) (seconds * 1e9));
+    }
+  }
+
+  /** Renews after a slow or repeated request, so that the work does not begin with a lost lease. */
+  private void accept(List<Token> tokens, Deadline sent) {
+    Deadline start = sent;
+    if (sent.plus(terms.ttl.dividedBy(3)).hasPassed()) {
+      try {
+        Deadline renewed = Deadline.after(Duration.ZERO);
+        if (!tokens.stream().allMatch(service::renew)) {
+          return;
+        }
+        start = renewed;
+      } catch (NoAnswerException e) {
+        Errors.LOG.log(System.Logger.Level.DEBUG, "the renewer tries again: " + e.getMessage());
+      }
+    }
+    for (Token token : tokens) {
+      var grant = new Grant(service, token, Grant.Kind.ACQUIRED, terms.ttl);
+      grant.extendFrom(start);
+      keep(grant);
+    }
+    missing.clear();
+  }
+
+  private List<Token> tokensIn(Object[] row) {
+    String[] texts = row[1] instanceof String[] granted ? granted : new String[0];
+    return IntStream.range(0, texts.length)
+        .mapToObj(i -> new Token(row[0] instanceof String slot ? slot : missing.get(i), texts[i]))
+        .toList();
+  }
+
+  /** The repeated request returns the lease that an earlier one has got. */
+  private void undo() {
+    for (Token token : tokensIn(request(false))) {
+      service.pool.query(RELEASE_UNUSED, token.fence(), token.text());
     }
   }
 

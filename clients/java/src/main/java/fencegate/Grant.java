@@ -65,7 +65,10 @@ final class Grant {
 
   private final AtomicReference<State> state = new AtomicReference<>(State.HELD);
   private final Duration ttl;
-  private volatile Deadline expiry = Deadline.never();
+
+  /** When the last successful request was sent. Null for a grant without a ttl. */
+  private final AtomicReference<Deadline> renewed = new AtomicReference<>();
+
   private volatile Deadline holdLimit = Deadline.never();
   private volatile boolean isLossReported;
   private volatile boolean hasSeenOutage;
@@ -122,7 +125,13 @@ final class Grant {
   }
 
   boolean mayBeLost() {
-    return !isRenewable() || expiry.hasPassed();
+    Deadline last = renewed.get();
+    return !isRenewable() || last != null && last.plus(ttl).hasPassed();
+  }
+
+  /** When a third of the ttl has passed. */
+  Deadline nextRenewal() {
+    return renewed.get().plus(ttl.dividedBy(3));
   }
 
   void limitHold(Duration maxHold) {
@@ -132,7 +141,8 @@ final class Grant {
   /** Counts the ttl from before the request, so the lease expires here earlier than in Postgres. */
   void extendFrom(Deadline sent) {
     if (kind == Kind.ACQUIRED) {
-      expiry = sent.plus(ttl);
+      // Concurrent renewals can be answered out of order.
+      renewed.updateAndGet(last -> last == null || last.isBefore(sent) ? sent : last);
     }
   }
 

@@ -66,6 +66,12 @@ final class Once {
             lease, job, terms.scheduledFor() == null ? () -> {} : () -> awaitVerdict(lease));
       }
       Skip skip = querySkip();
+      if (wait.isZero() && skip.mayBeRunning() && acquisition.mayHoldUnknowingly()) {
+        throw new NoAnswerException(
+            "the job \"%s\" has not run here: a request for its lock got no answer,".formatted(name)
+                + " and may still hold it. Retry the job after its ttl",
+            null);
+      }
       if (wait.isZero() || !skip.mayBeRunning()) {
         return report(skip);
       }

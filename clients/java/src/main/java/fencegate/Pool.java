@@ -41,6 +41,7 @@ final class Pool {
   private final Semaphore turns;
   private final Deque<Idle> idle = new ConcurrentLinkedDeque<>();
   private volatile Deadline lastAnswer = Deadline.after(Duration.ZERO);
+  private volatile Deadline lastLostAnswer = Deadline.after(Duration.ZERO);
   private volatile boolean isClosed;
 
   Pool(Connector connector, int maxConnections) {
@@ -63,6 +64,23 @@ final class Pool {
     } finally {
       turns.release();
     }
+  }
+
+  /** The same without a second attempt. */
+  Object[] queryOnce(Duration timeout, String sql, Object... parameters) {
+    awaitTurn(timeout);
+    try {
+      return attempt(timeout, sql, parameters, false);
+    } catch (SQLException e) {
+      throw Errors.translate(e);
+    } finally {
+      turns.release();
+    }
+  }
+
+  /** Whether a request was sent since then that got no response. It may have been executed. */
+  boolean hasLostAnswerSince(Deadline time) {
+    return time.isBefore(lastLostAnswer);
   }
 
   private Object[] attemptTwice(Duration timeout, String sql, Object[] parameters) {
@@ -127,6 +145,9 @@ final class Pool {
       isUsable = true;
       return row;
     } catch (SQLException e) {
+      if (Errors.isFatal(e) || connection.isClosed() || Errors.isDisconnection(e)) {
+        lastLostAnswer = Deadline.after(Duration.ZERO);
+      }
       // The driver has the severity only in the server's language.
       if ((Errors.isFatal(e) || connection.isClosed()) && !Errors.isDisconnection(e)) {
         // A pooler sends a SQLSTATE of its own, also after the commit. No caller may act on it.

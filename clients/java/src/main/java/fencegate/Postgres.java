@@ -35,6 +35,7 @@ final class Postgres implements LeaseService {
   final Listener listener;
   final Outer outer;
   final Verdicts verdicts;
+  final Undos undos = new Undos(this::isClosed);
   private final Renewer renewer;
   private final Takeovers takeovers;
   private final Releaser releaser = new Releaser();

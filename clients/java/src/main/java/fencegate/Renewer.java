@@ -14,7 +14,7 @@ final class Renewer {
 
   private static final int MAX_BATCH = 1000;
   private static final Duration RETRY_PAUSE = Duration.ofMillis(200);
-  private static final Duration MIN_TIMEOUT = Duration.ofMillis(500);
+  private static final Duration MIN_TIMEOUT = Duration.ofSeconds(1);
   private static final Duration IDLE_TIMEOUT = Duration.ofSeconds(10);
 
   private final Pool pool;
@@ -30,7 +30,7 @@ final class Renewer {
   }
 
   synchronized void add(Grant grant) {
-    Deadline next = Deadline.after(interval(grant));
+    Deadline next = grant.nextRenewal();
     due.putIfAbsent(grant, next);
     if (wakeUp == null) {
       wakeUp = next;
@@ -71,27 +71,34 @@ final class Renewer {
   }
 
   private void renew(List<Grant> grants) {
+    Duration timeout = timeout();
     var missed = new ArrayList<Grant>();
     for (int start = 0; start < grants.size(); start += MAX_BATCH) {
-      missed.addAll(renewBatch(grants.subList(start, Math.min(start + MAX_BATCH, grants.size()))));
+      int end = Math.min(start + MAX_BATCH, grants.size());
+      missed.addAll(renewBatch(grants.subList(start, end), timeout));
     }
+    Deadline nextBatch = Deadline.after(RETRY_PAUSE);
     // A batch skips rows that are locked, so only this tells whether a lease is lost.
     for (Grant grant : missed) {
       Deadline sent = Deadline.after(Duration.ZERO);
-      if ((Boolean) pool.query(timeout(grant), RENEW, grant.token.fence(), grant.token.text())[0]) {
+      if ((Boolean) pool.queryOnce(timeout, RENEW, grant.token.fence(), grant.token.text())[0]) {
         extend(grant, sent);
       } else {
         grant.markLost();
+      }
+      // Locked rows must not hold up the renewals of other leases.
+      if (nextBatch.hasPassed()) {
+        return;
       }
     }
   }
 
   /** Returns the grants that it has not renewed. */
-  private List<Grant> renewBatch(List<Grant> batch) {
+  private List<Grant> renewBatch(List<Grant> batch, Duration timeout) {
     Deadline sent = Deadline.after(Duration.ZERO);
     Object[] row =
         pool.query(
-            batch.stream().map(Renewer::timeout).reduce(Deadline::min).orElseThrow(),
+            timeout,
             "select fencegate.renew_many(?::text[], ?::text[])",
             batch.stream().map(grant -> grant.token.fence()).toArray(String[]::new),
             batch.stream().map(grant -> grant.token.text()).toArray(String[]::new));
@@ -107,15 +114,18 @@ final class Renewer {
     return missed;
   }
 
-  /** Leaves time for a second attempt before the lease expires. */
-  private static Duration timeout(Grant grant) {
-    Duration timeout = Deadline.min(interval(grant), Pool.REQUEST_TIMEOUT);
+  /** A request that hangs has to leave time for another one, for the shortest lease, too. */
+  private synchronized Duration timeout() {
+    Duration timeout =
+        due.keySet().stream()
+            .map(grant -> grant.ttl().dividedBy(4))
+            .reduce(Pool.REQUEST_TIMEOUT, Deadline::min);
     return timeout.compareTo(MIN_TIMEOUT) > 0 ? timeout : MIN_TIMEOUT;
   }
 
   private synchronized void extend(Grant grant, Deadline sent) {
     grant.extendFrom(sent);
-    due.replace(grant, Deadline.after(interval(grant)));
+    due.replace(grant, grant.nextRenewal());
   }
 
   private synchronized void retryOverdue(List<Grant> grants) {
