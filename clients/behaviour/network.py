@@ -38,6 +38,8 @@ class Network:
         self.loses_answer: Callable[[], bool] = lambda: False
         # The same for the answer to the next request with this text.
         self.loses_answer_to: bytes | None = None
+        # The connection that has the next request with this text goes silent.
+        self.goes_silent_at: bytes | None = None
         # What the client gets in place of that answer.
         self.replacement = b""
 
@@ -79,6 +81,9 @@ class Network:
             # As over a slow network, the client has sent all that it can before a response arrives.
             is_request = client in select.select([client, server], [], [])[0]
             data = (client if is_request else server).recv(65536)
+            if is_request and self.goes_silent_at and self.goes_silent_at in data:
+                self.goes_silent_at = None
+                self.silent.add(client)
             if not data or client in self.silent:
                 return
             if is_request:

@@ -101,7 +101,7 @@ SIDE_BY_SIDE = 6
 EXCEPTION = "except "
 # Ends the title of a situation in which the client only waits for its own timeout.
 IDLE = "(idle)"
-DISTURBING_STEPS = ("operator restarts Postgres", "operator requires a standby")
+DISTURBING_STEPS = ("operator restarts Postgres", "operator requires a standby", "answer lost in a restart")
 
 
 class Test(NamedTuple):
@@ -111,7 +111,7 @@ class Test(NamedTuple):
     steps: list[str]
 
     def disturbs_others(self) -> bool:
-        return any(step in self.steps for step in DISTURBING_STEPS)
+        return any(text in step for step in self.steps for text in DISTURBING_STEPS)
 
     def run(self) -> bool:
         with closing(Situation(self.client, self.adapter)) as situation:

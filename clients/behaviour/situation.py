@@ -55,6 +55,8 @@ class Situation:
         self.prefix = f"s{secrets.token_hex(6)}-"
         self.database = os.environ["DATABASE_URL"]
         self.sql = Psql()
+        # The session in which the operator keeps a transaction open.
+        self.operator: Psql | None = None
         self.standby = ""
         # When the last statement began whose wait for that standby was cancelled.
         self.last_cancelled = "-infinity"
@@ -116,6 +118,10 @@ class Situation:
                 # A renewal that is on its way does not count: the second one has been sent after this step.
                 for _ in range(2):
                     self.await_renewal(self.process(who).fence)
+            case [who, "renewal", "of", fence, "goes", "silent"]:
+                network = self.process(who).network
+                network.goes_silent_at = f"{self.prefix}{fence}".encode()
+                eventually(lambda: "f" if network.goes_silent_at else "t")
             case [who, "is", "disconnected"]:
                 ports, port = self.process(who).network.connections, urlsplit(self.database).port
                 before = [connection for connection in list(ports) if ports.get(connection) == port]
@@ -174,6 +180,10 @@ class Situation:
             case ["operator", "steals", fence]:
                 self.sql(f"select fencegate.force_release({self.name(fence)})")
                 self.sql(f"select fencegate.acquire({self.name(fence)})")
+            case ["operator", "locks", "the", "row", "of", fence]:
+                self.operator = Psql()
+                row = f"fencegate.current_token where name = {self.name(fence)}"
+                self.operator(f"begin; select from {row} for no key update")
             case ["operator", "takes", fence]:
                 self.sql(f"select fencegate.take({self.name(fence)})")
             case [fence, "was", "granted", "before", "a", "failover"]:
@@ -206,6 +216,8 @@ class Situation:
                 self.process(who).network.come_back()
             case [fence, "history", "tells", "the", "truth"]:
                 return self.compare_history(fence)
+            case [fence, "number"]:
+                return self.column(fence, "number")
             case [fence, "state"]:
                 return self.sql(f"select fencegate.run_state({self.name(fence)}, '{DAY}Z')")
             case [who, "is", "the", "job", "of", holder]:
@@ -232,7 +244,9 @@ class Situation:
                 return self.commit_during_takeover(self.process(who), value)
             case [who, "answers"]:
                 return self.process(who).answer()
-            case [who, *command, "answer", "lost" | "late" as fault]:
+            case [who, *command, "answer", "lost" | "late" | "slow" as fault]:
+                return self.ask_with_fault(self.process(who), command, fault)
+            case [who, *command, "answer", "lost", "in", _, "outage" | "restart" | "failover" as fault]:
                 return self.ask_with_fault(self.process(who), command, fault)
             case [who, *command]:
                 return self.process(who).ask(self.command(self.process(who), command))
@@ -267,25 +281,39 @@ class Situation:
             process.ask(command)
 
     def ask_with_fault(self, process: Process, words: list[str], fault: str) -> str:
-        """The first answer after the database has done what the command asks for is lost, or late."""
+        """The first answer after the database has done what the command asks for meets the fault.
+
+        A late answer comes after the caller has cancelled, and a slow one after the lease has expired.
+        """
         command, has_happened, has_answered = self.command(process, words), False, threading.Event()
+        is_acquisition = words[0] in ("lock", "once_for")
 
         def loses_answer() -> bool:
             nonlocal has_happened
-            if has_happened or self.column(process.fence, "held") != ("t" if words[0] == "lock" else "f"):
+            if has_happened or self.column(process.fence, "held") != ("t" if is_acquisition else "f"):
                 return False
             has_happened = True
-            if fault == "late":
-                process.child.send_signal(signal.SIGUSR2)
-                time.sleep(MIN_LATENESS)
-                has_answered.wait(MAX_LATENESS - MIN_LATENESS)
-            return fault == "lost"
+            match fault:
+                case "late":
+                    process.child.send_signal(signal.SIGUSR2)
+                    time.sleep(MIN_LATENESS)
+                    has_answered.wait(MAX_LATENESS - MIN_LATENESS)
+                case "slow":
+                    expiry = self.column(process.fence, "expires_at")
+                    eventually(lambda: self.sql(f"select clock_timestamp() > '{expiry}'"))
+                case "outage":
+                    process.network.go_down()
+                case "restart":
+                    self.check("operator restarts Postgres")
+                case "failover":
+                    self.check(f"{process.fence} was granted before a failover")
+            return fault not in ("late", "slow")
 
         process.network.loses_answer = loses_answer
         answer = process.ask(command)
         has_answered.set()
         process.network.loses_answer = lambda: False
-        return answer if has_happened else f"{answer}, before any answer was {fault}"
+        return answer if has_happened else f"{answer}, without meeting the fault"
 
     def commit_during_takeover(self, process: Process, value: str) -> str:
         """The commit of the value succeeds. Then the lease is lost, and so is the commit's answer."""
@@ -351,6 +379,8 @@ class Situation:
     def close(self) -> None:
         for process in self.processes.values():
             process.close()
+        if self.operator:
+            self.operator.close()
         if self.standby:
             self.require_standby("")
         self.sql.close()
