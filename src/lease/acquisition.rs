@@ -12,6 +12,11 @@
 //!    take the fence over, on condition that it is still the one that was just read.
 //! 5. If the deadline has passed meanwhile, release everything and begin again. Otherwise hand out the token.
 //!
+//! A caller that chose the nonce may have retried its request in another process, which got the same lock and
+//! token. This process may learn of that late, after a pause. So it releases only a lock that has no token,
+//! and on condition that no retry has got it. It releases a token only if the lock service says that the lock
+//! is over.
+//!
 //! The clock decides only whether a holder is displaced needlessly, never whether two may write.
 
 use std::{
@@ -171,13 +176,11 @@ impl Locks {
             let before = self.states.get(&*self.fences, fence).await?;
             let secret = Secret::new(&nonce, &before.server_run);
             let request = LockRequest {
-                fence: fence.clone(),
-                owner: secret.owner(),
                 label: options.label.clone(),
                 database: self.fences.database_id().await?,
-                ttl: options.ttl,
                 wait: give_up.remaining(),
                 poll: place.poll(),
+                ..LockRequest::new(fence.clone(), secret.owner(), options.ttl)
             };
             let lock = match service.acquire(&request).await {
                 Err(held @ Error::Held { .. }) => return Err(self.unless_obstacle(fence, held).await),
@@ -200,6 +203,7 @@ impl Locks {
                 Err(error @ Error::Held { .. }) => (None, Some(error)),
                 exchanged => (exchanged?, None),
             };
+            let has_token = exchanged.is_some();
             if let Some(grant) = exchanged {
                 if !grant.term.deadline.has_passed() {
                     if let Some(release_on_drop) = release_on_drop {
@@ -207,14 +211,19 @@ impl Locks {
                     }
                     return Ok(grant);
                 }
-                self.fences.release(fence, &grant.token, Release::Unused).await?;
+                if options.nonce.is_none() || is_token_unused(&**service, &request, lock, is_reserved).await?
+                {
+                    self.fences.release(fence, &grant.token, Release::Unused).await?;
+                }
             }
             // The lock was lost or released by force, the database server was restarted, or the last holder's transaction is still open:
             // nothing was promised yet.
-            if self.release_lock(fence, &secret, is_reserved).await.is_ok()
-                && let Some(release_on_drop) = release_on_drop
-            {
-                release_on_drop.disarm();
+            if let Some(release_on_drop) = release_on_drop {
+                if self.release_lock(fence, &secret, is_reserved).await.is_ok() {
+                    release_on_drop.disarm();
+                }
+            } else if !has_token && let Err(error) = service.abandon(&request).await {
+                tracing::debug!(%fence, %error, "lock not released: it stays until it expires");
             }
             if let Some(error) = obstacle {
                 if give_up.has_passed() {
@@ -321,13 +330,10 @@ impl Locks {
                 return grant(token, term);
             }
             let now = self.states.read(&*self.fences, fence).await?;
-            if term.deadline.has_passed() {
-                return Ok(None);
-            }
             if let Some(token) = repeated().await? {
                 return grant(token, term);
             }
-            if now.server_run != before.server_run {
+            if now.server_run != before.server_run || term.deadline.has_passed() {
                 return Ok(None);
             }
             if let Some(held) = self.obstacle(fence).await? {
@@ -350,6 +356,25 @@ impl Locks {
             before = now;
         }
         Ok(None)
+    }
+}
+
+/// Returns whether a token that came after its lock's deadline can be released, although the caller may have
+/// retried the request in another process.
+async fn is_token_unused(
+    service: &dyn LockService,
+    request: &LockRequest,
+    lock: Lock,
+    is_reserved: bool,
+) -> Result<bool, Error> {
+    // If locks have no numbers, even a retry with a new lock gets this token. A reservation must not stay,
+    // though, or no client would run the job.
+    if lock.number.is_none() && !is_reserved {
+        return Ok(false);
+    }
+    match service.renew(&request.fence, &request.owner).await {
+        Err(Error::LeaseLost) => Ok(true),
+        renewed => renewed.map(|_| false),
     }
 }
 

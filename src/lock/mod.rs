@@ -9,7 +9,8 @@
 //! - acquiring again with the same owner returns the lock that the owner has;
 //! - renewing and releasing affect the lock of that owner only, never a later one;
 //! - a lock that has expired cannot be renewed, even if no other client holds it;
-//! - a caller that drops the future of [`LockService::acquire`] leaves neither a lock nor a waiter behind.
+//! - a caller that drops the future of [`LockService::acquire`] leaves neither a lock nor a waiter behind;
+//! - a request that is dropped or abandoned does not end a lock that another request of its owner has got.
 //!
 //! Locks that Postgres or SQLite grant need no service: [`Fences::acquire`](crate::fence::Fences::acquire) grants lock and token at once.
 
@@ -31,6 +32,7 @@ pub mod zookeeper;
 use std::{fmt, time::Duration};
 
 use async_trait::async_trait;
+use uuid::Uuid;
 
 #[doc(hidden)]
 pub use local_queue::{LocalQueues, Poll, QueuePlace};
@@ -56,6 +58,12 @@ const HEALTH_CHECK_TTL: Duration = Duration::from_secs(30);
 /// Asks for a lock.
 #[derive(Debug, Clone)]
 pub struct LockRequest {
+    /// Tells the requests of one owner apart.
+    #[cfg_attr(
+        not(any(feature = "etcd", feature = "zookeeper", feature = "redis")),
+        allow(dead_code, reason = "only lock services read it")
+    )]
+    pub(crate) id: Uuid,
     /// The fence.
     pub fence: FenceName,
     /// The owner. A request with the same owner gets the same lock while it lasts.
@@ -80,6 +88,7 @@ impl LockRequest {
     /// A request that tries once and has no label.
     pub fn new(fence: FenceName, owner: LockOwner, ttl: Duration) -> Self {
         Self {
+            id: Uuid::new_v4(),
             fence,
             owner,
             label: String::new(),
@@ -169,6 +178,13 @@ pub trait LockService: LockServiceAdmin {
     /// # Cancel safety
     /// The lock may or may not be released.
     async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error>;
+
+    /// Releases the lock that a request has got, unless a later request of its owner has got it since. The
+    /// service itself decides that, so the call is harmless however late it arrives.
+    ///
+    /// # Cancel safety
+    /// The lock may or may not be released.
+    async fn abandon(&self, request: &LockRequest) -> Result<(), Error>;
 
     /// Returns whether `number` belongs to a lock that a program without fencegate holds now. Always `false` for services without
     /// numbers.

@@ -245,6 +245,14 @@ impl LockService for Redlock {
         };
         Ok(self.call_majority(release).await?.contains(&true))
     }
+
+    async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
+        let abandon = |server: RedisLocks| {
+            let request = request.clone();
+            async move { server.abandon(&request).await }
+        };
+        self.call_majority(abandon).await.map(drop)
+    }
 }
 
 #[async_trait]

@@ -2,6 +2,7 @@
 
 mod cases;
 mod history;
+mod retries;
 mod slots;
 mod two_services;
 
@@ -9,7 +10,7 @@ use std::{any::Any, time::Duration};
 
 use fencegate::{AcquireOptions, Error, Locks, connect, internal::lease::LeaseGrant};
 
-use self::{cases::*, history::*, slots::*, two_services::*};
+use self::{cases::*, history::*, retries::*, slots::*, two_services::*};
 use crate::support::{Backend, backend::name, eventually::CONDITION_TIMEOUT};
 
 /// With this TTL, no lease ends by itself, and a lock that is left behind fails the test.
@@ -120,6 +121,8 @@ conformance! {
         another_process_renews_and_releases
         repeated_request_gets_the_same_lease
         repeated_request_overtakes_the_waiters_of_its_process
+        paused_request_spares_the_lease_of_its_retry
+        abandoned_request_spares_the_lock_of_its_retry
         dropped_waiters_leave_nothing
         status_names_the_holder
         force_release_ends_the_lease_and_frees_the_fence

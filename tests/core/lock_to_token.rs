@@ -107,6 +107,10 @@ impl LockService for TestLocks {
     async fn release(&self, _: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
         self.answer(LockCall::Release, Some(owner)).await.map(|()| true)
     }
+
+    async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
+        self.answer(LockCall::Release, Some(&request.owner)).await
+    }
 }
 
 #[async_trait]

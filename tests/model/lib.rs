@@ -3,7 +3,8 @@
 //! Read `database.rs` first: the rule for writes, and how a token is replaced. `steps.rs` has the steps of clients
 //! and all failures, `properties.rs` the promises, `configurations.rs` the cases that are explored. `defects.rs`
 //! leaves out one part of the protocol at a time, and finds the promise that breaks. `runs/` is a second model,
-//! of scheduled runs, which takes those promises for granted.
+//! of scheduled runs, which takes those promises for granted. `gateways/` has the orders in which two
+//! gateways serve one lease.
 //!
 //! The model is smaller than the protocol where that hides nothing:
 //!
@@ -17,6 +18,7 @@ mod configurations;
 mod database;
 mod defects;
 mod explore;
+mod gateways;
 mod leases;
 mod linearizability;
 mod model;

@@ -26,6 +26,8 @@ pub struct Proxy {
 struct NetworkState {
     requests_silent: bool,
     replies_silent: bool,
+    /// A connection holds back its requests from the first piece of data for which this is true.
+    pauses_at: Option<fn(&[u8]) -> bool>,
     delay: Duration,
     /// The number of cuts so far: a connection ends when it grows.
     cuts: u64,
@@ -112,6 +114,12 @@ impl Proxy {
         self.network.send_modify(|network| network.requests_silent = true);
     }
 
+    /// Holds back a client's piece of data for which `matches` is true, and all that follow it.
+    pub fn pause_at_request(&self, matches: fn(&[u8]) -> bool) {
+        self.network
+            .send_modify(|network| network.pauses_at = Some(matches));
+    }
+
     /// Holds back everything that the server sends, so that it acts on requests without visible replies.
     pub fn pause_replies(&self) {
         self.network.send_modify(|network| network.replies_silent = true);
@@ -122,6 +130,7 @@ impl Proxy {
         self.network.send_modify(|network| {
             network.requests_silent = false;
             network.replies_silent = false;
+            network.pauses_at = None;
         });
     }
 

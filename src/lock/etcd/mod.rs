@@ -10,8 +10,8 @@
 //! - Requests for several fences that are sent at the same time share a transaction.
 //! - A request that puts a key is sent once. If its answer is lost, etcd may still execute it later. So its lease is
 //!   revoked, which also deletes the key, and serves no other lock.
-//! - If the owner of a lock requests it again, the lock's key is attached to the lease of the new request. So undoing
-//!   the first request does not end the lock.
+//! - If the owner of a lock requests it again, the lock's key is attached to a new lease. So undoing
+//!   either request does not end the lock.
 
 mod client;
 mod health;
@@ -25,6 +25,7 @@ use async_trait::async_trait;
 use etcd_client::{Client, SortOrder, Txn, TxnOp};
 use futures::future::join_all;
 use parking_lot::Mutex;
+use uuid::Uuid;
 
 pub use self::url::EtcdUrl;
 use self::{
@@ -60,9 +61,17 @@ pub struct EtcdLocks {
 /// The locks that this process acquired, until it releases them.
 #[derive(Debug, Default)]
 struct HeldKeys {
-    keys: HashMap<(FenceName, LockOwner), (QueueKey, EtcdSession)>,
+    keys: HashMap<(FenceName, LockOwner), HeldKey>,
     /// Number of locks at which the expired ones are removed: other processes may have released them.
     cleanup_size: usize,
+}
+
+#[derive(Debug, Clone)]
+struct HeldKey {
+    key: QueueKey,
+    session: EtcdSession,
+    /// The request that got the lock.
+    request: Uuid,
 }
 
 #[async_trait]
@@ -92,6 +101,14 @@ impl LockService for EtcdLocks {
             };
             let is_first = match holder {
                 None => true,
+                Some(holder) if holder.is_of(&request.owner) => {
+                    let Some((key, adopted)) = self.adopt(request, holder, &key).await? else {
+                        continue;
+                    };
+                    revoke.disarm();
+                    self.sessions.keep(session);
+                    return Ok(self.held.lock().insert(request, key, adopted));
+                }
                 Some(_) if !request.wait.is_zero() => {
                     self.wait_in_queue(request, &mut session, &key, give_up).await?
                 }
@@ -104,17 +121,16 @@ impl LockService for EtcdLocks {
             };
             if is_first {
                 revoke.disarm();
-                let (number, term) = (Some(key.create_revision), session.term);
-                self.held.lock().insert(request, key, session);
-                return Ok(Lock { number, term });
+                return Ok(self.held.lock().insert(request, key, session));
             }
         }
     }
 
     async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
+        // Before the read, because another process may attach the key to a new lease right after it.
+        let sent = Moment::now();
         let (key, _) = self.first_key(fence).await?;
         let key = key.filter(|key| key.is_of(owner)).ok_or(Error::LeaseLost)?;
-        let sent = Moment::now();
         match self.sessions.keep_alive(key.lease).await? {
             true => Ok(Term::new(sent, key.ttl())),
             false => Err(Error::LeaseLost),
@@ -124,7 +140,7 @@ impl LockService for EtcdLocks {
     async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
         let lock = (fence.clone(), *owner);
         let held = self.held.lock().keys.get(&lock).cloned();
-        if let Some((key, session)) = held {
+        if let Some(HeldKey { key, session, .. }) = held {
             let is_deleted = self.delete(fence, &key).await?;
             self.held.lock().keys.remove(&lock);
             if is_deleted {
@@ -137,6 +153,22 @@ impl LockService for EtcdLocks {
             Some(key) if key.is_of(owner) => self.delete_and_revoke(fence, key).await,
             _ => Ok(false),
         }
+    }
+
+    async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
+        let lock = (request.fence.clone(), request.owner);
+        let held = self.held.lock().keys.get(&lock).cloned();
+        let Some(HeldKey { key, session, .. }) = held.filter(|held| held.request == request.id) else {
+            return Ok(());
+        };
+        let txn = Txn::new()
+            .when([key.exists(), key.has_lease(session.lease)])
+            .and_then([TxnOp::delete(key.key.clone(), None)]);
+        if self.client.write(&request.fence, txn).await?.answer.succeeded() {
+            self.held.lock().keys.remove(&lock);
+            self.sessions.keep(session);
+        }
+        Ok(())
     }
 
     /// Stores nothing: each lock leaves history in etcd, so regular checks would fill an idle cluster.
@@ -263,14 +295,23 @@ impl EtcdLocks {
 }
 
 impl HeldKeys {
-    fn insert(&mut self, request: &LockRequest, key: QueueKey, session: EtcdSession) {
+    fn insert(&mut self, request: &LockRequest, key: QueueKey, session: EtcdSession) -> Lock {
         if self.keys.len() >= self.cleanup_size {
             self.keys
-                .retain(|_, (_, session)| !session.term.deadline.has_passed());
+                .retain(|_, held| !held.session.term.deadline.has_passed());
             self.cleanup_size = (self.keys.len() * 2).max(MIN_CLEANUP_SIZE);
         }
-        self.keys
-            .insert((request.fence.clone(), request.owner), (key, session));
+        let lock = Lock {
+            number: Some(key.create_revision),
+            term: session.term,
+        };
+        let held = HeldKey {
+            key,
+            session,
+            request: request.id,
+        };
+        self.keys.insert((request.fence.clone(), request.owner), held);
+        lock
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
     clock::Moment,
     database::DatabaseId,
     error::Error,
-    lock::{LockRequest, LockServiceAdmin},
+    lock::{LockRequest, LockServiceAdmin, Term},
     name::FenceName,
     token::LockOwner,
 };
@@ -56,44 +56,19 @@ impl EtcdLocks {
     ) -> Result<(QueueKey, Option<QueueKey>), EtcdError> {
         let queue = self.queue(&request.fence);
         let key = format!("{queue}{:x}", session.lease).into_bytes();
-        let value = LockValue {
-            fencegate_owner: request.owner.to_string(),
-            label: request.label.clone(),
-            database: request.database.clone(),
-            ttl_ms: u64::try_from(session.term.ttl.as_millis()).unwrap_or(u64::MAX),
-        };
-        let json = serde_json::to_vec(&value).expect("texts and a number are always JSON");
-        let put = |key: &[u8]| {
-            TxnOp::put(
-                key,
-                json.clone(),
-                Some(PutOptions::new().with_lease(session.lease)),
-            )
-        };
+        let value = LockValue::new(request, session);
+        let put = || value.put(&key, session);
         let is_free = Compare::create_revision(queue.clone(), CompareOp::Equal, 0).with_prefix();
         let mut otherwise = vec![TxnOp::get(queue, Some(sorted(SortOrder::Ascend)))];
         if !request.wait.is_zero() {
-            otherwise.push(put(&key));
+            otherwise.push(put());
         }
-        let txn = Txn::new().when([is_free]).and_then([put(&key)]);
+        let txn = Txn::new().when([is_free]).and_then([put()]);
         let written = self
             .client
             .write_once(&request.fence, txn.or_else(otherwise))
             .await?;
         let holder = read_key(&written.answer);
-        if let Some(holder) = holder.as_ref().filter(|holder| holder.is_of(&request.owner)) {
-            let changes = [put(&holder.key), TxnOp::delete(key.clone(), None)];
-            let txn = Txn::new().when([holder.exists()]).and_then(changes);
-            if self
-                .client
-                .write_once(&request.fence, txn)
-                .await?
-                .answer
-                .succeeded()
-            {
-                return Ok((holder.clone(), None));
-            }
-        }
         let key = QueueKey {
             key,
             create_revision: written.revision,
@@ -101,6 +76,35 @@ impl EtcdLocks {
             value: Some(value),
         };
         Ok((key, holder))
+    }
+
+    /// Attaches the key that an earlier request of the same owner has put to a new session, and deletes
+    /// the key with which this request waits. Returns `None` if the holder's key has changed.
+    ///
+    /// The caller may already use the lock. So the session is never revoked, and it is renewed after the
+    /// transaction: if that was delayed, the lock would otherwise end before its last renewal said.
+    pub(super) async fn adopt(
+        &self,
+        request: &LockRequest,
+        holder: QueueKey,
+        waiting: &QueueKey,
+    ) -> Result<Option<(QueueKey, EtcdSession)>, Error> {
+        let mut session = self.sessions.grant(request.ttl).await?;
+        let (lease, ttl) = (session.lease, session.term.ttl);
+        let renewal = self
+            .sessions
+            .clone()
+            .keep_alive_with_retries(request.fence.clone(), lease, ttl);
+        let renew_on_drop = UndoGuard::new(renewal);
+        let attach = LockValue::new(request, &session).put(&holder.key, &session);
+        let txn = Txn::new()
+            .when([holder.exists(), holder.has_lease(holder.lease)])
+            .and_then([attach, TxnOp::delete(waiting.key.clone(), None)]);
+        let is_attached = self.client.write(&request.fence, txn).await?.answer.succeeded();
+        session.term = Term::new(Moment::now(), ttl);
+        let is_alive = self.sessions.keep_alive(lease).await?;
+        renew_on_drop.disarm();
+        Ok((is_attached && is_alive).then_some((QueueKey { lease, ..holder }, session)))
     }
 
     /// Waits until `key` is the first one. Returns `false` if its session has ended.
@@ -205,6 +209,22 @@ impl EtcdLocks {
     }
 }
 
+impl LockValue {
+    fn new(request: &LockRequest, session: &EtcdSession) -> Self {
+        Self {
+            fencegate_owner: request.owner.to_string(),
+            label: request.label.clone(),
+            database: request.database.clone(),
+            ttl_ms: u64::try_from(session.term.ttl.as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+
+    fn put(&self, key: &[u8], session: &EtcdSession) -> TxnOp {
+        let json = serde_json::to_vec(self).expect("texts and a number are always JSON");
+        TxnOp::put(key, json, Some(PutOptions::new().with_lease(session.lease)))
+    }
+}
+
 impl QueueKey {
     pub(super) fn is_of(&self, owner: &LockOwner) -> bool {
         self.value
@@ -220,12 +240,15 @@ impl QueueKey {
         Compare::create_revision(self.key.clone(), CompareOp::Equal, self.create_revision)
     }
 
+    pub(super) fn has_lease(&self, lease: i64) -> Compare {
+        Compare::lease(self.key.clone(), CompareOp::Equal, lease)
+    }
+
     /// Attaches the key to another lease if it still has the first one, and reads it otherwise.
     fn attach(&self, from: i64, to: i64) -> Txn {
         let options = PutOptions::new().with_ignore_value().with_lease(to);
-        let is_attached = Compare::lease(self.key.clone(), CompareOp::Equal, from);
         Txn::new()
-            .when([self.exists(), is_attached])
+            .when([self.exists(), self.has_lease(from)])
             .and_then([TxnOp::put(self.key.clone(), "", Some(options))])
             .or_else([TxnOp::get(self.key.clone(), None)])
     }

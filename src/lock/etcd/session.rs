@@ -40,14 +40,19 @@ impl SpareSessions {
 
     /// Returns a spare session, or a new one.
     pub(super) async fn take(&self, ttl: Duration) -> Result<EtcdSession, Error> {
-        let requested_ttl = i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         loop {
-            let spare = self.spare.lock().get_mut(&requested_ttl).and_then(Vec::pop);
+            let spare = self.spare.lock().get_mut(&whole_seconds(ttl)).and_then(Vec::pop);
             let Some(mut session) = spare else { break };
             if !session.term.deadline.has_passed() && self.refresh(&mut session).await? {
                 return Ok(session);
             }
         }
+        self.grant(ttl).await
+    }
+
+    /// Returns a new session.
+    pub(super) async fn grant(&self, ttl: Duration) -> Result<EtcdSession, Error> {
+        let requested_ttl = whole_seconds(ttl);
         let sent = Moment::now();
         let grant = async |etcd: Arc<Client>| etcd.lease_client().grant(requested_ttl, None).await;
         let granted = self.client.send(grant).await?;
@@ -96,6 +101,11 @@ impl SpareSessions {
         self.client.send(renew).await
     }
 
+    /// Renews an etcd lease once, and retries until etcd responds or the lease has expired.
+    pub(super) async fn keep_alive_with_retries(self, fence: FenceName, lease: i64, ttl: Duration) {
+        let _ = background_release::retry(&fence, Moment::now() + ttl, || self.keep_alive(lease)).await;
+    }
+
     /// Revokes an etcd lease, which deletes the key that is attached to it.
     pub(super) async fn revoke(&self, lease: i64) -> Result<(), Error> {
         let revoke = async |etcd: Arc<Client>| match etcd.lease_client().revoke(lease).await {
@@ -109,4 +119,8 @@ impl SpareSessions {
     pub(super) async fn revoke_with_retries(self, fence: FenceName, lease: i64, ttl: Duration) {
         background_release::retry_until(&fence, Moment::now() + ttl, || self.revoke(lease)).await;
     }
+}
+
+fn whole_seconds(ttl: Duration) -> i64 {
+    i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX)
 }

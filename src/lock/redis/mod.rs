@@ -156,12 +156,8 @@ impl RedisLocks {
     async fn send_request(&self, request: &LockRequest) -> RedisResult<LockAnswer> {
         let connection = self.connection.open().await?;
         // Identifies this attempt, so that its late release does not end a later attempt of the same owner.
-        let attempt = format!(
-            "{VALUE_PREFIX}{}:{}{}:",
-            request.owner,
-            Uuid::new_v4().simple(),
-            request.database
-        );
+        let attempt = attempt_prefix(request, Uuid::new_v4());
+        let no_attempt = attempt_prefix(request, Uuid::nil());
         let ttl_ms = request.ttl.as_nanos().div_ceil(1_000_000);
         let mut script = self.script("acquire", &request.fence, &owner_prefix(&request.owner));
         if self.stores_first_use {
@@ -169,7 +165,9 @@ impl RedisLocks {
         }
         script
             .arg(format!("{attempt}{ttl_ms}:{}", request.label))
-            .arg(ttl_ms.to_string());
+            .arg(ttl_ms.to_string())
+            .arg(request_prefix(request))
+            .arg(format!("{no_attempt}{ttl_ms}:{}", request.label));
 
         let release =
             self.clone()
@@ -283,6 +281,22 @@ fn owner_prefix(owner: &LockOwner) -> String {
     format!("{VALUE_PREFIX}{owner}:")
 }
 
+/// How the value begins if this request was the last one to get the lock.
+fn request_prefix(request: &LockRequest) -> String {
+    owner_prefix(&request.owner) + &short_id(request.id)
+}
+
+/// The value up to its TTL.
+fn attempt_prefix(request: &LockRequest, attempt: Uuid) -> String {
+    let attempt = short_id(attempt);
+    format!("{}{attempt}{}:", request_prefix(request), request.database)
+}
+
+/// Returns half of a UUID. All releases expect the database after 32 digits.
+fn short_id(id: Uuid) -> String {
+    format!("{:016x}", id.as_u64_pair().1)
+}
+
 /// Reads an answer to `PTTL`, which is negative for a key without expiry.
 fn from_pttl(ms: i64) -> Option<Duration> {
     u64::try_from(ms).ok().map(Duration::from_millis)
@@ -336,6 +350,11 @@ impl LockService for RedisLocks {
     async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
         let released: Option<bool> = self.run("release", fence, &owner_prefix(owner)).await?;
         Ok(released == Some(true))
+    }
+
+    async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
+        self.run("release", &request.fence, &request_prefix(request))
+            .await
     }
 }
 

@@ -3,18 +3,24 @@
 //! Locks share sessions, so ZooKeeper does not delete the znode of a lock that was not renewed. A task for
 //! each znode does that.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
+use uuid::Uuid;
 
 use super::session::Session;
 use crate::{
+    background_release,
     clock::Moment,
     lock::{Lock, Term},
     name::FenceName,
     token::LockOwner,
 };
+
+/// When the expiry task first checks that its znode still exists. The pauses double. If another process has
+/// adopted or released the lock, the task would otherwise keep the session open for a whole TTL.
+const FIRST_CHECK_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) type LockKey = (FenceName, LockOwner);
 
@@ -28,53 +34,78 @@ pub(super) struct HeldLocks(Arc<Mutex<HashMap<LockKey, HeldLock>>>);
 pub(super) struct HeldLock {
     pub(super) session: Session,
     pub(super) path: String,
+    /// The last request that got the lock in this znode; `None` if a renewal has adopted it.
+    pub(super) request: Option<Uuid>,
     key: LockKey,
     lock: Arc<Mutex<Lock>>,
     expiry: AbortHandle,
 }
 
 impl HeldLocks {
-    /// Schedules the deletion of a znode at the lock's deadline. The request to create it must have been sent.
-    pub(super) fn schedule_expiry(
-        &self,
-        key: LockKey,
-        session: &Session,
-        path: String,
-        lock: Lock,
-    ) -> HeldLock {
+    /// Remembers a znode that has been created, and schedules its deletion at the lock's deadline.
+    pub(super) fn insert(&self, key: LockKey, session: &Session, path: String, lock: Lock) {
+        // Locked first, so that the task cannot remove the entry before it is there.
+        let mut locks = self.0.lock();
         let lock = Arc::new(Mutex::new(lock));
         let expiry = self
             .clone()
             .expire(key.clone(), session.clone(), path.clone(), lock.clone());
-        HeldLock {
+        let held = HeldLock {
             session: session.clone(),
             path,
-            key,
+            request: None,
+            key: key.clone(),
             lock,
             // The session's runtime, since another one may end earlier.
             expiry: session.runtime.spawn(expiry).abort_handle(),
-        }
+        };
+        locks.insert(key, held);
     }
 
     async fn expire(self, key: LockKey, session: Session, path: String, lock: Arc<Mutex<Lock>>) {
+        let mut check_pause = FIRST_CHECK_PAUSE;
         loop {
             let remaining = lock.lock().term.deadline.remaining();
             if remaining.is_zero() {
                 break;
             }
-            tokio::time::sleep(remaining).await;
+            tokio::time::sleep(remaining.min(check_pause)).await;
+            if remaining > check_pause {
+                if let Ok(None) = session.read(path.clone()).await {
+                    return self.remove(&key, &path);
+                }
+                check_pause *= 2;
+            }
         }
         tracing::debug!(fence = %key.0, "znode expired: not renewed in this process before its deadline");
         session.delete_with_retries(&key.0, &path).await;
         self.remove(&key, &path);
     }
 
-    /// Remembers a znode that has been created.
-    pub(super) fn insert(&self, held: HeldLock) {
-        let mut locks = self.0.lock();
-        // After the deadline, the task that would remove the entry may have finished.
-        if !held.deadline().has_passed() {
-            locks.insert(held.key.clone(), held);
+    /// Remembers the new znode of an adoption that ZooKeeper has executed. The TTL counts from now, because
+    /// the former process may have renewed the lock while the request was on its way.
+    pub(super) fn insert_adopted(&self, key: LockKey, session: &Session, path: String, lock: Lock) {
+        let term = Term::new(Moment::now(), lock.term.ttl);
+        self.insert(key, session, path, Lock { term, ..lock });
+    }
+
+    /// Remembers the new znode of an adoption that got no response, if ZooKeeper has executed it.
+    pub(super) async fn insert_if_adopted(self, key: LockKey, session: Session, path: String, lock: Lock) {
+        let read = || async {
+            match session.read(path.clone()).await {
+                Err(_) if session.is_over() => Ok(None),
+                read => read,
+            }
+        };
+        if let Ok(Some(_)) = background_release::retry(&key.0, Moment::now() + Duration::MAX, read).await {
+            self.insert_adopted(key, &session, path, lock);
+        }
+    }
+
+    /// Notes which request has got a lock.
+    pub(super) fn set_request(&self, key: &LockKey, request: Uuid) {
+        if let Some(held) = self.0.lock().get_mut(key) {
+            held.request = Some(request);
         }
     }
 

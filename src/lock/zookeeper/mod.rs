@@ -6,7 +6,8 @@
 //! fencegate's exclude each other. So do those of kazoo's `Lock`, if it is told the pattern `-lock-`.
 //!
 //! The number of a lock is the `czxid` of its znode. The sequence at the end of the name would not do: it has 32
-//! bits, and starts again when the server has deleted the znode of an unused queue.
+//! bits, and starts again when the server has deleted the znode of an unused queue. Once the sequence has
+//! overflowed, the numbers also decide the order of the queue.
 //!
 //! A znode exists until it is deleted, or until the session ends that created it. Locks share sessions, so this
 //! process deletes the znode of a lock that was not renewed in time. If the process dies, the server ends the
@@ -40,7 +41,7 @@ use zookeeper_client::Error as ZkError;
 
 pub use self::url::ZookeeperUrl;
 use self::{
-    held::{HeldLocks, LockKey},
+    held::{HeldLock, HeldLocks, LockKey},
     session::{Contender, Session, Sessions, ZnodeData, new_name_prefix},
     tls::ZookeeperTls,
 };
@@ -134,8 +135,7 @@ impl ZookeeperLocks {
                 let term = Term::new(sent, self.granted_ttl(request.ttl, session));
                 let lock = Lock { number, term };
                 let key = (request.fence.clone(), request.owner);
-                self.held
-                    .insert(self.held.schedule_expiry(key, session, path, lock));
+                self.held.insert(key, session, path, lock);
                 delete_on_drop.disarm();
                 return Ok(Ok(lock));
             }
@@ -179,22 +179,24 @@ impl ZookeeperLocks {
     ) -> Result<Result<Lock, Error>, ZkError> {
         let fence = request.fence.clone();
         if let Some(data) = holder.data_of(&request.owner) {
-            let adopted = self.adopt(session, (fence, request.owner), holder, data).await?;
-            return adopted.map(Ok).ok_or(ZkError::NoNode);
+            return self
+                .adopt(session, (fence, request.owner), holder, data)
+                .await
+                .map(Ok);
         }
         let holder = Some(Box::new(self.describe(&fence, holder)));
         Ok(Err(Error::Held { fence, holder }))
     }
 
-    /// Moves a lock into a session of this process, and renews it. Returns `None` if that took longer than
-    /// the TTL, and [`ZkError::NoNode`] if the holder's znode is gone.
+    /// Moves a lock into a session of this process, and renews it. Returns [`ZkError::NoNode`] if the
+    /// holder's znode is gone.
     async fn adopt(
         &self,
         session: &Session,
         key: LockKey,
         holder: &Contender,
         data: &ZnodeData,
-    ) -> Result<Option<Lock>, ZkError> {
+    ) -> Result<Lock, ZkError> {
         let sent = Moment::now();
         let number = Some(holder.number());
         let term = Term::new(sent, self.granted_ttl(data.ttl(), session));
@@ -203,14 +205,17 @@ impl ZookeeperLocks {
             number,
             ..data.clone()
         };
+        let lock = Lock { number, term };
         let response = session.replace(&holder.path, &path, &data)?;
-        // Before waiting, so that the new znode also expires if the response is lost or the caller goes away.
-        let held = self
+        // The new znode must also expire if the response is lost, or the caller goes away.
+        let check = self
             .held
-            .schedule_expiry(key, session, path, Lock { number, term });
+            .clone()
+            .insert_if_adopted(key.clone(), session.clone(), path.clone(), lock);
+        let check_on_drop = background_release::UndoGuard::new(check);
         response.await?;
-        let lock = held.extend(sent);
-        self.held.insert(held);
+        check_on_drop.disarm();
+        self.held.insert_adopted(key, session, path, lock);
         Ok(lock)
     }
 
@@ -250,11 +255,39 @@ impl ZookeeperLocks {
         };
         let sent = Moment::now();
         match held.session.read(held.path.clone()).await {
-            Ok(Some(_)) => held.extend(sent).map(Some).ok_or(Error::LeaseLost),
-            Err(error) if !held.session.is_over() => Err(self.sessions.error(error)),
-            Ok(None) | Err(_) => {
-                self.held.forget(&held);
-                Ok(None)
+            Ok(Some(_)) => match held.extend(sent) {
+                Some(lock) => return Ok(Some(lock)),
+                // The znode has expired. Another process may have adopted the lock since the read, though.
+                None => self.delete_held(&held).await.map(drop)?,
+            },
+            Err(error) if !held.session.is_over() => return Err(self.sessions.error(error)),
+            Ok(None) | Err(_) => self.held.forget(&held),
+        }
+        Ok(None)
+    }
+
+    /// Deletes a znode of this process. Returns `false` if it did not exist any more.
+    async fn delete_held(&self, held: &HeldLock) -> Result<bool, Error> {
+        let deleted = held.session.delete(&held.path).await;
+        let was_held = deleted.map_err(|error| self.sessions.error(error))?;
+        self.held.forget(held);
+        Ok(was_held)
+    }
+
+    /// Queues up for a lock, again if the client loses its place.
+    async fn queue_up_with_retries(&self, request: &LockRequest, give_up: Moment) -> Result<Lock, Error> {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let session = self.sessions.get(request.ttl).await?;
+            match self.queue_up(&session, request, give_up).await {
+                // The queue did not exist yet, or the client lost its place in it.
+                Err(error)
+                    if (error == ZkError::NoNode || session.is_over())
+                        && (attempts < MIN_ATTEMPTS || !give_up.has_passed()) => {}
+                Err(ZkError::NoAuth)
+                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session).await => {}
+                answer => return answer.unwrap_or_else(|error| Err(self.sessions.error(error))),
             }
         }
     }
@@ -287,25 +320,12 @@ impl LockService for ZookeeperLocks {
     async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
         let give_up = Moment::now() + request.wait;
         let key = (request.fence.clone(), request.owner);
-        match self.renew_held(&key).await {
-            Ok(Some(lock)) => return Ok(lock),
-            Ok(None) | Err(Error::LeaseLost) => {}
-            Err(error) => return Err(error),
-        }
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            let session = self.sessions.get(request.ttl).await?;
-            match self.queue_up(&session, request, give_up).await {
-                // The queue did not exist yet, or the client lost its place in it.
-                Err(error)
-                    if (error == ZkError::NoNode || session.is_over())
-                        && (attempts < MIN_ATTEMPTS || !give_up.has_passed()) => {}
-                Err(ZkError::NoAuth)
-                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session).await => {}
-                answer => return answer.unwrap_or_else(|error| Err(self.sessions.error(error))),
-            }
-        }
+        let lock = match self.renew_held(&key).await? {
+            Some(lock) => lock,
+            None => self.queue_up_with_retries(request, give_up).await?,
+        };
+        self.held.set_request(&key, request.id);
+        Ok(lock)
     }
 
     async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
@@ -320,7 +340,7 @@ impl LockService for ZookeeperLocks {
             let data = holder.data_of(owner).ok_or(Error::LeaseLost)?;
             let session = self.sessions.get(data.ttl()).await?;
             match self.adopt(&session, key.clone(), &holder, data).await {
-                Ok(lock) => return lock.map(|lock| lock.term).ok_or(Error::LeaseLost),
+                Ok(lock) => return Ok(lock.term),
                 // Another renewal has adopted the lock first, or the lock has ended.
                 Err(ZkError::NoNode) => {}
                 Err(ZkError::NoAuth)
@@ -331,16 +351,20 @@ impl LockService for ZookeeperLocks {
     }
 
     async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
-        if let Some(held) = self.held.get(&(fence.clone(), *owner)) {
-            let deleted = held.session.delete(&held.path).await;
-            let was_held = deleted.map_err(|error| self.sessions.error(error))?;
-            self.held.forget(&held);
-            if was_held {
-                return Ok(true);
-            }
+        if let Some(held) = self.held.get(&(fence.clone(), *owner))
+            && self.delete_held(&held).await?
+        {
+            return Ok(true);
         }
         self.delete_holder(fence, |holder| holder.data_of(owner).is_some())
             .await
+    }
+
+    async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
+        match self.held.get(&(request.fence.clone(), request.owner)) {
+            Some(held) if held.request == Some(request.id) => self.delete_held(&held).await.map(drop),
+            _ => Ok(()),
+        }
     }
 
     async fn is_external_lock(&self, fence: &FenceName, number: i64) -> Result<bool, Error> {

@@ -6,7 +6,7 @@ use fencegate::{Error, internal::lock::LockService};
 use tokio::{sync::mpsc::unbounded_channel, task::JoinSet};
 
 use super::*;
-use crate::support::readiness_probe;
+use crate::support::{Proxy, readiness_probe};
 
 const PROCESS_COUNT: usize = 200;
 const RELEASE_COUNT: usize = 10;
@@ -245,4 +245,23 @@ async fn until_idle(server: &Etcd) {
         before == last
     })
     .await;
+}
+
+/// The client has given up on the repeated request, and renews the lock that its first request has got.
+#[tokio::test]
+async fn delayed_repetition_neither_ends_nor_shortens_the_lock() {
+    let server = Etcd::start().await;
+    let proxy = Proxy::start(server.endpoint()).await;
+    let (locks, delayed) = (connect(server.endpoint()).await, connect(proxy.addr()).await);
+    let mut request = once();
+    request.ttl = Duration::from_secs(4);
+    locks.acquire(&request).await.unwrap();
+    // Only the transaction that attaches the holder's key to a new lease names so many keys.
+    proxy.pause_at_request(|data| String::from_utf8_lossy(data).matches("locks/f/").count() >= 4);
+    let repetition = tokio::time::timeout(Duration::from_millis(1500), delayed.acquire(&request));
+    assert!(repetition.await.is_err());
+    let term = locks.renew(&request.fence, &request.owner).await.unwrap();
+    proxy.resume();
+    locks.acquire(&waiting()).await.unwrap();
+    assert!(term.deadline.has_passed(), "the lock has ended early");
 }

@@ -90,3 +90,20 @@ async fn release_during_an_adoption_leaves_no_znode() {
         assert!(names.is_empty(), "{names:?}");
     }
 }
+
+/// The client has given up on the adoption, and has renewed in the former process again.
+#[tokio::test]
+async fn delayed_adoption_does_not_shorten_a_later_renewal() {
+    let ensemble = Ensemble::start().await;
+    let proxy = Proxy::start(ensemble.server.endpoint()).await;
+    let adopter = connected(ensemble.process_at(proxy.addr()).await).await;
+    let former = connected(ensemble.process().await).await;
+    let held = acquire(&former, once(SHORT_TTL)).await.unwrap();
+    proxy.pause_at_request(creates);
+    let adoption = adopter.renew(&held.fence, &held.token);
+    assert!(tokio::time::timeout(SHORT_TTL / 4, adoption).await.is_err());
+    let term = former.renew(&held.fence, &held.token).await.unwrap();
+    proxy.resume();
+    acquire(&former, waiting(LONG_TTL)).await.unwrap();
+    assert!(term.deadline.has_passed(), "the lock has ended early");
+}

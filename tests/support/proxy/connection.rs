@@ -58,7 +58,11 @@ async fn pass(
     let requests = forward_one_way(
         (&mut client_reads, &mut server_writes),
         network.clone(),
-        |now| now.requests_silent || now.silences > silences,
+        |now, chunk| {
+            now.requests_silent
+                || now.silences > silences
+                || now.pauses_at.is_some_and(|matches| matches(chunk))
+        },
         |chunk| {
             let mut trap = reply_cut.lock().unwrap();
             if trap.as_mut().is_some_and(|trap| (trap.matches)(chunk)) {
@@ -72,7 +76,7 @@ async fn pass(
     let replies = forward_one_way(
         (&mut server_reads, &mut client_writes),
         network.clone(),
-        |now| now.replies_silent || now.silences > silences,
+        |now, _| now.replies_silent || now.silences > silences,
         |_| {
             caught = triggered.lock().unwrap().take();
             if caught.is_some() {
@@ -103,7 +107,7 @@ async fn pass(
 async fn forward_one_way(
     (from, to): (&mut ReadHalf<'_>, &mut WriteHalf<'_>),
     mut network: watch::Receiver<NetworkState>,
-    is_silent: impl Fn(&NetworkState) -> bool,
+    is_silent: impl Fn(&NetworkState, &[u8]) -> bool,
     mut see: impl FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -114,7 +118,7 @@ async fn forward_one_way(
             tokio::time::sleep(delay).await;
         }
         network
-            .wait_for(|now| !is_silent(now))
+            .wait_for(|now| !is_silent(now, &chunk[..length]))
             .await
             .map_err(Error::other)?;
         see(&chunk[..length])?;
