@@ -137,6 +137,11 @@ impl ZooKeeper {
         &mut self.process
     }
 
+    /// Changes a line of `zoo.cfg` for the next start.
+    pub fn set(&mut self, name: &str, value: impl ToString) {
+        self.settings.push((name.into(), value.to_string()));
+    }
+
     /// Starts it again on the same data and port, after a shutdown if it still runs.
     pub async fn restart(&mut self) {
         self.process.terminate().await;

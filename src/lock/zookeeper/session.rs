@@ -2,21 +2,27 @@
 //!
 //! A session's timeout is fixed when it begins, and a server accepts 60 connections from one address by default.
 //! So locks of similar TTLs share a session, as do all with a TTL above the longest session that the server allows.
+//! Idle sessions are disconnected.
 
 use std::{
+    cmp::Reverse,
     collections::HashMap,
     fmt,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use futures::{
     FutureExt,
-    future::{join, pending},
+    future::{join, pending, try_join_all},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::{runtime::Handle, sync::Semaphore, time::timeout};
+use tokio::{
+    runtime::Handle,
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error as ZkError, Permission, SessionState};
@@ -66,6 +72,14 @@ const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 /// Above every limit that a server is likely to have.
 const LONGEST_SESSION: Duration = Duration::from_secs(7 * 24 * 3600);
 
+/// How often the server's limit is read again while it shortens locks: an operator may have raised it.
+const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A session is idle if it has no lock, no waiter and no request. It is disconnected when it has not been
+/// used for this long, or when more than so many are idle.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_IDLE_SESSIONS: usize = 8;
+
 /// Limit on the bytes of watched paths in a session. After a disconnect the client library registers all watches
 /// again. Above 128 KiB it does so in two requests with the same id, takes the second answer for an error, and
 /// the session ends.
@@ -81,13 +95,25 @@ pub(super) struct Sessions {
     source: UrlSource,
     /// `None`: connections are not encrypted.
     pub(super) tls: Option<ZookeeperTls>,
-    slots: Mutex<HashMap<Duration, SessionSlot>>,
+    slots: Arc<SessionSlots>,
     /// The longest session that the server allows, once it has shortened one.
-    longest: OnceLock<Duration>,
+    limit: Mutex<Option<SessionLimit>>,
 }
 
-/// Locked while the session is being established, so that this happens once.
-type SessionSlot = Arc<tokio::sync::Mutex<Option<Session>>>;
+type SessionSlots = Mutex<HashMap<Duration, SessionSlot>>;
+
+#[derive(Debug)]
+struct SessionSlot {
+    /// Locked while the session is being established, so that this happens once.
+    session: Arc<tokio::sync::Mutex<Option<Session>>>,
+    last_used: Instant,
+}
+
+#[derive(Debug)]
+struct SessionLimit {
+    longest: Duration,
+    checked: Instant,
+}
 
 impl Sessions {
     /// Reads the certificates.
@@ -98,32 +124,41 @@ impl Sessions {
             tls: tls.map_err(|detail| url_error(&detail))?,
             address,
             source,
-            slots: Mutex::default(),
-            longest: OnceLock::new(),
+            slots: Arc::default(),
+            limit: Mutex::default(),
         })
     }
 
     /// Returns a session that outlives locks of this TTL, as far as the server allows.
     pub(super) async fn get(&self, ttl: Duration) -> Result<Session, Error> {
-        let longest = self.longest.get().copied().unwrap_or(Duration::MAX);
-        let session_timeout = session_timeout(ttl.min(longest));
-        let slot = self.slots.lock().entry(session_timeout).or_default().clone();
+        let ttl = self.shorten(ttl).await;
+        let session_timeout = session_timeout(ttl);
+        let slot = {
+            let mut slots = self.slots.lock();
+            let session = slots.remove(&session_timeout).map(|slot| slot.session);
+            let slot = SessionSlot {
+                session: session.unwrap_or_default(),
+                last_used: Instant::now(),
+            };
+            slots.entry(session_timeout).or_insert(slot).session.clone()
+        };
         let get = async {
             let mut slot = slot.lock().await;
             if let Some(session) = &*slot
+                && session.timeout() >= ttl.min(self.known_limit())
                 && session.is_connected().await
             {
                 return Ok(session.clone());
             }
-            let servers = self.address.connect_string();
-            let attempts = (0..SESSION_ATTEMPTS).map(|attempt| {
-                let repeats_handshake = attempt == 0 && self.tls.is_some();
-                self.begin_session(&servers, session_timeout, repeats_handshake)
-            });
-            let session = first_success(attempts.collect(), SESSION_ATTEMPT_DELAY).await?;
-            if session.timeout() < ttl.min(longest) {
-                let _ = self.longest.set(session.timeout());
+            close_idle(&self.slots);
+            let session = self.begin_on_any_server(session_timeout).await?;
+            if session.timeout() < ttl {
+                self.set_limit(session.timeout());
             }
+            tokio::spawn(close_idle_regularly(
+                Arc::downgrade(&self.slots),
+                Arc::downgrade(&session.runtime_probe),
+            ));
             Ok(slot.insert(session).clone())
         };
         let limit = match self.tls {
@@ -136,6 +171,52 @@ impl Sessions {
         }
     }
 
+    /// Shortens a TTL to the longest session that the server allows, as far as that is known.
+    async fn shorten(&self, ttl: Duration) -> Duration {
+        let is_outdated = match &mut *self.limit.lock() {
+            Some(limit) if ttl > limit.longest && limit.checked.elapsed() > LIMIT_CHECK_INTERVAL => {
+                limit.checked = Instant::now();
+                true
+            }
+            _ => false,
+        };
+        if is_outdated
+            && let Ok(Ok(longest)) =
+                timeout(CONNECTION_TIMEOUT, self.longest(&self.address.connect_string())).await
+        {
+            self.set_limit(longest);
+        }
+        ttl.min(self.known_limit())
+    }
+
+    fn known_limit(&self) -> Duration {
+        self.limit
+            .lock()
+            .as_ref()
+            .map_or(Duration::MAX, |limit| limit.longest)
+    }
+
+    fn set_limit(&self, longest: Duration) {
+        let checked = Instant::now();
+        *self.limit.lock() = Some(SessionLimit { longest, checked });
+    }
+
+    async fn begin_on_any_server(&self, session_timeout: Duration) -> Result<Session, ZkError> {
+        let servers = &self.address.connect_string();
+        let attempts = (0..SESSION_ATTEMPTS).map(|attempt| async move {
+            let repeats_handshake = attempt == 0 && self.tls.is_some();
+            match self
+                .begin_session(servers, session_timeout, repeats_handshake)
+                .await
+            {
+                // Further attempts would fail in the same way.
+                Err(ZkError::AuthFailed) => Ok(Err(ZkError::AuthFailed)),
+                session => session.map(Ok),
+            }
+        });
+        first_success(attempts.collect(), SESSION_ATTEMPT_DELAY).await?
+    }
+
     /// With `repeats_handshake`, tries again for as long as the servers are slow. A refusal comes quickly.
     async fn begin_session(
         &self,
@@ -146,7 +227,7 @@ impl Sessions {
         loop {
             let slow = Moment::now() + CONNECTION_TIMEOUT;
             match self.connect(servers, session_timeout).await {
-                Err(_) if repeats_handshake && slow.has_passed() => {}
+                Err(error) if error != ZkError::AuthFailed && repeats_handshake && slow.has_passed() => {}
                 session => return session,
             }
         }
@@ -199,7 +280,16 @@ impl Sessions {
             ZkError::NoHosts => "no server accepts a connection".to_owned(),
             ZkError::Timeout => no_answer(REQUEST_TIMEOUT),
             ZkError::NoAuth => {
-                "the login may not use its znodes: check user and password in the URL".to_owned()
+                "the login may not use its znodes: check user and password in the URL, and that \
+                 the ACLs name its digest identity, not a SASL one"
+                    .to_owned()
+            }
+            // The digest scheme accepts every password.
+            ZkError::AuthFailed => {
+                "the server requires another kind of login, such as SASL. fencegate logs in \
+                 only with the digest scheme, and only if the URL has a user: allow that in \
+                 enforce.auth.schemes, and turn off sessionRequireClientSASLAuth"
+                    .to_owned()
             }
             error => error.to_string(),
         };
@@ -210,6 +300,41 @@ impl Sessions {
         Error::LockServiceUnavailable {
             service: self.address.to_string(),
             detail,
+        }
+    }
+}
+
+impl SessionSlot {
+    fn is_idle(&self) -> bool {
+        // Each lock, waiter and request has a clone of its session.
+        let is_unused = |session: &Session| Arc::strong_count(&session.runtime_probe) == 1;
+        Arc::strong_count(&self.session) == 1
+            && self
+                .session
+                .try_lock()
+                .is_ok_and(|session| session.as_ref().is_none_or(is_unused))
+    }
+}
+
+/// Disconnects idle sessions, except for the few that were used last.
+fn close_idle(slots: &SessionSlots) {
+    let mut slots = slots.lock();
+    let idle = slots.iter().filter(|(_, slot)| slot.is_idle());
+    let mut idle: Vec<_> = idle.map(|(key, slot)| (slot.last_used, *key)).collect();
+    idle.sort_unstable_by_key(|(last_used, _)| Reverse(*last_used));
+    for (rank, (last_used, key)) in idle.into_iter().enumerate() {
+        if rank >= MAX_IDLE_SESSIONS || last_used.elapsed() >= IDLE_TIMEOUT {
+            slots.remove(&key);
+        }
+    }
+}
+
+/// Calls [`close_idle`] for as long as a session exists.
+async fn close_idle_regularly(slots: Weak<SessionSlots>, session: Weak<AbortOnDropHandle<()>>) {
+    while session.strong_count() > 0 {
+        tokio::time::sleep(IDLE_TIMEOUT / 3).await;
+        if let Some(slots) = slots.upgrade() {
+            close_idle(&slots);
         }
     }
 }
@@ -464,9 +589,21 @@ impl Session {
 
     /// Returns the names of the znodes in a queue, the holder first.
     pub(super) async fn queue(&self, path: &str) -> Result<Vec<String>, ZkError> {
-        match self.synced(path, || self.client.list_children(path)).await {
-            Err(ZkError::NoNode) => Ok(Vec::new()),
-            names => Ok(in_order(names?)),
+        loop {
+            let names = match self.synced(path, || self.client.list_children(path)).await {
+                Err(ZkError::NoNode) => return Ok(Vec::new()),
+                names => in_order(names?),
+            };
+            if names.len() < 2 || !names.iter().any(|name| has_overflowed(name)) {
+                return Ok(names);
+            }
+            let znodes = try_join_all(names.iter().map(|name| self.read(format!("{path}/{name}")))).await?;
+            // A znode that is gone may have been adopted, and then is in the queue under another name.
+            if let Some(znodes) = znodes.into_iter().collect::<Option<Vec<_>>>() {
+                let mut queue: Vec<_> = znodes.iter().map(Contender::number).zip(names).collect();
+                queue.sort_unstable();
+                return Ok(queue.into_iter().map(|(_, name)| name).collect());
+            }
         }
     }
 
@@ -553,18 +690,19 @@ fn is_disconnected(error: &ZkError) -> bool {
 }
 
 /// Sorts the names that end with a sequence, and drops the others.
-///
-/// The sequence is a counter of 32 bits. After 2^31 locks of a fence it continues with the lowest number, so
-/// sequences are compared by their distance.
 fn in_order(names: Vec<String>) -> Vec<String> {
     let mut queue: Vec<_> = names
         .into_iter()
         .filter_map(|name| Some((sequence(&name)?, name)))
         .collect();
-    if let Some(&(any, _)) = queue.first() {
-        queue.sort_unstable_by_key(|(sequence, _)| sequence.wrapping_sub(any));
-    }
+    queue.sort_unstable();
     queue.into_iter().map(|(_, name)| name).collect()
+}
+
+/// Returns whether the sequence of a name says nothing about its position. After 2^31 znodes in a queue, the
+/// server's counter stays at its maximum. Znodes that are created at the same moment get negative sequences.
+fn has_overflowed(name: &str) -> bool {
+    sequence(name).is_some_and(|sequence| sequence == i32::MAX || sequence < 0)
 }
 
 /// Parses the sequence that ZooKeeper appended to a name: at least ten characters, minus sign included.
@@ -638,14 +776,9 @@ mod tests {
     }
 
     #[test]
-    fn queue_stays_in_order_when_the_sequence_wraps() {
-        let sequences = [i32::MAX - 1, i32::MAX, i32::MIN, i32::MIN + 1];
-        let names = sequences.map(|sequence| name(CURATOR_PREFIX, sequence)).to_vec();
-        for rotation in 0..names.len() {
-            let mut children = names.clone();
-            children.rotate_left(rotation);
-            children.push("leases".to_owned());
-            assert_eq!(in_order(children), names);
-        }
+    fn highest_and_negative_sequences_have_overflowed() {
+        let sequences = [0, i32::MAX - 1, i32::MAX, i32::MIN, i32::MIN + 1];
+        let overflowed = sequences.map(|sequence| has_overflowed(&name(CURATOR_PREFIX, sequence)));
+        assert_eq!(overflowed, [false, false, true, true, true]);
     }
 }

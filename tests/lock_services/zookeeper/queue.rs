@@ -101,3 +101,49 @@ async fn wait_that_runs_out_leaves_the_queue() {
     release(&holder, &held).await;
     acquire(&locks, once(LONG_TTL)).await.unwrap();
 }
+
+/// Returns a snapshot of a server's data, in which so many znodes have been created in the queue of `f`.
+fn snapshot(created: i32) -> Vec<u8> {
+    let text = |text: &str| [(text.len() as i32).to_be_bytes().as_slice(), text.as_bytes()].concat();
+    // The version of the format, the id of the database, no sessions and no ACLs.
+    let mut bytes = [b"ZKSN".as_slice(), &2_i32.to_be_bytes(), &[0xff; 8], &[0; 8]].concat();
+    for path in ["", "/zookeeper", "/fencegate", "/fencegate/locks", QUEUE_PATH] {
+        let children = if path == QUEUE_PATH { created } else { 0 };
+        // No data, the open ACL, and a stat that is zero except for the number of created children.
+        bytes.extend([text(path), text("")].concat());
+        bytes.extend([[0xff; 8].as_slice(), &[0; 36], &children.to_be_bytes(), &[0; 20]].concat());
+    }
+    bytes.extend(text("/"));
+    let (low, high) = bytes.iter().fold((1, 0), |(low, high), byte| {
+        let low = (low + i64::from(*byte)) % 65521;
+        (low, (high + low) % 65521)
+    });
+    let adler32: i64 = (high << 16) | low;
+    [bytes, adler32.to_be_bytes().into(), text("/")].concat()
+}
+
+#[tokio::test]
+async fn queue_stays_in_order_after_its_sequence_has_overflowed() {
+    let mut ensemble = Ensemble::start().await;
+    ensemble.server.kill9();
+    let data = ensemble.server.data().join("version-2");
+    std::fs::write(data.join("snapshot.0"), snapshot(i32::MAX - 1)).unwrap();
+    ensemble.server.restart().await;
+    let (first, second) = (ensemble.process().await, ensemble.process().await);
+    let session = ensemble.session().await;
+    // Names are random, so the waiter's sorts before the holder's in half of the rounds.
+    for _ in 0..16 {
+        let held = acquire(&first, once(LONG_TTL)).await.unwrap();
+        let waiter = spawn_acquire(&second, waiting(LONG_TTL));
+        queue_has(&session, 2).await;
+        let names = session.list_children(QUEUE_PATH).await.unwrap();
+        assert!(names.iter().any(|name| name.contains("214748364")), "{names:?}");
+        // An adopted znode is newer than the waiter's.
+        for locks in [&second, &first] {
+            renew(locks, &held).await.unwrap();
+        }
+        assert!(!waiter.is_finished());
+        release(&first, &held).await;
+        release(&second, &waiter.await.unwrap().unwrap()).await;
+    }
+}

@@ -285,3 +285,66 @@ async fn lock_expires_after_its_runtime_ended() {
         release(&locks, &next).await;
     }
 }
+
+/// Lets time pass for this process's timers, but not for the server.
+async fn skip(duration: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(duration).await;
+    tokio::time::resume();
+}
+
+async fn connected_sessions(server: &ZooKeeper) -> usize {
+    server.ask("cons").await.unwrap().matches("sid=0x1").count()
+}
+
+#[tokio::test]
+async fn idle_sessions_are_disconnected() {
+    let server = ZooKeeper::builder()
+        .set("maxSessionTimeout", 3_600_000)
+        .start()
+        .await;
+    let ensemble = Ensemble::with(server);
+    let locks = ensemble.process().await;
+    let kept = locks
+        .acquire_grant(&"kept".parse().unwrap(), once(LONG_TTL * 50))
+        .await
+        .unwrap();
+    for step in 0..20 {
+        let ttl = Duration::from_secs(10).mul_f64(1.25_f64.powi(step));
+        release(&locks, &acquire(&locks, once(ttl)).await.unwrap()).await;
+    }
+    eventually(CONDITION_TIMEOUT, async || {
+        connected_sessions(&ensemble.server).await <= 10
+    })
+    .await;
+
+    // This process is not told that the lock has ended.
+    let moved = acquire(&locks, once(LONG_TTL * 10)).await.unwrap();
+    release(&ensemble.process().await, &moved).await;
+    for _ in 0..3 {
+        skip(Duration::from_secs(15)).await;
+        renew(&locks, &kept).await.unwrap();
+    }
+    eventually(CONDITION_TIMEOUT, async || {
+        connected_sessions(&ensemble.server).await == 1
+    })
+    .await;
+    renew(&locks, &kept).await.unwrap();
+}
+
+#[tokio::test]
+async fn raised_session_limit_reaches_a_running_process() {
+    let server = ZooKeeper::builder().set("maxSessionTimeout", 8000).start().await;
+    let mut ensemble = Ensemble::with(server);
+    let locks = ensemble.process().await;
+    let granted_ttl = async || {
+        let grant = acquire(&locks, once(LONG_TTL)).await.ok()?;
+        release(&locks, &grant).await;
+        Some(grant.term.ttl)
+    };
+    assert_eq!(granted_ttl().await, Some(Duration::from_secs(8)));
+    ensemble.server.set("maxSessionTimeout", 600_000);
+    ensemble.server.restart().await;
+    skip(Duration::from_secs(10)).await;
+    eventually(CONDITION_TIMEOUT, async || granted_ttl().await == Some(LONG_TTL)).await;
+}

@@ -114,3 +114,23 @@ async fn new_password_in_the_file_is_used_and_held_locks_go_on() {
     locks.renew(&held.fence, &held.owner).await.unwrap();
     assert!(locks.release(&held.fence, &held.owner).await.unwrap());
 }
+
+#[tokio::test]
+async fn server_that_requires_sasl_is_named_as_the_cause() {
+    let server = ZooKeeper::builder()
+        .set(
+            "authProvider.1",
+            "org.apache.zookeeper.server.auth.SASLAuthenticationProvider",
+        )
+        .set("sessionRequireClientSASLAuth", true)
+        .start()
+        .await;
+    for login in ["", "app:hunter2@"] {
+        let locks = ZookeeperLocks::new(&format!("zookeeper://{login}{}", server.endpoint())).unwrap();
+        let error = locks.acquire(&request()).await.unwrap_err().to_string();
+        assert!(
+            error.contains("such as SASL") && !error.contains("hunter2"),
+            "{error}"
+        );
+    }
+}

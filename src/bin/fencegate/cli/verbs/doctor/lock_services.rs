@@ -71,9 +71,9 @@ pub async fn check_rights(report: &mut Report, service: &dyn LockService) {
     let Err(error) = service.check().await else {
         return;
     };
-    let mut remedy =
-        "check user, password and certificate in --locks, the user's rights and quota, and the findings above"
-            .to_owned();
+    let mut remedy = "if the error names no cause, check user, password and certificate in --locks, the \
+                      user's rights and quota, and the findings above"
+        .to_owned();
     if service.name() == "etcd" {
         remedy += ". To grant the rights: etcdctl role grant-permission ROLE --prefix readwrite PREFIX/";
     }
