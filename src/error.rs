@@ -117,7 +117,9 @@ pub enum Error {
     ExternalLock(FenceName),
     /// The number is not that of an external lock that is held now.
     #[error(
-        "no external lock with the number {number} is held on {fence}: acquire the lock again, or send the whole token of a lease"
+        "no external lock with the number {number} is held on {fence}: if you hold the lock, send the create \
+         revision of its etcd key ($ETCD_LOCK_REV is higher after a wait) or the czxid of its znode. \
+         Otherwise acquire the lock again, or send the whole token of a lease"
     )]
     ExternalLockNotHeld {
         /// The fence.

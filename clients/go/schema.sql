@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 45;
+    revision constant int := 46;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1026,7 +1026,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 45$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 46$$;
 
 
 -- sql/leases/lease_end.sql
@@ -3378,6 +3378,8 @@ begin
                                  and (fencegate.reserved_until(t) > clock_timestamp()) is not true
                                  and (w.ttl is null or fencegate.is_ttl(w.ttl)
                                                        and not fencegate.is_held_elsewhere(t, w.service))
+                                 -- fencegate.take decides whether the holder's turn goes on.
+                                 and (w.ttl is not null or not fencegate.is_granted_to(t, w.nonce))
                             else t.holder = fencegate.token_hash(w.released) and t.server_run = run
                                  -- A scheduled run needs its verdict.
                                  and not fencegate.is_scheduled_run(t) end
@@ -3556,7 +3558,11 @@ begin
         next.label := left(label, 250);
         -- If another request has changed the row since, compare again with the same arguments: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
-            perform fencegate.record_lease(seen, 'expired', successor => coalesce(next.service, ''));
+            -- After a restart, the holder of an external lock replaces its own token. Its turn goes on.
+            if (ttl is null and seen.server_run <> run and fencegate.is_granted_to(seen, nonce)
+                and fencegate.is_held(seen)) is not true then
+                perform fencegate.record_lease(seen, 'expired', successor => coalesce(next.service, ''));
+            end if;
             return token;
         end if;
     end loop;

@@ -43,6 +43,8 @@ begin
                                  and (fencegate.reserved_until(t) > clock_timestamp()) is not true
                                  and (w.ttl is null or fencegate.is_ttl(w.ttl)
                                                        and not fencegate.is_held_elsewhere(t, w.service))
+                                 -- fencegate.take decides whether the holder's turn goes on.
+                                 and (w.ttl is not null or not fencegate.is_granted_to(t, w.nonce))
                             else t.holder = fencegate.token_hash(w.released) and t.server_run = run
                                  -- A scheduled run needs its verdict.
                                  and not fencegate.is_scheduled_run(t) end

@@ -65,7 +65,11 @@ begin
         next.label := left(label, 250);
         -- If another request has changed the row since, compare again with the same arguments: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
-            perform fencegate.record_lease(seen, 'expired', successor => coalesce(next.service, ''));
+            -- After a restart, the holder of an external lock replaces its own token. Its turn goes on.
+            if (ttl is null and seen.server_run <> run and fencegate.is_granted_to(seen, nonce)
+                and fencegate.is_held(seen)) is not true then
+                perform fencegate.record_lease(seen, 'expired', successor => coalesce(next.service, ''));
+            end if;
             return token;
         end if;
     end loop;

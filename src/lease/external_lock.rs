@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 use super::Locks;
 use crate::{
     error::{Error, Refusal, RefusalReason},
-    fence::{TakeCondition, TakeRequest},
+    fence::{Fence, TakeCondition, TakeRequest},
     name::FenceName,
     token::{Nonce, Secret, Token},
 };
@@ -19,8 +19,8 @@ impl Locks {
     ///
     /// # Errors
     /// [`Error::ExternalLockNotHeld`] if the lock service does not know the lock, or granted it through fencegate; [`Error::Refused`] if a
-    /// newer holder or another client has the fence; [`Error::Held`] during a reservation, or a living lease
-    /// of another service.
+    /// newer holder or another client has the fence, or this client has released it; [`Error::Held`] during
+    /// a reservation, or a living lease of another service.
     ///
     /// # Cancel safety
     /// The fence may or may not be taken.
@@ -54,7 +54,10 @@ impl Locks {
                 current: Some(before.number),
             }))
         };
-        let label = format!("external lock {number} of {client}");
+        let label = external_label(client, number);
+        if found.as_ref().is_some_and(|found| has_ended(found, &label)) {
+            return Err(refused());
+        }
         let condition = if before.number < number {
             TakeCondition::Above(number)
         } else {
@@ -87,6 +90,44 @@ impl Locks {
             false => Err(not_held()),
         }
     }
+
+    /// Returns the token whose release ends the turn of an external lock. The caller needs the same proof as
+    /// for [`Locks::take_external`]. If there is nothing to release, the token is not the current one.
+    ///
+    /// # Errors
+    /// As [`Locks::take_external`], unless the turn has ended before, or cannot begin.
+    ///
+    /// # Cancel safety
+    /// As [`Locks::take_external`].
+    pub async fn external_token_to_release(
+        &self,
+        fence: &FenceName,
+        number: i64,
+        client: &str,
+    ) -> Result<Token, Error> {
+        match self.take_external(fence, number, client).await {
+            Err(Error::Held { .. }) => {}
+            Err(refused @ Error::Refused(_)) => {
+                let found = self.fences.fence(fence).await?;
+                if !found.is_some_and(|found| has_ended(&found, &external_label(client, number))) {
+                    return Err(refused);
+                }
+            }
+            taken => return taken,
+        }
+        let state = self.fences.state(fence).await?;
+        let secret = Secret::new(&external_nonce(client, number), &state.server_run);
+        Ok(Token { number, secret })
+    }
+}
+
+fn external_label(client: &str, number: i64) -> String {
+    format!("external lock {number} of {client}")
+}
+
+/// Returns whether the fence's last holder had this label, and its token was released or lost in a failover.
+fn has_ended(found: &Fence, label: &str) -> bool {
+    found.label == label && !found.is_held
 }
 
 /// The nonce of an external lock: every gateway computes the same one.

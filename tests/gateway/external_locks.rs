@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use fencegate::internal::connect;
 use futures::future::join_all;
 use serde_json::json;
 use zookeeper_client::{Acls, Client as ZookeeperClient, CreateMode};
@@ -147,6 +148,48 @@ async fn fenced_read_sees_every_write_of_the_last_holder(backend: GatewayBackend
     join_all(rounds).await;
 }
 
+async fn holder_ends_its_turn_with_its_number(backend: GatewayBackend) {
+    let client = backend.client().await;
+    let mut program = ExternalLockClient::new(&backend).await;
+    for writes in [true, false, true] {
+        let number = program.lock("a").await;
+        let wrong = (number.parse::<i64>().unwrap() + 1).to_string();
+        if writes {
+            assert!(client.put("a", "k", &number, "v").await.status < 300);
+        }
+        let turn = r#"
+            DELETE a/lease | token: $wrong -> 412 token-stale | {"detail": "*create revision*czxid*"}
+            DELETE a/lease?exit_code=0 | token: $number -> 204 | run-succeeded: true
+            DELETE a/lease | token: $number -> 204
+            GET /v1/troubles -> 200 | = {"troubles": []}
+        "#;
+        client
+            .exchange([("number", &number), ("wrong", &wrong)], turn)
+            .await;
+        program.unlock("a").await;
+        client.release("a", &number).await.problem(412, "token-stale");
+    }
+    let history = r#"GET a/history -> 200
+        | {"history": [{"outcome": "released"}, {"outcome": "released"}, {"outcome": "released"}]}"#;
+    client.exchange([], history).await;
+
+    // A write that arrives between the release and the unlock does not take the fence again.
+    let number = program.lock("a").await;
+    client.put("a", "k", &number, "last").await.expect(200);
+    client.release("a", &number).await.expect(204);
+    client
+        .put("a", "k", &number, "late")
+        .await
+        .problem(412, "token-stale");
+    assert_eq!(client.text("a", "k").await.as_deref(), Some("last"));
+
+    // The database grants the next lease, and a repeated release leaves that alone.
+    let (locks, _) = connect::open(&backend.store, None).await.unwrap();
+    let next = locks.try_acquire("a", CONDITION_TIMEOUT).await.unwrap();
+    client.release("a", &number).await.expect(204);
+    next.renew().await.unwrap();
+}
+
 macro_rules! with_etcd_and_zookeeper {
     ($($test:ident)*) => {
         mod etcd {
@@ -168,6 +211,25 @@ macro_rules! with_etcd_and_zookeeper {
 with_etcd_and_zookeeper! {
     holder_writes_with_its_number_while_it_has_the_lock
     fenced_read_sees_every_write_of_the_last_holder
+    holder_ends_its_turn_with_its_number
+}
+
+#[tokio::test]
+async fn turn_that_spans_a_restart_of_postgres_ends_cleanly() {
+    let mut backend = GatewayBackend::etcd().await;
+    let client = backend.client().await;
+    let number = ExternalLockClient::new(&backend).await.lock("a").await;
+    client.put("a", "k", &number, "v").await.expect(201);
+    backend.postgres.as_mut().unwrap().restart().await;
+    eventually(CONDITION_TIMEOUT, async || {
+        client.release("a", &number).await.status == 204
+    })
+    .await;
+    client.exchange([], "GET a/history -> 200 | ! expired").await;
+    client
+        .put("a", "k", &number, "late")
+        .await
+        .problem(412, "token-stale");
 }
 
 /// Other clients can see the number. The first use takes the fence, so it needs the right to write.
@@ -191,7 +253,16 @@ async fn number_belongs_to_the_first_client_that_may_write() {
     for request in fenced_requests(&client("second"), "a", &number) {
         request.await.problem(412, "token-stale");
     }
+    client("reader")
+        .release("a", &number)
+        .await
+        .problem(403, "forbidden");
+    client("second")
+        .release("a", &number)
+        .await
+        .problem(412, "token-stale");
     client("first").read("a", "k").token(&number).await.expect(200);
+    client("first").release("a", &number).await.expect(204);
 }
 
 #[tokio::test]

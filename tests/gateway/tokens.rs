@@ -135,7 +135,8 @@ async fn forged_token_is_refused_and_changes_nothing(client: &HttpClient) {
         assert_stale(client, "a", number, None).await;
     }
     let table = r#"
-        (PUT|DELETE) a/lease | token: ($number|9223372036854775807) -> 400 token-malformed
+        PUT a/lease | token: ($number|9223372036854775807) -> 400 token-malformed
+        DELETE a/lease | token: ($number|9223372036854775807) -> 412 token-stale
         GET new -> 404
         GET a -> 200 | {"number": "$number"}
         PUT a/records/k | token: $a -> 201

@@ -296,6 +296,9 @@ pub(super) async fn renew(
 /// Release a lease
 ///
 /// Afterwards its token writes nothing. Releasing a lease that is over has no effect.
+///
+/// The number of an external lock releases the fence, but not that lock. As for a write, the client needs the
+/// right `write`, and the lock must still be held.
 #[utoipa::path(
     delete, path = "/v1/fences/{fence}/lease", operation_id = "releaseLease", tag = "leases",
     params(parameters::Fence, parameters::TokenUnlessForced, ReleaseQuery),
@@ -313,16 +316,28 @@ pub(super) async fn release(
     client: Principal,
     PathFence(fence): PathFence,
     query: Result<StrictQuery<ReleaseQuery>, ApiError>,
-    token: Result<LeaseToken, ApiError>,
+    token: Result<FencingToken, ApiError>,
 ) -> Result<Response, ApiError> {
     let StrictQuery(query) = query?;
     if query.force {
         return force_release(gateway, client, fence, query).await;
     }
-    client.require(&[Right::Lease], &fence)?;
+    let right = match token {
+        Ok(FencingToken::External(_)) => Right::Write,
+        _ => Right::Lease,
+    };
+    client.require(&[right], &fence)?;
     let (unused, outcome) = (query.unused, query.outcome());
     let shared = gateway.clone();
-    let LeaseToken(token) = token?;
+    let token = match token? {
+        FencingToken::Lease(token) => token,
+        FencingToken::External(number) => {
+            let exchange = gateway
+                .locks
+                .external_token_to_release(&fence, number, client.name());
+            gateway.lock_request(exchange).await.map_err(ApiError::of_lease)?
+        }
+    };
     let release = async move {
         let (was_held, verdict) = match outcome {
             Some(outcome) => {

@@ -54,7 +54,8 @@ parameters! {
     ];
     Token: [header("Fencing-Token", true, ANY_TOKEN, "The token of the lease, or the number of an external lock. `X-Fencing-Token` is an alias.")];
     LeaseToken: [header("Fencing-Token", true, LEASE_TOKEN, "The token of the lease. `X-Fencing-Token` is an alias.")];
-    TokenUnlessForced: [header("Fencing-Token", false, LEASE_TOKEN, "The token of the lease. Not needed with `force`.")];
+    TokenUnlessForced: [header("Fencing-Token", false, ANY_TOKEN, "The token of the lease, or the number \
+        of an external lock. Not needed with `force`.")];
     OptionalToken: [header("Fencing-Token", false, ANY_TOKEN, "With a token, the request is refused unless the token is the current one.")];
     Conditions: [
         header("If-Match", false, r#"^(\*|"[0-9]+"(, *"[0-9]+"){0,15})$"#, "Write only if the record or row has one of these versions; with `*`, any version."),

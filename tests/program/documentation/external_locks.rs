@@ -5,7 +5,7 @@ use std::fs;
 use regex::Regex;
 
 use crate::{
-    support::{Backend, Redis, Session, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT},
+    support::{Backend, Etcd, Redis, Session, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT},
     terminal::{Terminal, exit_status},
 };
 
@@ -134,4 +134,32 @@ async fn advisory_lock() {
     let mut pool = backend.session().await;
     pool.begin("read committed").await;
     assert_eq!(pool.enter("billing", &token).await, Err("ZF001".into()));
+}
+
+#[tokio::test]
+async fn etcdctl_that_had_to_wait_writes_and_releases_the_fence() {
+    let (backend, mut session, _) = unpaid_invoice().await;
+    let etcd = Etcd::start().await;
+    let locks = format!("etcd://{}", etcd.endpoint());
+    let flags = ["--locks", &locks, "--table", "invoice:fence=billing"];
+    let mut terminal = Terminal::with_gateway_on(&backend.url, &flags).await;
+    terminal.set("ETCDCTL_ENDPOINTS", &etcd.endpoint());
+    let [script, command] = blocks("sh")[..] else {
+        panic!("there is another script");
+    };
+    let script = script.replace("http://127.0.0.1:7411", terminal.variable("FENCEGATE_GATEWAY"));
+    fs::write(terminal.file("pay.sh"), script).unwrap();
+    let token = terminal.acquire("billing");
+    let mut waiter = terminal.start(command);
+    let list_keys = "etcdctl get --prefix --keys-only fencegate/locks/billing/";
+    eventually(CONDITION_TIMEOUT, async || {
+        terminal.run(list_keys).split_whitespace().count() == 2
+    })
+    .await;
+    terminal.run(&format!("fencegate lease release billing --token {token}"));
+    assert_eq!(exit_status(&mut waiter).await, 0, "{}", waiter.log());
+    assert_eq!(session.text("select paid_by from invoice").await, "alice");
+    let turns = "select string_agg(outcome, ',') from fencegate.history where label like 'external%'";
+    assert_eq!(session.text(turns).await, "released");
+    session.acquire("billing").await;
 }
