@@ -14,7 +14,7 @@ concurrency:
 
 env:
   # The last release: its public Rust items have to stay.
-  RELEASE: c57dc79
+  RELEASE: 9b157b6
 
 jobs:
   everything:

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, process::Stdio};
 
-use super::{FIFTH, FIRST, FOURTH, SECOND, THIRD};
+use super::{FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};
 use crate::terminal::Terminal;
 
 /// `--help` ends each command before it does anything. What stands before it has to be valid.
@@ -69,7 +69,7 @@ fn flags_are_in_the_help_of_their_commands() {
     let flags =
         |help: &str| -> BTreeSet<String> { flag.captures_iter(help).map(|found| found[1].into()).collect() };
     let mut compared = 0;
-    let helps = [SECOND, THIRD, FOURTH, FIFTH].map(|baseline| baseline.read("help.txt"));
+    let helps = [SECOND, THIRD, FOURTH, FIFTH, SIXTH].map(|baseline| baseline.read("help.txt"));
     for section in helps.iter().flat_map(|help| help.split("### ").skip(1)) {
         let (command, then) = section.split_once('\n').unwrap();
         let now = terminal.run(&format!("fencegate {command} --help; fencegate help {command}"));

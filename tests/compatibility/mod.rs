@@ -35,8 +35,9 @@ const SECOND: Baseline = Baseline("20261225");
 const THIRD: Baseline = Baseline("20261226");
 const FOURTH: Baseline = Baseline("20261227");
 const FIFTH: Baseline = Baseline("20261227-2");
-/// The releases 0.1.0 to 0.1.4.
-const BASELINES: [Baseline; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
+const SIXTH: Baseline = Baseline("20261228");
+/// The releases 0.1.0 to 0.1.5.
+const BASELINES: [Baseline; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
 
 impl Baseline {
     fn path(self, file: &str) -> PathBuf {

@@ -1,6 +1,6 @@
 //! Data that a release stored is opened, and its protections hold.
 
-use super::{BASELINES, Baseline, FIFTH, FIRST, FOURTH, SECOND, THIRD};
+use super::{BASELINES, Baseline, FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};
 use crate::{
     support::{Postgres, Session},
     terminal::{Terminal, json},
@@ -47,6 +47,7 @@ fn sqlite_file_is_opened() {
         (THIRD, [1798262124255094, 1798262124303790]),
         (FOURTH, [1798327952117844, 1798327952136547]),
         (FIFTH, [1798389187149582, 1798389187150926]),
+        (SIXTH, [1798500808723456, 1798500808764954]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -87,6 +88,28 @@ async fn fourth_postgres_database_is_opened() {
 #[tokio::test]
 async fn fifth_postgres_database_is_opened() {
     check_database(FIFTH, "nightly", 1, [1798389186550156, 1798389186552646]).await;
+}
+
+#[tokio::test]
+async fn sixth_postgres_database_is_opened() {
+    check_database(SIXTH, "nightly", 1, [1798500797515842, 1798500797572930]).await;
+}
+
+#[tokio::test]
+async fn completed_run_and_reasons_of_operators_stay() {
+    let (_server, mut session, terminal) = migrate(SIXTH).await;
+    let run = |day| {
+        terminal.run(&format!(
+            "fencegate run exact --once-for 2026-12-{day} -- echo ran"
+        ))
+    };
+    assert_eq!([26, 27].map(run), ["", "ran\n"]);
+    let lifted = session
+        .text("select reason from fencegate.lifted_protection")
+        .await;
+    assert_eq!(lifted, "a repair");
+    let forced = "select count(*) from fencegate.history where force_reason is not null";
+    assert_eq!(session.text(forced).await, "1");
 }
 
 #[tokio::test]
@@ -158,6 +181,7 @@ async fn protections_hold_after_the_upgrade() {
     check_protections(THIRD, "job:1").await;
     check_protections(FOURTH, "job:1").await;
     check_protections(FIFTH, "job:1").await;
+    check_protections(SIXTH, "job:1").await;
 }
 
 async fn check_protections(baseline: Baseline, job_fence: &str) {
