@@ -11,7 +11,7 @@ use crate::{
     text, url_scheme,
 };
 
-/// The most connections to Postgres, unless there is one for one fence.
+/// The default size of the pool of connections to Postgres.
 pub const MAX_CONNECTIONS: u32 = 16;
 
 /// Opens a database, and the lock service that grants its leases.

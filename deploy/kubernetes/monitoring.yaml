@@ -52,7 +52,9 @@ spec:
             or sum by (how) (rate(fencegate_connections_refused_total{how="closed"}[5m])) > 0
           for: 5m
           labels: { severity: warning }
-          annotations: { summary: "Gateways refuse requests: {{ $labels.type }}{{ $labels.how }}" }
+          annotations:
+            summary: "Gateways refuse requests: {{ $labels.type }}{{ $labels.how }}"
+            description: For store-busy, look for locks and slow statements, or raise --store-connections
         - alert: FencegateStaleWrites
           expr: sum(rate(fencegate_refusals_total{reason="stale"}[10m])) > 0
           for: 15m

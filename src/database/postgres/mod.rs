@@ -8,6 +8,7 @@ pub(crate) mod commit;
 mod connection_errors;
 mod connection_shortage;
 pub(crate) mod direct_session;
+mod pool_shares;
 mod pooler;
 mod primary_pool;
 pub mod schema;
@@ -22,6 +23,7 @@ mod timeouts;
 pub(crate) use self::{
     commit::{commit, commit_within_deadline},
     connection_errors::{is_dead_connection, is_from_read_only_server, is_usable_after},
+    pool_shares::PoolShares,
     primary_pool::connect_with,
     session::PgSession,
     sqlx_gaps::{

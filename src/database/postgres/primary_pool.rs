@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     connection_errors::{is_cut_off, is_dead_connection, is_from_read_only_server, is_login_rejected},
     connection_shortage::ConnectionShortage,
+    pool_shares::PoolShares,
     pooler::{self, Pooler},
     server_group::{MAX_LOGIN_AGE, SEARCH_PAUSE, ServerGroup, check_writable},
     server_list::{ServerList, address},
@@ -157,6 +158,10 @@ impl PrimaryPool {
             servers: Some(servers),
             _close_idle: close_idle,
         }
+    }
+
+    pub(crate) fn shares(&self) -> PoolShares {
+        PoolShares::of(self.pool.options().get_max_connections())
     }
 
     fn several_servers(&self) -> Option<&Arc<ServerGroup>> {

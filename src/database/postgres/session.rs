@@ -98,7 +98,7 @@ impl PgSession {
         committed(&self.pool, rows, statement).await
     }
 
-    /// Sends a statement, and keeps the connection if it can be used again.
+    /// Sends a statement, and keeps the connection if it can be used again and the pool can spare it.
     async fn send(
         &mut self,
         statement: PgQuery<'_>,
@@ -113,6 +113,8 @@ impl PgSession {
         let rows = fetch_on(&self.pool, &mut connection, statement).await;
         match &rows {
             Err(error) if !is_usable_after(error) => self.pool.replace_connections_after(error),
+            // In a small pool, leases need this connection.
+            _ if !self.pool.shares().has_room_for_batches() => {}
             // sqlx only queues the rollback that ends its transaction. Until that is sent, this connection
             // would keep one of the pooler's sessions for itself.
             _ if self.pool.forgets_statements() => {

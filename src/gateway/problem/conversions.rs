@@ -178,7 +178,8 @@ impl From<DatabaseError> for ApiError {
             DatabaseError::LockedElsewhere(text) => return Self::new(LOCK_EXTERNAL, text),
             DatabaseError::Overloaded => (
                 STORE_BUSY,
-                "the gateway or the database has too much work, and nothing was changed: try again later",
+                "the gateway or the database has too much work, and nothing was changed: try again later. If \
+                 requests wait for connections to Postgres, raise the gateway's --store-connections",
             ),
             DatabaseError::OutcomeUnknown(_) => (
                 OUTCOME_UNKNOWN,

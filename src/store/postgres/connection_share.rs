@@ -13,7 +13,10 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use super::session::RequestSession;
-use crate::database::{DatabaseError, postgres::PrimaryPool};
+use crate::database::{
+    DatabaseError,
+    postgres::{PoolShares, PrimaryPool},
+};
 
 /// Requests that wait for a connection, before more are refused.
 const MAX_QUEUED_REQUESTS: usize = 1024;
@@ -42,10 +45,7 @@ pub(super) struct ConnectionPermit<'a> {
 
 impl ConnectionShare {
     pub(super) fn new(pool: PrimaryPool) -> Self {
-        let size = pool.options().get_max_connections() as usize;
-        // A single busy fence gets half of the pool.
-        let common = (size / 2).saturating_sub(RESERVED_FOR_FENCE).max(1);
-        let reserved = size / 4;
+        let PoolShares { common, reserved, .. } = pool.shares();
         Self {
             pool,
             queue: Semaphore::new(common + reserved + MAX_QUEUED_REQUESTS),
@@ -96,11 +96,11 @@ impl ConnectionPermit<'_> {
         Box::pin(RequestSession::open(&self.share.pool)).await
     }
 
-    /// Leaves a session to the next request. Idle sessions take at most half of the pool.
+    /// Leaves a session to the next request. As many stay idle as one busy fence uses.
     pub(super) fn keep(self, mut session: RequestSession) {
         session.shrink_buffers();
         let mut idle = self.share.idle.lock();
-        if idle.len() < self.share.pool.options().get_max_connections() as usize / 2 {
+        if idle.len() < self.share.pool.shares().common + RESERVED_FOR_FENCE {
             idle.push(session);
         }
     }

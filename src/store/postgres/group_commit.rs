@@ -122,12 +122,14 @@ struct BatchWriter {
 impl Worker {
     fn start(group_commit: &GroupCommit) -> mpsc::Sender<QueuedWrite> {
         let (sender, queue) = mpsc::channel(MAX_QUEUED_WRITES);
+        let has_room = group_commit.pool.shares().has_room_for_batches();
+        let slow_batches = if has_room { MAX_SLOW_BATCHES } else { 0 };
         let worker = Self {
             writer: BatchWriter {
                 connection: PgSession::new(group_commit.pool.clone(), WRITE_MAX_IDLE_WITHOUT_PING),
                 observer: group_commit.observer.clone(),
             },
-            slow_batches: Arc::new(Semaphore::new(MAX_SLOW_BATCHES)),
+            slow_batches: Arc::new(Semaphore::new(slow_batches)),
             queue,
             ready: VecDeque::new(),
             parked: BTreeMap::new(),

@@ -16,6 +16,7 @@ mod round_trips;
 mod served_tables;
 #[cfg(target_os = "linux")]
 mod server_languages;
+mod store_connections;
 mod table_rules;
 mod values;
 

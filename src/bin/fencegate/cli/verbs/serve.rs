@@ -1,6 +1,8 @@
 //! `fencegate serve`.
 
-use std::{collections::HashSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::HashSet, io, net::SocketAddr, ops::RangeInclusive, path::Path, sync::Arc, time::Duration,
+};
 
 use anyhow::Context;
 use clap::Args;
@@ -19,7 +21,10 @@ use tokio::{
 };
 
 use crate::cli::{
-    args::{AuthenticationArgs, LimitArgs, ServerArgs, unread_database_hint},
+    args::{
+        AuthenticationArgs, LimitArgs, ServerArgs, unread_database_hint,
+        values::{format_number, in_range, number},
+    },
     output::write_stdout,
 };
 
@@ -29,6 +34,9 @@ const LISTEN_BACKLOG: u32 = 4096;
 
 /// How long the database may take to answer before the start goes on without it.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A request for rows keeps its connection. A second one renews leases meanwhile, and can cancel the request.
+const STORE_CONNECTIONS: RangeInclusive<u32> = 2..=1000;
 
 #[derive(Args)]
 pub struct ServeCommand {
@@ -67,6 +75,12 @@ pub struct ServeCommand {
     date_style: Option<String>,
     #[command(flatten)]
     servers: ServerArgs,
+    /// Size of the pool of connections to Postgres, from 2 to 1000
+    ///
+    /// With more connections, more requests for rows run at the same time.
+    #[arg(long, value_name = "NUMBER", env, hide_short_help = true, default_value_t = connect::MAX_CONNECTIONS,
+          value_parser = in_range(STORE_CONNECTIONS, number, format_number))]
+    store_connections: u32,
     #[command(flatten)]
     authentication: AuthenticationArgs,
     #[command(flatten)]
@@ -135,7 +149,7 @@ impl ServeCommand {
         raise_file_limit();
         // Before the servers are connected, so that no signal ends the process halfway.
         let shutdown = shutdown_signal()?;
-        let (locks, store) = self.servers.open(connect::MAX_CONNECTIONS).await?;
+        let (locks, store) = self.servers.open(self.store_connections).await?;
         if !self.servers.are_given() {
             warn_of_default_store(&*store);
         }

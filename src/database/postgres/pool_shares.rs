@@ -1,0 +1,60 @@
+//! How a pool's connections are divided, so that no kind of work starves the leases.
+
+/// The batches of records and of tokens keep one connection each. Leases need two more.
+const MIN_SPARE_FOR_BATCHES: usize = 4;
+
+/// The parts of a pool.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PoolShares {
+    /// For rows, functions and transactions, in the order of their arrival.
+    pub(crate) common: usize,
+    /// For the same requests, but one fence or table can use only a few of them.
+    pub(crate) reserved: usize,
+    /// For leases, for records, and for cancelling a request.
+    spare: usize,
+}
+
+impl PoolShares {
+    /// Divides 16 connections into 7, 4 and 5. A smaller pool has the same proportions. Most further
+    /// connections are common ones, because only requests keep a connection for long.
+    pub(crate) fn of(connections: u32) -> Self {
+        let size = connections as usize;
+        let reserved = (size / 4).min(3 + size / 16);
+        let spare = (5 * size).div_ceil(16).min(4 + size / 16);
+        Self {
+            // A pool of one is that of a command, which does one thing at a time.
+            common: (size - reserved - spare).max(1),
+            reserved,
+            spare,
+        }
+    }
+
+    /// Returns whether batches may keep connections for themselves.
+    pub(crate) fn has_room_for_batches(self) -> bool {
+        self.spare >= MIN_SPARE_FOR_BATCHES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_size_leaves_a_connection_to_leases() {
+        for size in 2..1000 {
+            let shares = PoolShares::of(size);
+            let batches = if shares.has_room_for_batches() { 2 } else { 0 };
+            assert!(
+                shares.common + shares.reserved + batches < size as usize,
+                "{size}"
+            );
+        }
+    }
+
+    #[test]
+    fn shares_are_those_of_the_manual() {
+        let shares = [2, 6, 16, 64].map(PoolShares::of);
+        let shares = shares.map(|shares| (shares.common, shares.reserved));
+        assert_eq!(shares, [(1, 0), (3, 1), (7, 4), (49, 7)]);
+    }
+}

@@ -1,0 +1,93 @@
+//! `--store-connections`: how many requests run at once, and what stays free for leases.
+
+use futures::future::join_all;
+
+use super::INVOICES;
+use crate::{
+    in_process_gateway::GatewayBackend,
+    support::{Session, gateway::Program},
+};
+
+const WRITERS: usize = 56;
+const BLOCKED: &str = "from pg_stat_activity where wait_event_type = 'Lock'";
+
+#[tokio::test]
+async fn leases_and_records_go_on_while_rows_use_their_whole_share() {
+    let backend = GatewayBackend::etcd().await;
+    let mut sql = Session::open(&backend.store).await;
+    let mut migration = Session::open(&backend.store).await;
+    sql.must(INVOICES).await;
+    for (connections, for_one_fence) in [(2, 1), (3, 2), (4, 2), (16, 8), (64, 50)] {
+        let program = Program::new();
+        let settings = program.folder.path().join("fencegate.toml");
+        std::fs::write(&settings, format!("store_connections = {connections}")).unwrap();
+        let mut command = program.command(&["serve", "--listen=127.0.0.1:0", "--migrate"]);
+        command.args(["--table=invoice:fence=billing", "--store", &backend.store]);
+        command.args(["--locks", backend.locks.as_ref().unwrap()]);
+        command.arg("--config").arg(settings);
+        let (mut process, client) = program.serve(command).await;
+        // The batches of tokens and of records have now used a connection each.
+        let token = client.acquire("billing").await;
+        let key = connections.to_string();
+        client.put("billing", &key, &token, "early").await.expect(201);
+
+        migration.must("begin; select from invoice for update").await;
+        let write = |_| {
+            let request = client.request("PATCH", "/v1/fences/billing/tables/invoice/7");
+            tokio::spawn(request.token(&token).body(r#"{"paid": true}"#).into_future())
+        };
+        let writes: Vec<_> = (0..WRITERS).map(write).collect();
+        sql.until(&format!("select count(*) = {for_one_fence} {BLOCKED}"))
+            .await;
+        client.renew("billing", &token).await.expect(200);
+        client.put("billing", &key, &token, "late").await.expect(200);
+        let other = client.acquire("other").await;
+        client.release("other", &other).await.expect(204);
+        assert_eq!(
+            sql.text(&format!("select count(*) {BLOCKED}")).await,
+            for_one_fence.to_string()
+        );
+
+        migration.must("commit").await;
+        for response in join_all(writes).await {
+            response.unwrap().expect(200);
+        }
+        client.release("billing", &token).await.expect(204);
+        process.terminate().await;
+    }
+}
+
+#[tokio::test]
+async fn smallest_pool_cancels_its_request_and_names_the_flag_to_the_next() {
+    let backend = GatewayBackend::postgres().await;
+    let mut sql = Session::open(&backend.store).await;
+    sql.must(INVOICES).await;
+    let program = Program::new();
+    let mut command = program.command(&["serve", "--listen=127.0.0.1:0", "--migrate"]);
+    command.args(["--table=invoice:fence=billing", "--store", &backend.store]);
+    command.args(["--store-connections=2", "--write-timeout=6s", "--read-timeout=2s"]);
+    let (_process, client) = program.serve(command).await;
+    let token = client.acquire("billing").await;
+    let mut migration = Session::open(&backend.store).await;
+    migration.must("begin; select from invoice for update").await;
+    let path = "/v1/fences/billing/tables/invoice/7";
+    let write = tokio::spawn(client.request("DELETE", path).token(&token).into_future());
+    sql.until(&format!("select count(*) = 1 {BLOCKED}")).await;
+    let problem = client.get(path).await.problem(503, "store-busy");
+    assert!(
+        problem["detail"]
+            .as_str()
+            .unwrap()
+            .contains("--store-connections"),
+        "{problem}"
+    );
+    write.await.unwrap().problem(503, "store-busy");
+    migration.must("commit").await;
+    client.get(path).await.expect(200);
+}
+
+#[test]
+fn pool_of_one_is_rejected() {
+    let output = Program::new().run_line("serve --listen=127.0.0.1:0 --store-connections=1");
+    assert!(output.err.contains("it must be from 2 to 1000"), "{}", output.err);
+}
