@@ -60,6 +60,7 @@ test-postgres-versions: ## Run the generated writes and orders on other versions
 	@failed=0; for version in $(POSTGRES_VERSIONS); do \
 		echo "Postgres $$version"; \
 		tools/with-version postgresql=$$version tools/test only core generated_ waiters::notifications:: || failed=1; \
+		tools/with-version postgresql=$$version tools/test only gateway database_timeouts:: || failed=1; \
 	done; exit $$failed
 
 # Debian has earlier ones.

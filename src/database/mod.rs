@@ -42,6 +42,12 @@ pub enum DatabaseError {
     /// Too many calls wait for the database. Nothing was changed.
     #[error("too many writes are waiting for the database, and nothing was changed: try again later")]
     Overloaded,
+    /// Postgres rolled the transaction back at its `transaction_timeout`. Nothing was changed.
+    #[error(
+        "the transaction was cancelled by transaction_timeout, and nothing was changed: make it faster, or \
+         raise that setting of Postgres"
+    )]
+    TransactionTimeout,
     /// The tables contain data that fencegate did not write.
     #[error("fencegate's tables contain {0} that fencegate did not write")]
     Corrupt(String),
@@ -118,6 +124,7 @@ impl DatabaseError {
             // The hint of a blocked takeover names the missing grant.
             Some(S::LockNotAvailable) => Self::Conflict(message_with_hint(cause)),
             Some(S::IdleInTransactionTimeout) => Self::Unavailable(text),
+            Some(S::TransactionTimeout) => Self::TransactionTimeout,
             Some(S::UndefinedPreparedStatement | S::DuplicatePreparedStatement) => {
                 Self::Url(postgres::MIXED_UP_STATEMENTS.into())
             }

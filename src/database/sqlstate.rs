@@ -44,6 +44,8 @@ sqlstates! {
     ReadOnlyTransaction = "25006",
     InFailedTransaction = "25P02",
     IdleInTransactionTimeout = "25P03",
+    /// Postgres has terminated the session at its `transaction_timeout`.
+    TransactionTimeout = "25P04",
     UndefinedPreparedStatement = "26000",
     /// `pg_hba.conf` does not allow the connection.
     InvalidAuthorization = "28000",

@@ -30,7 +30,7 @@ const BODY_PROBLEMS: &[ProblemType] = &[
     BODY_TIMEOUT,
     MEDIA_TYPE_UNSUPPORTED,
 ];
-const STORE_PROBLEMS: &[ProblemType] = &[STORE_UNAVAILABLE, STORE_BUSY, NOT_READY];
+const STORE_PROBLEMS: &[ProblemType] = &[STORE_UNAVAILABLE, STORE_BUSY, STATEMENT_CANCELLED, NOT_READY];
 const LEASE_PROBLEMS: &[ProblemType] = &[LOCK_SERVICE_UNAVAILABLE, STORE_UNAVAILABLE, STORE_BUSY, NOT_READY];
 /// Of requests with a token, which may be the number of an external lock.
 const TOKEN_PROBLEMS: &[ProblemType] = &[
@@ -47,7 +47,6 @@ const WRITE_PROBLEMS: &[ProblemType] = &[
     KEY_REUSED,
     KEY_IN_FLIGHT,
     OUTCOME_UNKNOWN,
-    STATEMENT_CANCELLED,
 ];
 const ROW_PROBLEMS: &[ProblemType] = &[
     HEADER_MALFORMED,
@@ -57,7 +56,6 @@ const ROW_PROBLEMS: &[ProblemType] = &[
     ROW_FORBIDDEN,
     FENCE_MISMATCH,
     NOT_ALLOWED,
-    STATEMENT_CANCELLED,
 ];
 
 macro_rules! responses {

@@ -175,6 +175,7 @@ impl From<DatabaseError> for ApiError {
                 STORE_BUSY,
                 "the request conflicted with another transaction, and nothing was changed: try again",
             ),
+            DatabaseError::TransactionTimeout => return Self::new(STATEMENT_CANCELLED, error.to_string()),
             DatabaseError::LockedElsewhere(text) => return Self::new(LOCK_EXTERNAL, text),
             DatabaseError::Overloaded => (
                 STORE_BUSY,
@@ -212,6 +213,10 @@ impl ApiError {
                 let detail = "the database is unavailable, and the lease may have changed: you can safely \
                     retry the request, with the same nonce if it had one";
                 Self::new(STORE_UNAVAILABLE, detail).cause(error)
+            }
+            // A client must go on renewing.
+            Error::Database(error @ DatabaseError::TransactionTimeout) => {
+                Self::new(STORE_BUSY, error.to_string())
             }
             error => error.into(),
         }

@@ -184,6 +184,10 @@ impl Runner {
                 .supervise(request, &mut session, definitions, prepared, deadline)
                 .await;
             let result = match result {
+                // The timeout may also have hit a query that looked for the cause of another error.
+                Some(Err(_)) if session.has_timed_out() => {
+                    return Err(DatabaseError::TransactionTimeout.into());
+                }
                 Some(result) if !session.may_be_running() => result,
                 unconfirmed => {
                     return Err(Box::pin(self.abandon(

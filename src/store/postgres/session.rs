@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Connection, Executor, postgres::PgRow};
 
 use super::session_marker::SessionMarker;
 use crate::database::{
-    DatabaseError,
+    DatabaseError, SqlState,
     postgres::{
         self as database, PgQuery, PgSession, PrimaryPool, STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING,
         commit::{self, CommitOutcome},
@@ -54,6 +54,8 @@ enum TransactionState {
 enum ConnectionFailure {
     /// It was dead or read-only before it did any work, so another connection may do.
     Stale,
+    /// Postgres has terminated it at its `transaction_timeout`.
+    TimedOut,
     Broken,
 }
 
@@ -96,6 +98,11 @@ impl RequestSession {
     /// Returns whether the server may go on with a statement whose end this client will not learn.
     pub(super) fn may_be_running(&self) -> bool {
         self.may_have_committed() || self.failure == Some(ConnectionFailure::Broken)
+    }
+
+    /// Returns whether `transaction_timeout` has ended the session before its commit.
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.failure == Some(ConnectionFailure::TimedOut) && !self.may_have_committed()
     }
 
     pub(super) fn is_in_transaction(&self) -> bool {
@@ -220,6 +227,7 @@ impl RequestSession {
         if self.is_usable() && self.is_in_transaction() {
             match Box::pin(self.control("rollback")).await {
                 Ok(()) => self.state = TransactionState::Idle,
+                Err(_) if self.has_timed_out() => {}
                 Err(_) => self.failure = Some(ConnectionFailure::Broken),
             }
         }
@@ -238,7 +246,12 @@ impl RequestSession {
     }
 
     fn note_failure(&mut self, error: &sqlx::Error) {
-        if database::is_usable_after(error) {
+        // Further statements on a terminated session fail with errors that hide the cause.
+        if database::is_usable_after(error) || self.failure == Some(ConnectionFailure::TimedOut) {
+            return;
+        }
+        if SqlState::TransactionTimeout.matches(error) {
+            self.failure = Some(ConnectionFailure::TimedOut);
             return;
         }
         self.session.pool().replace_connections_after(error);

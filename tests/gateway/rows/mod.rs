@@ -3,6 +3,7 @@
 mod all_types;
 mod bulk_writes;
 mod concurrency;
+mod database_timeouts;
 mod fences;
 mod functions;
 mod keys;

@@ -253,7 +253,9 @@ async fn check_served(store: &dyn Store, config: &Config) -> anyhow::Result<()> 
             anyhow::ensure!(errors.is_empty(), errors.join("\n"));
         }
         Err(StoreError::Database(
-            error @ (DatabaseError::Unavailable(_) | DatabaseError::NotMigrated(_)),
+            error @ (DatabaseError::Unavailable(_)
+            | DatabaseError::TransactionTimeout
+            | DatabaseError::NotMigrated(_)),
         )) => {
             tracing::warn!(%error, "the tables cannot be checked yet");
         }

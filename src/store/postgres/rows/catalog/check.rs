@@ -130,7 +130,7 @@ impl Catalog {
         // A locked table tells nothing. A policy that fails hides all rows.
         matches!(
             database::optional(&self.pool, query).await,
-            Ok(Some(_)) | Err(DatabaseError::Unavailable(_))
+            Ok(Some(_)) | Err(DatabaseError::Unavailable(_) | DatabaseError::TransactionTimeout)
         )
     }
 }
