@@ -81,6 +81,7 @@ pub(super) async fn transact(
         &unsupported,
         "give each operation its if_match or if_none_match",
     )?;
+    Preferences::of(&headers)?;
     let config = &gateway.config;
     let idempotency_key = idempotency_key(&headers)?;
     let (bytes, body) = read_body(&gateway, body, config.max_transaction).await?;

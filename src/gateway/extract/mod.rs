@@ -4,6 +4,7 @@ pub mod body;
 pub mod conditions;
 mod headers;
 pub mod path;
+mod preferences;
 mod query;
 mod row_headers;
 pub mod row_query;
@@ -21,10 +22,11 @@ pub use self::{
         refuse,
     },
     path::{PathFence, PathFunction, PathRecord, PathRow, route_not_found},
+    preferences::{PREFERENCE_APPLIED, Preferences},
     query::{
         ListQuery, NoQuery, StrictQuery, check_names, malformed_query, next_page, page_limit, page_number,
     },
-    row_headers::{PREFERENCE_APPLIED, Preferences, check_row_headers},
+    row_headers::check_row_headers,
     rows::{RowPlaces, RowsBody, media_type, parse_columns, require_json},
     token::{FENCING_TOKEN, FencingToken, LeaseToken},
 };

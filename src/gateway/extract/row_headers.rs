@@ -1,13 +1,13 @@
-//! The headers with which PostgREST's clients change the meaning of a request. Each is obeyed or rejected.
+//! The headers with which PostgREST's clients choose a format or a schema. Each is obeyed or rejected.
 
-use axum::http::{HeaderMap, HeaderName, header};
+use axum::http::{HeaderMap, header};
 
 use crate::{
     gateway::{
         Gateway,
         problem::{ApiError, types::*},
     },
-    store::{Resolution, Served},
+    store::Served,
 };
 
 /// The starts of the media types of CSV, and of PostgREST's own formats, such as a single object instead of a list.
@@ -17,49 +17,6 @@ const OTHER_FORMATS: [&str; 3] = [
     "application/vnd.pgrst.plan",
 ];
 const JSON_FORMATS: [&str; 3] = ["application/json", "application/*", "*/*"];
-
-pub const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
-
-/// The header `Prefer` (RFC 7240), as PostgREST reads it.
-#[derive(Default, Clone, Copy)]
-pub struct Preferences {
-    /// `return=representation`
-    pub returns_rows: bool,
-    /// `resolution=merge-duplicates` or `resolution=ignore-duplicates`
-    pub resolution: Option<Resolution>,
-}
-
-impl Preferences {
-    /// Ignores unknown preferences, as the RFC demands, except for those that would change what is written.
-    pub fn of(headers: &HeaderMap) -> Result<Self, ApiError> {
-        let mut preferences = Self::default();
-        for line in headers.get_all("prefer") {
-            let line = String::from_utf8_lossy(line.as_bytes())
-                .to_ascii_lowercase()
-                .replace([' ', '\t', '"'], "");
-            for preference in line.split([',', ';']) {
-                match preference.split_once('=') {
-                    Some(("return", "representation")) => preferences.returns_rows = true,
-                    Some(("resolution", "merge-duplicates")) => {
-                        preferences.resolution = Some(Resolution::Merge)
-                    }
-                    Some(("resolution", "ignore-duplicates")) => {
-                        preferences.resolution = Some(Resolution::Ignore)
-                    }
-                    Some(("resolution", _) | ("tx", "rollback")) => {
-                        let detail = format!(
-                            "Prefer: {preference:.50} is not supported. The gateway knows return=representation, \
-                             resolution=merge-duplicates and resolution=ignore-duplicates"
-                        );
-                        return Err(ApiError::new(HEADER_MALFORMED, detail));
-                    }
-                    _ => {}
-                }
-            }
-        }
-        Ok(preferences)
-    }
-}
 
 /// Rejects an `Accept` that asks for one of PostgREST's other formats, unless it accepts plain JSON too.
 fn refuse_other_formats(headers: &HeaderMap) -> Result<(), ApiError> {

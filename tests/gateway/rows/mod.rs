@@ -11,6 +11,7 @@ mod like_psql;
 mod lists;
 mod outcomes;
 mod paging_cost;
+mod preferences;
 mod refusals;
 mod requests;
 mod round_trips;
