@@ -139,7 +139,7 @@ fn read_record_info(row: &SqliteRow) -> Result<RecordInfo, StoreError> {
     Ok(RecordInfo {
         key: key
             .parse()
-            .map_err(|_| DatabaseError::Corrupt(format!("the record key {key:?}")))?,
+            .map_err(|_| DatabaseError::Corrupt("a malformed record key".into()))?,
         version: Version(row.try_get("version")?),
         content_type: row.try_get("content_type")?,
         length: row.try_get::<i64, _>("length")?.unsigned_abs(),

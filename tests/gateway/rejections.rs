@@ -17,7 +17,7 @@ use crate::{
     support::{
         eventually,
         eventually::CONDITION_TIMEOUT,
-        gateway::{HttpClient, assert_json, number},
+        gateway::{ClientsFile, HttpClient, assert_json, number},
     },
     tokens::fenced_requests,
     transactions::until_accepted,
@@ -26,6 +26,7 @@ use crate::{
 on_every_store! {
     refused_tokens_are_listed_without_their_secrets
     only_a_token_whose_lease_can_have_ended_is_late
+    keys_are_shown_only_to_readers_of_their_fence
     many_refusals_are_stored_as_few
     pages_are_complete_while_rejections_are_stored
 }
@@ -89,6 +90,22 @@ async fn only_a_token_whose_lease_can_have_ended_is_late(backend: GatewayBackend
     client.release("f", &held).await.expect(204);
     client.put("f", "k", &held, "v").await.expect(412);
     assert!(stored(&client, 2).await[0]["late_ms"].is_u64());
+}
+
+async fn keys_are_shown_only_to_readers_of_their_fence(backend: GatewayBackend) {
+    let clients = ClientsFile::new([("operator", json!({"*": ["admin", "write"], "open": ["read"]}))]);
+    let gateway = backend
+        .gateway_with(|config| *config = clients.config(None))
+        .await;
+    let client = gateway.client().with_credential(clients.key("operator"));
+    let forged = format!("1-{}", "0".repeat(32));
+    for fence in ["open", "closed"] {
+        client.put(fence, "k", &forged, "v").await.expect(412);
+    }
+    for rejection in stored(&client, 2).await {
+        let key = (rejection["fence"] == "open").then_some("k");
+        assert_eq!(rejection["key"].as_str(), key, "{rejection}");
+    }
 }
 
 async fn many_refusals_are_stored_as_few(backend: GatewayBackend) {

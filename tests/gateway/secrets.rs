@@ -7,7 +7,7 @@ use crate::{
     in_process_gateway::GatewayBackend,
     jwt::{JWT_SECRET, accept_hs256, in_an_hour, sign},
     support::{
-        eventually,
+        Session, eventually,
         eventually::CONDITION_TIMEOUT,
         gateway::{ClientsFile, Program, assert_json, number},
     },
@@ -144,4 +144,34 @@ async fn credentials_are_never_shown() {
         .iter()
         .map(|(credential, _)| &credential[credential.len() - 20..]);
     assert_absent(ends.chain([JWT_SECRET, "hunter2", "in-confidence"]), &texts);
+}
+
+#[tokio::test]
+async fn keys_and_filters_of_rows_are_never_logged() {
+    let backend = GatewayBackend::postgres().await;
+    // With this trigger, the gateway reads the row again, in a statement that can have no parameters.
+    let create = "
+        create table login (secret text primary key, visits int);
+        create function pass() returns trigger language plpgsql as 'begin return null; end';
+        create trigger pass after insert or update on login execute function pass()";
+    Session::open(&backend.store).await.must(create).await;
+    let program = Program::new();
+    let mut command = program.command(&SERVE_ARGUMENTS);
+    command.args(["--store", &backend.store, "--table=login:fence=a"]);
+    command.env("FENCEGATE_LOG", "trace");
+    let (mut process, client) = program.serve(command).await;
+    let requests = r#"
+        POST a/tables/login | token: $t | idempotency-key: k | {"secret": "hunter2"} -> 201
+        (GET|PUT|PATCH) a/tables/login/hunter2 | token: $t | {"visits": 1} -> 200
+        GET a/tables/login?secret=eq.hunter2 -> 200
+        POST a/tables/login | token: $t | [{"secret": "hunter2"}] -> 409
+        PATCH a/tables/login/hunter2 | token: $t | {"visits": "hunter2"} -> 422
+        PUT a/records/hunter2 | token: $t | {} -> 201
+        DELETE a/lease | token: $t -> 204
+        DELETE a/tables/login/hunter2 | token: $t -> 412
+    "#;
+    let token = client.acquire("a").await;
+    client.exchange([("t", &token)], requests).await;
+    process.terminate().await;
+    assert_absent(["hunter2"], &[process.log()]);
 }

@@ -38,7 +38,7 @@ struct RejectionList {
 /// List refused writes
 ///
 /// Newest first: the client, the token, and how late it was. Without `fence` the client needs the right
-/// `admin` on all fences.
+/// `admin` on all fences. A write's `key` is shown only with the right `read` on its fence.
 #[utoipa::path(
     get, path = "/v1/rejections", operation_id = "listRejections", tag = "monitoring",
     params(RejectionQuery),
@@ -64,6 +64,12 @@ pub(super) async fn list(
         .rejections(fence.as_ref(), before, limit + 1);
     let mut rejections = gateway.read(rejections).await?;
     let next = next_page(&mut rejections, limit, |rejection| &rejection.id);
+    for rejection in &mut rejections {
+        let may_read = |fence: FenceName| client.has(Right::Read, &fence);
+        if !rejection.fence.parse().is_ok_and(may_read) {
+            rejection.key = None;
+        }
+    }
     Ok(uncached(RejectionList {
         next,
         rejections: rejections.into_iter().map(RejectionInfo::from).collect(),

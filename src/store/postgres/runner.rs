@@ -254,9 +254,12 @@ impl Runner {
         drop(session);
         let is_late = Instant::now() >= deadline;
         let is_over = marker.terminate(&self.pool).await;
-        let cause = error
-            .as_ref()
-            .map_or_else(|| NO_ANSWER.into(), |error| error.to_string());
+        let cause = match error.as_ref().map(StoreError::cause) {
+            None => NO_ANSWER.into(),
+            // The cause is logged, and this error can show the caller's keys and values.
+            Some(StoreError::Row(_)) => "the connection broke after a row was rejected".into(),
+            Some(error) => error.to_string(),
+        };
         match (may_have_committed, is_over) {
             (true, true) => StoreError::Unconfirmed(cause),
             (true, false) => DatabaseError::OutcomeUnknown(cause).into(),
