@@ -147,6 +147,7 @@ as $$
         ('is_renewable', 't,run'),
         ('is_reserved', 'seen,nonce'),
         ('is_running', 'fence,token'),
+        ('is_same_json', 'one,other'),
         ('is_scheduled_run', 't'),
         ('is_token', 'token'),
         ('is_token_list', 'tokens'),
@@ -4248,6 +4249,26 @@ end;
 $$;
 $file$;
 
+-- sql/rows/is_same_json.sql
+execute $file$
+-- Returns whether two JSON texts differ only in white space and in the escapes of their strings. A client that parses
+-- a `json` column and writes it back changes those.
+create or replace function fencegate.is_same_json(one json, other json) returns boolean
+    language plpgsql immutable strict
+as $$
+begin
+    -- jsonb ignores the order of members, and the spelling of numbers. json_strip_nulls keeps both, and writes all else
+    -- in one way. It must find no null to strip.
+    return one::jsonb = other::jsonb
+       and json_strip_nulls(replace(one::text, 'null', 'true')::json)::text
+         = json_strip_nulls(replace(other::text, 'null', 'true')::json)::text;
+exception when data_exception or feature_not_supported then
+    -- Only `json` accepts some texts, such as \u0000.
+    return false;
+end;
+$$;
+$file$;
+
 -- sql/rows/key_text.sql
 execute $file$
 -- Returns a value of a key as the gateway's paths have it, with the settings of fencegate.row_json.
@@ -6372,6 +6393,7 @@ $file$;
 execute $file$
 -- The functions of this folder run with the rights of their caller, and read no table.
 grant execute on function
+    fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.reject_request(text, text[]),
     fencegate.row_json(anyelement),

@@ -231,3 +231,49 @@ async fn value_that_would_be_misread_is_refused(triggers: &str) {
     served.as_holder(requests).await;
     assert_eq!(served.rows("account").await, r#"(1,"{""a"": 1}","5 days",2,4)"#);
 }
+
+#[tokio::test]
+async fn json_column_keeps_its_text_unless_a_parser_sees_a_change() {
+    let create = "create table page (id int primary key, data json)";
+    let mut served = ServedTables::start(&[create], &["page:fence=billing"]).await;
+    let token = served.client.acquire("billing").await;
+    for (stored, sent, is_kept) in [
+        (
+            r#"{"a": "Z\u00fcrich", "b": [null, "\null"]}"#,
+            r#"{"a":"Zürich","b":[null,"\null"]}"#,
+            true,
+        ),
+        (r#""\ud83e\udd80""#, r#""🦀""#, true),
+        ("null", "null", true),
+        (r#"{"a": null, "b": 1}"#, r#"{"b": 1, "a": null}"#, false),
+        ("[null]", "[true]", false),
+        ("[1.0]", "[1]", false),
+        (r#"["a b"]"#, r#"["ab"]"#, false),
+        (r#"["\u0000"]"#, "[1e999999]", false),
+    ] {
+        for (method, path) in [("PUT", "page/1"), ("PATCH", "page/1"), ("POST", "page")] {
+            served
+                .sql
+                .must(&format!(
+                    "delete from page; insert into page values (1, '{stored}')"
+                ))
+                .await;
+            let request = served
+                .client
+                .request(method, &format!("/v1/fences/billing/tables/{path}"));
+            let request = request
+                .token(&token)
+                .header("prefer", "resolution=merge-duplicates");
+            request
+                .body(format!(r#"{{"id": 1, "data": {sent}}}"#))
+                .await
+                .expect(200);
+            let expected = if is_kept { stored } else { sent };
+            assert_eq!(
+                served.sql.text("select data from page").await,
+                expected,
+                "{method}"
+            );
+        }
+    }
+}

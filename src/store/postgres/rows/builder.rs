@@ -56,8 +56,8 @@ pub(super) struct Scope<'a> {
 pub(super) struct ColumnValue<'a> {
     pub(super) name: &'a str,
     pub(super) text: Option<Cow<'a, str>>,
-    /// Whether other values of the column have the same JSON: JSON's null in `jsonb`, or an array that does
-    /// not begin at 1.
+    /// Whether other values of the column have the same JSON: JSON's null in `jsonb`, other white space in
+    /// `json`, or an array that does not begin at 1.
     pub(super) is_ambiguous: bool,
 }
 
@@ -80,6 +80,11 @@ impl<'a> Scope<'a> {
         self.table.columns.get(name).ok_or_else(|| unknown_column(name))
     }
 
+    /// Returns whether the type keeps the text of JSON, and the statement can compare such texts. Citus cannot.
+    fn compares_json_texts(self, base: &Type) -> bool {
+        base.name == "json" && !self.table.has_citus
+    }
+
     /// Checks a value of a body. In the fence column, it must name the fence.
     pub(super) fn value(self, name: &str, json: &'a RawValue) -> Result<ColumnValue<'a>, RowError> {
         let column = self.table.columns.get_key_value(name);
@@ -91,7 +96,7 @@ impl<'a> Scope<'a> {
             return self.own_fence(name, text.as_deref());
         }
         let is_ambiguous = match types.base(oid).shape {
-            Shape::Json => text.is_none(),
+            Shape::Json => text.is_none() || self.compares_json_texts(types.base(oid)),
             // Citus cannot evaluate the comparison that an ambiguous value of these types needs.
             Shape::Array(..) | Shape::Composite(_) if !self.table.has_citus => {
                 json.get().starts_with(['[', '{'])
@@ -347,6 +352,9 @@ impl<'a> StatementBuilder<'a> {
         let (column, base) = (self.identifier(name), self.base_type(name));
         let reads_the_same = match base.shape {
             _ if !is_ambiguous => return value.to_owned(),
+            Shape::Json if self.scope.compares_json_texts(base) => {
+                format!("fencegate.is_same_json(t.{column}, coalesce({value}, 'null'::json))")
+            }
             Shape::Json => format!(
                 "{value} is null and pg_catalog.{}_typeof(t.{column}) = 'null'",
                 base.name
