@@ -165,6 +165,15 @@ def test_values_keep_their_digits(lease: Lease, sql: Sql) -> None:
         assert invoices.patch(key, {"amount": value}, returning=True).row["amount"] == stored
 
 
+def test_text_is_written_back_without_escapes(lease: Lease, sql: Sql) -> None:
+    invoices, details = lease.table("invoice"), {"я": "я🦀" * 150_000}
+    version = invoices.put(1, {"details": details}).version
+    assert sql("select details from invoice") == details
+    assert invoices.put(1, invoices.get(1)).version == version
+    with pytest.raises(GatewayError, match="row-invalid"):
+        invoices.patch(1, {"reference": "\ud800"})
+
+
 def test_keys_and_filters_stay_text(lease: Lease) -> None:
     entries, names = lease.table("entry"), ["a/b", "a+b c", "?x=1&y#", "%2F", 'ü>,"']
     for name in names:

@@ -126,6 +126,19 @@ test('values keep their digits', async () => {
   assert.throws(() => new Decimal('1,"paid":true'), TypeError)
 })
 
+test('a copy of a JSON column keeps its fractions', async () => {
+  await using lease = await locks.lock('billing')
+  const invoices = lease.table<{ amount: Decimal; details: object }>('invoice')
+  const details = { at: { lat: 52.5 }, list: [-0.1, 1.25e-7, 5e-324], text: '[{' }
+  const { version } = await invoices.put(1, { amount: 52.5, details })
+  for (const row of [await invoices.get(1), ...(await all(invoices.list()))]) {
+    assert.deepEqual([row?.amount, row?.details], [new Decimal('52.5'), details])
+    assert.equal((await invoices.patch(1, { details: structuredClone(row?.details ?? {}) })).version, version)
+  }
+  const inexact = ['0.10000000000000001', '2.0'].map((digits) => new Decimal(digits))
+  assert.deepEqual((await invoices.patch(1, { details: inexact }, { returning: true })).row?.details, inexact)
+})
+
 test('keys and filters stay text', async () => {
   await using lease = await locks.lock('billing')
   const entries = lease.table<{ name: string; order: number }>('entry')

@@ -27,6 +27,18 @@ MAX_REDIRECTS = 3
 PROXY_STATUSES = (502, 503, 504, 520, 521, 522, 523, 524)
 
 
+class _Body(bytes):
+    """The JSON of a request. Tracebacks do not show it, because it may have tokens."""
+
+    @classmethod
+    def encode(cls, body: Mapping[str, object] | str) -> _Body:
+        # UTF-8 has no lone surrogates. Python escapes them as JSON does.
+        return cls(body if isinstance(body, str) else json.dumps(body), "utf-8", "backslashreplace")
+
+    def __repr__(self) -> str:
+        return "<hidden>"
+
+
 class Address(NamedTuple):
     is_https: bool
     host: str
@@ -145,10 +157,7 @@ class Transport:
         if key := credential or self.credential.read():
             headers["Authorization"] = Secret(f"Bearer {key}")
         place = self._place
-        address, content = (
-            self._addresses[place],
-            body and Secret(body if isinstance(body, str) else json.dumps(body)),
-        )
+        address, content = self._addresses[place], _Body.encode(body) if body else None
         try:
             for _ in range(MAX_REDIRECTS + 1):
                 answer = self._send(

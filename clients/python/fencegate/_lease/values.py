@@ -9,6 +9,9 @@ from collections.abc import Mapping
 from decimal import Decimal
 from typing import Any
 
+# Escapes would be stored in a `json` column, and make text up to three times as long.
+_dump = json.JSONEncoder(ensure_ascii=False).encode
+
 
 def parse(content: bytes) -> Any:
     # `int` rejects a text of more than 4,300 digits, which a `numeric` can have.
@@ -17,15 +20,15 @@ def parse(content: bytes) -> Any:
 
 def to_json(value: object) -> str:
     if value is None or isinstance(value, str | bool):
-        return json.dumps(value)
+        return _dump(value)
     if isinstance(value, Mapping):
-        members = (f"{json.dumps(to_text(name))}:{to_json(item)}" for name, item in value.items())
+        members = (f"{_dump(to_text(name))}:{to_json(item)}" for name, item in value.items())
         return "{" + ",".join(members) + "}"
     if isinstance(value, list | tuple):
         return "[" + ",".join(map(to_json, value)) + "]"
     if isinstance(value, int | float | Decimal) and Decimal(value).is_finite():
         return to_text(value)
-    return json.dumps(to_text(value))
+    return _dump(to_text(value))
 
 
 def to_text(value: object) -> str:

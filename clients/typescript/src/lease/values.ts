@@ -2,7 +2,7 @@
 import { randomUUID } from 'node:crypto'
 
 const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/
-const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g
+const STRING_NUMBER_OR_BRACKET = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*|[[\]{}]/g
 
 /** A number with all its digits, such as 19.90. `String(value)` is exact, and `Number(value)` may round. */
 export class Decimal {
@@ -32,13 +32,25 @@ export type KeyValue = string | number | bigint | boolean | Decimal | Date | Uin
 // Node.js 20 gives no access to the text of a number. So both directions pass it through a string, with a
 // random prefix that no other string has.
 
+/**
+ * Parses a row, a list of rows, or a function's result. A column's fraction is always a `Decimal`. Inside a
+ * column's value it is a `number` where that loses no digit, because a copy of a `Decimal` is no number.
+ */
 export function parseJson(text: string): unknown {
   const prefix = randomUUID()
-  const marked = text.replace(STRING_OR_NUMBER, (token) =>
-    token.startsWith('"') || (isInteger(token) && Number.isSafeInteger(Number(token)))
-      ? token
-      : `"${prefix}${token}"`,
-  )
+  const columnDepth = text.startsWith('[') ? 2 : 1
+  let depth = 0
+  const marked = text.replace(STRING_NUMBER_OR_BRACKET, (token) => {
+    if (token === '[' || token === '{') depth++
+    else if (token === ']' || token === '}') depth--
+    else if (!token.startsWith('"')) {
+      const isNumber = isInteger(token)
+        ? Number.isSafeInteger(Number(token))
+        : depth > columnDepth && keepsItsDigits(token)
+      if (!isNumber) return `"${prefix}${token}"`
+    }
+    return token
+  })
   return JSON.parse(marked, (_, value: unknown) => {
     if (typeof value !== 'string' || !value.startsWith(prefix)) return value
     const digits = value.slice(prefix.length)
@@ -74,4 +86,15 @@ export function toText(value: KeyValue): string {
 
 function isInteger(token: string): boolean {
   return /^-?\d+$/.test(token)
+}
+
+/** Returns whether a `number` is written back as this fraction. `jsonb` spells 1e-7 as 0.0000001. */
+function keepsItsDigits(token: string): boolean {
+  const written = String(Number(token))
+  const withoutExponent = written.replace(
+    /(\d)\.?(\d*)e-(\d+)/,
+    (_, first: string, rest: string, exponent: string) =>
+      `0.${'0'.repeat(Number(exponent) - 1)}${first}${rest}`,
+  )
+  return token === written || token === withoutExponent
 }
