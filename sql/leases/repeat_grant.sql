@@ -14,7 +14,7 @@ begin
     update fencegate.current_token t set expires_at = clock_timestamp() + coalesce(t.ttl, t.lock_ttl)
      where t.name = fence collate "C" and fencegate.is_granted_to(t, nonce)
        and fencegate.is_renewable(t, fencegate.server_run())
-       -- A program that was restarted later gets another token than its predecessor, which may only be paused.
+       -- A program that restarts later gets another token than its predecessor, which may only be paused.
        and (t.ttl is null or t.expires_at > clock_timestamp())
     returning fencegate.make_token(t.number, nonce, t.server_run) into token;
     if found then

@@ -298,7 +298,7 @@ impl Client {
                     let timeout = (grant.term.ttl / 4).clamp(MIN_FIRST_RENEWAL_TIMEOUT, REQUEST_TIMEOUT);
                     let renewal = || self.renew_once(&grant.fence, &grant.token, timeout, None);
                     match self.retry(renewal).await {
-                        // This process was paused while it waited, and another client has had the fence since.
+                        // This process was paused during its wait, and another client has had the fence.
                         Err(error) if error.is_lost() => {}
                         renewed => return renewed,
                     }
@@ -624,6 +624,10 @@ impl LeaseProvider for Client {
         Some(crate::runtime::own())
     }
 
+    fn min_renewal_timeout(&self, ttl: Duration) -> Duration {
+        (ttl / 4).clamp(Duration::from_millis(50), REQUEST_TIMEOUT)
+    }
+
     /// Sends one request, with a timeout that leaves time for another attempt.
     async fn renew_lease(
         &self,
@@ -631,7 +635,7 @@ impl LeaseProvider for Client {
         token: &Token,
         ttl: Duration,
     ) -> Result<Term, ClientError> {
-        let timeout = (ttl / 4).clamp(Duration::from_millis(50), REQUEST_TIMEOUT);
+        let timeout = self.min_renewal_timeout(ttl);
         Ok(self.renew_once(fence, token, timeout, None).await?.term)
     }
 

@@ -3,8 +3,8 @@
 //! A retry gets the lease of the earlier attempt, or an error. It fails with [`Error::Held`] only if another
 //! client is known to hold the fence: otherwise a job would be skipped that no client runs.
 //!
-//! The database recognizes a nonce by itself. A lock service knows only the lock's owner, which depends on the
-//! server run, so after a restart of the database it takes a retry for another client.
+//! The database recognizes a nonce by itself. A lock service knows only the lock's owner, which depends on
+//! the server run, so after a restart of the database it takes a retry for another client.
 
 use std::{sync::Arc, time::Duration};
 

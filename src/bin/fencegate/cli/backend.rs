@@ -433,6 +433,13 @@ impl LeaseProvider for Backend {
         self.is_short_of_connections()
     }
 
+    fn min_renewal_timeout(&self, ttl: Duration) -> Duration {
+        match self {
+            Self::Gateway(client) => client.min_renewal_timeout(ttl),
+            Self::Servers { locks, .. } => locks.min_renewal_timeout(ttl),
+        }
+    }
+
     async fn renew_lease(&self, fence: &FenceName, token: &Token, ttl: Duration) -> anyhow::Result<Term> {
         Ok(match self {
             Self::Gateway(client) => client.renew_lease(fence, token, ttl).await?,
