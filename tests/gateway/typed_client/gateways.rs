@@ -48,16 +48,15 @@ async fn write_without_a_key_goes_to_the_next_gateway_only_if_it_was_not_sent() 
 #[tokio::test]
 async fn lease_is_renewed_elsewhere_while_its_gateway_is_silent() {
     let (client, [first, second]) = two_gateways().await;
-    let lease = client.acquire("a", Duration::from_secs(6)).await.unwrap();
+    // Before the lease: this reads the certificates of the system, and blocks the runtime of the gateway.
+    let other = Client::new(&url(&second)).unwrap();
+    let lease = client.acquire("a", Duration::from_secs(8)).await.unwrap();
     first.pause();
     eventually(CONDITION_TIMEOUT, async || client.url() == url(&second)).await;
     let rival = AcquireOptions {
         wait: lease.ttl() / 2,
         ..once(LONG_TTL)
     };
-    let rival = lease.run(async {
-        let other = Client::new(&url(&second)).unwrap();
-        other.acquire_grant(&fence("a"), &rival).await
-    });
-    assert!(rival.await.unwrap().unwrap_err().is_held());
+    let acquired = lease.run(other.acquire_grant(lease.fence(), &rival)).await;
+    assert!(acquired.unwrap().unwrap_err().is_held());
 }
