@@ -40,7 +40,8 @@ create trigger touch before update on touched_accounts for each row execute func
 create table imported (id serial primary key, amount numeric, note text default 'none', updated_at timestamptz);
 create trigger touch before insert or update on imported for each row execute function touch();
 create table invoices (id int primary key, tenant int, paid bool, amount numeric, note text, due timestamptz);
-insert into invoices select n, n % 10, n % 2 = 0, n / 100.0, 'a short note', now() from generate_series(1, 100000) n;
+insert into invoices select n, n % 10, n % 2 = 0, n / 100.0, 'a short note', now()
+                       from generate_series(1, 100000) n;
 create table tenant_invoices (like invoices, primary key (tenant, id));
 insert into tenant_invoices table invoices;
 select fencegate.protect('served_accounts', fence => 'http-0')";

@@ -192,7 +192,8 @@ async fn order_of_the_most_columns_has_all_rows() {
     // Each row differs from the others in a single column.
     let value = |n| format!("case when id / 3 = {n} then nullif(id % 3 * 2, 4) else 1 end as c{n}");
     let create = format!(
-        "create table wide as select id, {} from generate_series(0, 99) id; alter table wide add primary key (id)",
+        "create table wide as select id, {} from generate_series(0, 99) id;
+         alter table wide add primary key (id)",
         Vec::from_iter((0..32).map(value)).join(", ")
     );
     let mut served = ServedTables::start(&[&create], &["wide:fence=billing"]).await;
@@ -304,7 +305,8 @@ async fn link_that_could_not_be_followed_is_an_error() {
     let requests = r#"
         GET billing/tables/note?order=body&select=id&limit=1 -> 200 | link: *aaa*
         GET billing/tables/note?order=body&select=id&limit=1 | cookie: $x20000
-        GET billing/tables/note?order=body&select=id&limit=2 -> 403 not-allowed | {"detail": "the URL of the next*"}
+        GET billing/tables/note?order=body&select=id&limit=2
+        -> 403 not-allowed | {"detail": "the URL of the next*"}
         GET billing/tables/note?order=body&select=id -> 200 | link:
     "#;
     served.client.exchange([], requests).await;

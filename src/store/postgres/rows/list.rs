@@ -1,8 +1,8 @@
 //! Lists of rows.
 //!
 //! The fence and the values of the filters are constants in the statement, so that Postgres can use partial
-//! indexes, and plans for the size of this tenant. Only the position is a parameter. A worker that repeats its
-//! filter therefore repeats a prepared statement.
+//! indexes, and plans for the size of this tenant. Only the position is a parameter. A worker that repeats
+//! its filter therefore repeats a prepared statement.
 
 use async_trait::async_trait;
 use sqlx::{Row, postgres::PgRow};
@@ -164,8 +164,8 @@ impl<'a> List<'a> {
         session.fetch(statement.query().persistent(is_prepared)).await
     }
 
-    /// Returns a filter whose values can be constants. Postgres adds the offsets and units that a write of the
-    /// same texts would assume.
+    /// Returns a filter whose values can be constants. Postgres adds the offsets and units that a write of
+    /// the same texts would assume.
     async fn exact_filter(
         &self,
         session: &mut RequestSession,
@@ -234,7 +234,8 @@ impl<'a> List<'a> {
             "select string_agg(json, ',') filter (where fits), bool_and(fits) is false,
                     bool_or(is_ambiguous) is true {last_position}
                from (select *, {is_ambiguous} as is_ambiguous,
-                            row_number() over so_far <= {limit} and sum({length}) over so_far <= {max_length} as fits
+                            row_number() over so_far <= {limit}
+                            and sum({length}) over so_far <= {max_length} as fits
                        from (select {json} as json {texts} from ({rows}) t offset 0) page
                      window so_far as (rows unbounded preceding)) measured",
             is_ambiguous = self.is_ambiguous(),
@@ -287,7 +288,7 @@ impl<'a> List<'a> {
         self.in_json_settings(&cast, &format!("fencegate.key_text(t.{column})"))
     }
 
-    /// Chooses between an expression that relies on the session's settings, and the slower call that sets them.
+    /// Chooses between an expression that relies on the session's settings, and a slower call that sets them.
     fn in_json_settings(&self, expression: &str, call: &str) -> String {
         // The workers of Citus have settings of their own.
         if self.scope.table.has_citus {

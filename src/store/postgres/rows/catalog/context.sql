@@ -40,10 +40,13 @@ select (select json_agg(json) from description) as descriptions,
                        when t.typcategory = 'S' or t.typname in ('bytea', 'char', 'tsvector', 'xml') then '"text"'
                        else '"other"' end)), '{}')
           from pg_type t, lateral (
-                   select min(o.oprnamespace::regnamespace::text) filter (where m.amopstrategy = 3) as operator_schema,
-                          json_object_agg((array['<', '<=', '=', '>=', '>'])[m.amopstrategy], o.oprname) as operator_names
+                   select min(o.oprnamespace::regnamespace::text) filter (where m.amopstrategy = 3)
+                              as operator_schema,
+                          json_object_agg((array['<', '<=', '=', '>=', '>'])[m.amopstrategy], o.oprname)
+                              as operator_names
                      from pg_opclass c
-                     join pg_amop m on (m.amopfamily, m.amoplefttype, m.amoprighttype) = (c.opcfamily, t.oid, t.oid)
+                     join pg_amop m on (m.amopfamily, m.amoplefttype, m.amoprighttype)
+                                     = (c.opcfamily, t.oid, t.oid)
                      join pg_operator o on o.oid = m.amopopr
                     where c.opcintype = t.oid and c.opcdefault
                       and c.opcmethod = (select oid from pg_am where amname = 'btree')) btree
