@@ -132,10 +132,10 @@ test-counter: program clients ## Let paused workers of all clients increment one
 # The clients have no code for a particular lock service, so one service for each client is enough.
 ETCD_CLIENTS ?= python
 ZOOKEEPER_CLIENTS ?= typescript
-test-gateway-clients: program clients ## Run that table through two gateways, on etcd and on ZooKeeper
+test-gateway-clients: program clients ## Run that table in the production setup, on etcd and on ZooKeeper
 	@tools/install-dependencies gateways
-	clients/servers.py --locks etcd --secure $(PYTHON) clients/behaviour/run.py $(ETCD_CLIENTS)
-	clients/servers.py --locks zookeeper --secure $(PYTHON) clients/behaviour/run.py $(ZOOKEEPER_CLIENTS)
+	clients/servers.py --locks etcd --production $(PYTHON) clients/behaviour/run.py $(ETCD_CLIENTS)
+	clients/servers.py --locks zookeeper --production $(PYTHON) clients/behaviour/run.py $(ZOOKEEPER_CLIENTS)
 
 # The oldest supported version, and the newest LTS. `test-node` has compiled the tests, and run them with the
 # version that is installed.

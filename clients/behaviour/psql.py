@@ -9,11 +9,16 @@ import threading
 END = "end of the result"
 
 
+def application_url() -> str:
+    """The URL for the tested programs. In the production setup, only the test itself is a superuser."""
+    return os.environ.get("APP_DATABASE_URL") or os.environ["DATABASE_URL"]
+
+
 class Psql:
     """One session. Calling it runs a statement, and returns what that has printed."""
 
-    def __init__(self) -> None:
-        command = ["psql", "-AtqX", "-v", "ON_ERROR_STOP=1", os.environ["DATABASE_URL"]]
+    def __init__(self, url: str | None = None) -> None:
+        command = ["psql", "-AtqX", "-v", "ON_ERROR_STOP=1", url or os.environ["DATABASE_URL"]]
         environment = {**os.environ, "PGOPTIONS": "-c client_min_messages=warning"}
         pipe = subprocess.PIPE
         self.process = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, text=True)

@@ -77,7 +77,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from process import Failure
-from psql import Psql
+from psql import Psql, application_url
 from situation import Situation
 
 FOLDER = Path(__file__).resolve().parent
@@ -184,7 +184,7 @@ def main() -> int:
     ]
     if not tests:
         sys.exit(f"no situation has `{options.only}` in its title")
-    with closing(Psql()) as sql:
+    with closing(Psql(application_url())) as sql:
         sql("create table if not exists behaviour (fence text primary key, value int not null)")
         sql("select fencegate.protect('behaviour', fence_column => 'fence', operations => 'update, delete')")
     with ExitStack() as servers:

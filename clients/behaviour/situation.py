@@ -21,7 +21,7 @@ from urllib.request import Request, urlopen
 
 from network import fatal_error
 from process import TIMEOUT, Failure, Process
-from psql import Psql
+from psql import Psql, application_url
 
 SIGNALS = {
     "pause": signal.SIGSTOP,
@@ -53,7 +53,7 @@ class Situation:
         self.client, self.adapter = client, adapter
         self.processes: dict[str, Process] = {}
         self.prefix = f"s{secrets.token_hex(6)}-"
-        self.database = os.environ["DATABASE_URL"]
+        self.database = application_url()
         self.sql = Psql()
         # The session in which the operator keeps a transaction open.
         self.operator: Psql | None = None
@@ -195,9 +195,7 @@ class Situation:
                 waiters = f"fence = {self.name(fence)}"
                 self.sql(f"update fencegate.waiter set expires_at = now() + '1 min' where {waiters}")
             case ["operator", "sets", setting]:
-                role = self.prefix + "role"
-                self.sql(f'create role "{role}" superuser login; alter role "{role}" set {setting}')
-                self.database = self.database.replace("//postgres@", f"//{role}@")
+                self.use_login_with(setting)
             case [who, "uses", variable]:
                 self.process(who, os.environ[variable])
             case [who, what] if what in SIGNALS:
@@ -327,6 +325,14 @@ class Situation:
 
         process.network.loses_answer = loses_answer
         return process.ask("commit")
+
+    def use_login_with(self, setting: str) -> None:
+        """Later processes have a new login with this setting, which assumes the role that owns the table."""
+        login, password = self.prefix + "login", secrets.token_hex(8)
+        owner = self.sql("select tableowner from pg_tables where tablename = 'behaviour'")
+        self.sql(f"""create role "{login}" login password '{password}' in role {owner}""")
+        self.sql(f'alter role "{login}" set role {owner}; alter role "{login}" set {setting}')
+        self.database = re.sub("//.*@", f"//{login}:{password}@", self.database)
 
     def require_standby(self, name: str) -> None:
         self.standby = name
