@@ -223,7 +223,7 @@ class Gateway(LockService):
 
     def _is_fresh(self, grant: OwnGrant) -> bool:
         """The ttl counts from before the request. After a long wait, only a renewal tells that it lasts."""
-        return not grant.is_due() or self.renewer.get().confirm(grant, renewal_timeout([grant]))
+        return not grant.is_due() or self.renewer.get().confirm(grant, REQUEST_TIMEOUT)
 
     def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> Term | None:
         transport, terms = (self._renewals if in_background else self._requests).get(), []

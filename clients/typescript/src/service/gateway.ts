@@ -52,7 +52,6 @@ export class GatewayLeases implements LeaseProvider {
     for (;;) {
       const fences: Fence[] = []
       const timers: NodeJS.Timeout[] = []
-      const renew = (some: Fence[], { ttl }: Term) => this.#renewAll(some, renewalTimeout(ttl), true)
       let grant: Grant | undefined
       try {
         let term = ENDLESS
@@ -63,10 +62,11 @@ export class GatewayLeases implements LeaseProvider {
           const own = termIn(response)
           term = shortest([term, own])
           // The first locks have to last while the client waits for the others.
-          timers.push(setInterval(() => void renew([fence], own).catch(ignore), own.ttl / 4))
+          const renew = () => this.#renewAll([fence], renewalTimeout(own.ttl), true).catch(ignore)
+          timers.push(setInterval(() => void renew(), own.ttl / 4))
         }
-        // The ttl counts from before the wait.
-        const fresh = isDue(term) ? await renew(fences, term) : term
+        // The ttl counts from before the wait. The gateway may just be slow, so this renewal gets more time.
+        const fresh = isDue(term) ? await this.#renewAll(fences, REQUEST_TIMEOUT, true) : term
         if (fresh) return (grant = this.#grant(request, fences, fresh))
       } finally {
         timers.forEach(clearInterval)
