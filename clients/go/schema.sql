@@ -3622,9 +3622,9 @@ $file$;
 
 -- sql/leases/takeover_warning.sql
 execute $file$
--- Returns a warning if a job that stalls could keep the next holder waiting, and otherwise null. That takes two
--- logins that may use fencegate: one that the schema's owner may not disconnect, and another one that may not
--- do so either. Superusers do not count, because no grant covers their sessions.
+-- Returns a warning if a job that stalls could keep the next holder waiting, and otherwise null. That takes
+-- two logins that may use fencegate: one that the schema's owner may not disconnect, and another one that may
+-- not do so either. Superusers do not count, because no grant covers their sessions.
 create or replace function fencegate.takeover_warning() returns text
     language sql stable set search_path = pg_catalog, pg_temp
 begin atomic
@@ -3637,7 +3637,8 @@ begin atomic
                             where a.grantee = 0 or pg_has_role(r.oid, a.grantee, 'member')))
     )
     select 'a job that stalls in a transaction keeps the jobs of other logins waiting, because the owner of '
-           'the schema fencegate may not disconnect it. Have an administrator run: ' || fencegate.missing_grant()
+           'the schema fencegate may not disconnect it. Have an administrator run: '
+           || fencegate.missing_grant()
      where exists (select from login stalled, login waiter
                     where not pg_has_role(stalled.nspowner, stalled.oid, 'usage')
                       and not pg_has_role(waiter.oid, stalled.oid, 'usage'));
@@ -4170,16 +4171,16 @@ $file$;
 
 -- sql/reports/setup_warnings.sql
 execute $file$
--- Returns what is left for an administrator to do after a migration. Each warning includes its remedy, because
--- some drivers drop the hint of a message.
+-- Returns what is left for an administrator to do after a migration. Each warning includes its remedy,
+-- because some drivers drop the hint of a message.
 create or replace function fencegate.setup_warnings() returns setof text
     language sql stable set search_path = pg_catalog, pg_temp
 begin atomic
     select warning from fencegate.takeover_warning() warning where warning is not null
     union all
     select format('the publication %I includes fencegate''s tables. A subscriber that lacks them, or has an '
-                  'older version, stops, and WAL piles up on this server. Run `fencegate migrate` on each such '
-                  'subscriber, and publish only your own tables', p.pubname)
+                  'older version, stops, and WAL piles up on this server. Run `fencegate migrate` on each '
+                  'such subscriber, and publish only your own tables', p.pubname)
       from pg_publication p where p.puballtables;
 end;
 $file$;

@@ -1,6 +1,6 @@
--- Returns a warning if a job that stalls could keep the next holder waiting, and otherwise null. That takes two
--- logins that may use fencegate: one that the schema's owner may not disconnect, and another one that may not
--- do so either. Superusers do not count, because no grant covers their sessions.
+-- Returns a warning if a job that stalls could keep the next holder waiting, and otherwise null. That takes
+-- two logins that may use fencegate: one that the schema's owner may not disconnect, and another one that may
+-- not do so either. Superusers do not count, because no grant covers their sessions.
 create or replace function fencegate.takeover_warning() returns text
     language sql stable set search_path = pg_catalog, pg_temp
 begin atomic
@@ -13,7 +13,8 @@ begin atomic
                             where a.grantee = 0 or pg_has_role(r.oid, a.grantee, 'member')))
     )
     select 'a job that stalls in a transaction keeps the jobs of other logins waiting, because the owner of '
-           'the schema fencegate may not disconnect it. Have an administrator run: ' || fencegate.missing_grant()
+           'the schema fencegate may not disconnect it. Have an administrator run: '
+           || fencegate.missing_grant()
      where exists (select from login stalled, login waiter
                     where not pg_has_role(stalled.nspowner, stalled.oid, 'usage')
                       and not pg_has_role(waiter.oid, stalled.oid, 'usage'));

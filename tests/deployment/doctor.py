@@ -8,7 +8,9 @@ With ZooKeeper, only the lock service is taken away, because the rest is the sam
 from __future__ import annotations
 
 import json
+import os
 import re
+import signal
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -17,7 +19,7 @@ from urllib.parse import urlsplit
 from checks import query
 
 from production import SHIPPED, Production
-from servers import Servers, fencegate, stop
+from servers import Servers, fencegate
 
 # Otherwise the CLI reads the gateway's fencegate.toml, which is in the same folder.
 NO_SETTINGS = "--config=/dev/null"
@@ -59,6 +61,13 @@ class Doctor:
         print(f"ok  {severity}: {text}")
 
 
+def kill(setup: Production, server: str) -> None:
+    """Leaves a zombie, so that no other process gets its id before the cleanup signals it again."""
+    pid = setup.servers.processes[server].pid
+    os.killpg(pid, signal.SIGKILL)
+    os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+
+
 def shipped_grants() -> list[str]:
     """Returns each privilege that the shipped SQL grants, as a statement of its own."""
     sql = (SHIPPED / "roles.sql").read_text() + (SHIPPED / "tables.sql").read_text()
@@ -91,7 +100,7 @@ def take_away_lock_service(setup: Production, doctor: Doctor, service: str) -> N
     # etcd's user has rights on one prefix, and ZooKeeper's nodes belong to the login that has created them.
     stranger = f"{locks}/other" if service == "etcd" else locks.replace(setup.password, "wrong")
     doctor.expect("down", "it cannot grant locks", "--config=fencegate.toml", "--locks", stranger)
-    stop(setup.servers.processes[service])
+    kill(setup, service)
     doctor.expect("down", f"{service} at 127.0.0.1:{urlsplit(locks).port}")
 
 
@@ -101,10 +110,10 @@ def take_away_gateways(setup: Production, doctor: Doctor) -> None:
     through_proxy = ["--ca=ca.pem", "--gateway", proxy, NO_SETTINGS]
     assert all(found.severity == "note" for found in doctor.run(*through_proxy))
     for name, url in gateways.items():
-        stop(setup.servers.processes[name])
+        kill(setup, name)
         doctor.expect("down", url, "--ca=ca.pem", "--gateway", url, NO_SETTINGS)
     doctor.expect("down", proxy, *through_proxy)
-    stop(setup.servers.processes[f"nginx-{urlsplit(proxy).port}"])
+    kill(setup, f"nginx-{urlsplit(proxy).port}")
     doctor.expect("down", proxy, *through_proxy)
 
 

@@ -270,7 +270,8 @@ async fn publication_of_all_tables_is_named_with_a_remedy_that_works() {
     }
     source.must("create publication reports for all tables").await;
     let subscribe = format!(
-        "create subscription reports connection '{}' publication reports with (copy_data = false, enabled = false)",
+        "create subscription reports connection '{}' publication reports
+           with (copy_data = false, enabled = false)",
         publisher.url()
     );
     target.must(&subscribe).await;
@@ -297,12 +298,14 @@ async fn all_served_tables_are_checked_in_one_run() {
         create role gateway login; alter database postgres owner to gateway;
         create table log (line text);
         create schema closed; create table closed.invoice (id int primary key);
-        create table unreadable (id int primary key, note text); grant select (note), insert on unreadable to gateway;
+        create table unreadable (id int primary key, note text);
+        grant select (note), insert on unreadable to gateway;
         create table numbered (id serial primary key);
         create function next_id() returns int return 1; revoke execute on function next_id from public;
         create table computed (id int primary key default next_id());
         create table secured (id int primary key); insert into secured values (1);
-        alter table secured enable row level security; create policy readers on secured for select using (true);
+        alter table secured enable row level security;
+        create policy readers on secured for select using (true);
         grant select, insert on closed.invoice, numbered, computed, secured to gateway";
     session.must(create).await;
     terminal.set("DATABASE_URL", &server.url().replace("postgres@", "gateway@"));

@@ -23,11 +23,11 @@ impl EtcdClient {
         sent.await.map(drop)
     }
 
-    /// Fails unless etcd answers renewals. Its gRPC proxy passes them on without the login, which etcd demands
-    /// since version 3.6.9.
+    /// Fails unless etcd answers renewals. Its gRPC proxy passes them on without the login, which etcd
+    /// demands since version 3.6.9.
     ///
-    /// The lease does not exist. Its id is random, because the proxy gives up on an id after some seconds, and
-    /// then answers for etcd.
+    /// The lease does not exist. Its id is random, because the proxy gives up on an id after some seconds,
+    /// and then answers for etcd.
     pub(super) async fn check_renewable(&self) -> Result<(), Error> {
         let lease = getrandom::u64().map_or(i64::MAX, |random| (random >> 1).cast_signed());
         let renew = async |etcd: Arc<Client>| match etcd.lease_client().keep_alive(lease).await {

@@ -80,7 +80,8 @@ async fn login_with_an_assumed_role_cancels_its_write_at_the_timeout() {
     let roles = "
         create role app; create role gateway login noinherit in role app; alter role gateway set role app;
         grant usage on schema fencegate to app; grant all on invoice to app;
-        grant all on all tables in schema fencegate to app; grant all on all routines in schema fencegate to app";
+        grant all on all tables in schema fencegate to app;
+        grant all on all routines in schema fencegate to app";
     let mut served = ServedTables::start(&[INVOICES, roles], TABLES).await;
     let token = served.client.acquire("billing").await;
     let server = served.backend.postgres.as_ref().unwrap();

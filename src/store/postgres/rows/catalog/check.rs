@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Catalog {
-    /// Checks whether these tables and functions can be served together. Returns the findings about all of them.
+    /// Checks whether these tables and functions can be served together, and returns all findings.
     pub(in crate::store::postgres) async fn check(
         &self,
         tables: &[Arc<Table>],

@@ -19,7 +19,8 @@ with relation (oid) as (
       join pg_depend d using (classid, objid)
      where exists (select from operation o where o.is_granted and o.name = any (expression.operations))
 )
-select false as may_be_intended, 'read' as action, format('grant select on %s to %I', $1, current_user) as remedy
+select false as may_be_intended, 'read' as action,
+       format('grant select on %s to %I', $1, current_user) as remedy
   from relation r
  where not (select bool_and(has_column_privilege(r.oid, name, 'select')) from unnest($2::text[]) name)
 union all

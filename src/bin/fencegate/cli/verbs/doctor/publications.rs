@@ -29,7 +29,7 @@ pub async fn check(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()
             None => report.add(Note, published),
         };
         finding
-            .why("a subscriber that lacks them, or has an older version, stops, and WAL piles up on this server")
+            .why("a subscriber that lacks them, or has an older version, stops, and WAL piles up here")
             .remedy("run `fencegate migrate` on each such subscriber, and publish only your own tables");
     }
     Ok(())

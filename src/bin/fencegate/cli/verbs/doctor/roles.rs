@@ -18,8 +18,8 @@ const ROLES_QUERY: &str = "
     select quote_ident(current_user), n.nspowner::regrole::text, has_schema_privilege(n.oid, 'usage')
       from pg_namespace n where n.nspname = 'fencegate'";
 
-/// The grant that lets the owner disconnect any writer, whether the logins need it, and the grant that lets the
-/// owner identify their sessions.
+/// The grant that lets the owner disconnect any writer, whether the logins need it, and the grant that lets
+/// the owner identify their sessions.
 const DISCONNECTION_QUERY: &str = "
     select fencegate.missing_grant(), fencegate.takeover_warning() is not null,
            case when not pg_has_role(n.nspowner, 'pg_read_all_stats', 'usage')
@@ -106,7 +106,7 @@ pub async fn check_trial_lease(report: &mut Report, pool: &PrimaryPool) -> anyho
     Ok(transaction.rollback().await?)
 }
 
-/// Checks whether the session of a holder that stalls can be ended, so that the next one does not wait for it.
+/// Checks whether a holder that stalls can be disconnected, so that the next one does not wait for it.
 pub async fn check_disconnection(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let query = sqlx::query_as(DISCONNECTION_QUERY);
     let (signal_grant, is_needed, statistics_grant): (Option<String>, bool, Option<String>) =

@@ -69,8 +69,8 @@ const UNWATCHED_TABLE_QUERY: &str = "
        and has_table_privilege($1::name, c.oid, 'insert, update, delete')
        and not exists (select from pg_trigger t where t.tgrelid = c.oid and t.tgname = 'fencegate_prove_stop')";
 
-/// Names of tables contain their schema. A login that has assumed another role switches back, because it could
-/// neither see nor signal its own sessions.
+/// Names of tables contain their schema. A login that has assumed another role switches back, because it
+/// could neither see nor signal its own sessions.
 const CONTROL_SETTINGS: &str = "
     set search_path = pg_catalog;
     select set_config('role', 'none', false) where not pg_has_role('pg_read_all_stats', 'usage')";
