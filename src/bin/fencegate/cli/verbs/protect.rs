@@ -170,8 +170,9 @@ const SAME_NAME_QUERY: &str = r#"
 
 /// Returns the error for a role that lacks access to fencegate's schema. Postgres' own error names no role.
 const MISSING_GRANT_QUERY: &str = "
-    select format('the role %1$I may not use fencegate. As %2$s, run: grant usage on schema fencegate to %1$I',
-                  current_user, n.nspowner::regrole)
+    select format(
+        'the role %1$I may not use fencegate. As %2$s, run: grant usage on schema fencegate to %1$I',
+        current_user, n.nspowner::regrole)
       from pg_namespace n where n.nspname = 'fencegate' and not has_schema_privilege(n.oid, 'usage')";
 
 impl TableArgs {
