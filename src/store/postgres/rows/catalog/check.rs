@@ -17,19 +17,10 @@ impl Catalog {
         tables: &[Arc<Table>],
         functions: &[Arc<Function>],
     ) -> Result<Vec<ServedFinding>, StoreError> {
-        // A table in a closed schema would fail the descriptions of all tables that are compared with it.
-        let schema_grants = self.missing_schema_grants(tables).await;
-        let is_closed = |table: &Table| {
-            schema_grants
-                .as_ref()
-                .is_ok_and(|grants| grants.contains_key(&table.sql_name))
-        };
-        let writable = tables
-            .iter()
-            .filter(|table| table.key.is_none() && !is_closed(table));
-        // Also while the database is down, because the gateway starts then.
+        // Before any query, because the gateway also starts while the database is down.
+        let writable = tables.iter().filter(|table| table.key.is_none());
         let _ = self.writable.set(writable.cloned().collect());
-        let schema_grants = schema_grants?;
+        let schema_grants = self.missing_schema_grants(tables).await?;
 
         let mut findings = Vec::new();
         let mut suspected_time_zone = None;

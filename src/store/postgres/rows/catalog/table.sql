@@ -7,6 +7,11 @@ with recursive named (name, is_other, oid) as (
                to_regclass((select string_agg(quote_ident(part), '.' order by place)
                               from unnest(string_to_array(name, '.')) with ordinality as s (part, place))))
       from unnest(array[$1] || $4::text[]) with ordinality as n (name, place)
+     -- The lookup fails in a schema that the role may not use, which must not stop the other tables.
+     where place = 1 or not exists (
+               select from pg_namespace s
+                where not has_schema_privilege(s.oid, 'usage')
+                  and starts_with(lower(replace(name, '"', '')), lower(s.nspname) || '.'))
 ), relation as (
     select c.*, n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where c.oid = (select oid from named where not is_other)
