@@ -27,11 +27,12 @@ pub(super) fn despite_outages<T, F: Future<Output = Result<T, Error>>>(
     })
 }
 
-/// An acquisition whose outcome is unknown can be repeated, too: it has the same nonce, or is undone.
+/// An acquisition whose outcome is unknown can be repeated, too: it has the same nonce, or is undone. A
+/// request for a lease reaches `transaction_timeout` only while it waits for others.
 pub(super) fn is_outage(error: &Error) -> bool {
     match error {
         Error::Held { .. } => false,
-        Error::Database(DatabaseError::OutcomeUnknown(_)) => true,
+        Error::Database(DatabaseError::OutcomeUnknown(_) | DatabaseError::TransactionTimeout) => true,
         error => error.is_retryable(),
     }
 }
