@@ -59,9 +59,10 @@ async fn pause_and_retry(
         run_steps(first.as_mut(), steps_after).await;
     };
     tokio::join!(wake, renew_for(&other, &lease, TTL / 4));
-    other.renew(&fence, &lease.token).await.expect(fence.as_str());
+    let renewed = other.renew(&fence, &lease.token).await;
+    assert!(renewed.is_ok(), "{fence}: {renewed:?}");
     let current = other.fences().check(&fence, &lease.token.digest()).await;
-    current.expect(fence.as_str());
+    assert!(current.is_ok(), "{fence}: {current:?}");
 }
 
 /// Polls a future at most this often, and returns whether it has finished.
@@ -84,7 +85,7 @@ async fn renew_for(locks: &Locks, lease: &LeaseGrant, duration: Duration) {
     let end = Moment::now() + duration;
     while !end.has_passed() {
         let renewed = locks.renew(&lease.fence, &lease.token).await;
-        renewed.expect(lease.fence.as_str());
+        assert!(renewed.is_ok(), "{}: {renewed:?}", lease.fence);
         tokio::time::sleep(TTL / 8).await;
     }
 }
