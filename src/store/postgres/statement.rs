@@ -111,10 +111,12 @@ pub(super) enum RequestRejection {
     Unmet,
     /// Two rows of an upsert have the same key.
     RepeatedKey,
+    /// A row of an upsert is new, and has a value for an identity column. The subject is the column.
+    IdentityOfNewRow,
 }
 
 impl RequestRejection {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Token,
         Self::AlteredTable,
         Self::Skipped,
@@ -127,6 +129,7 @@ impl RequestRejection {
         Self::Absent,
         Self::Unmet,
         Self::RepeatedKey,
+        Self::IdentityOfNewRow,
     ];
 
     fn sqlstate(self) -> String {

@@ -196,7 +196,7 @@ async fn upsert_needs_no_more_than_its_update_would(triggers: &str) {
             | prefer: resolution=merge-duplicates, return=representation
             | [{"n": 2, "m": 2}, {"id": 1, "n": 5}, {"m": 3}] -> 201 | [{"id": 2}, {"id": 1}, {"id": 3}]
         POST billing/tables/always | token: $t | prefer: resolution=merge-duplicates | [{"id": 1}, {"id": 7}]
-        -> 422 row-invalid | {"column": "id", "line": 2}
+        -> 422 row-invalid | {"column": "id", "line": 2, "detail": "*no row to update*"}
     "#;
     served.as_holder(requests).await;
     for name in names {

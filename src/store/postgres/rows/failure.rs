@@ -130,6 +130,10 @@ fn of_rejection(rejection: RequestRejection, subject: Vec<String>) -> Option<Row
         RequestRejection::Generated => {
             of_column("is generated, and has another value in the row: leave it out")
         }
+        RequestRejection::IdentityOfNewRow => of_column(
+            "is generated, and the fence has no row to update: check the key, or leave the column out to insert \
+             a row",
+        ),
         RequestRejection::TooLong => RowError::TooLong(first.parse().unwrap_or_default()),
         RequestRejection::StoredKey => RowError::Invalid(Violation::new(format!(
             "the table would store the key {first} as {}: write that in the path",

@@ -181,7 +181,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
             // Postgres rejects an insert that names such a column, even if all rows that have it were updated.
             if self.table.columns[name].is_always_identity && self.update_first().is_some() {
                 let subject = self.sql.text(Some(name));
-                conditions.push(RequestRejection::Generated.unless(&format!("not {has}"), &subject));
+                conditions.push(RequestRejection::IdentityOfNewRow.unless(&format!("not {has}"), &subject));
                 continue;
             }
             names.push(self.sql.identifier(name));
