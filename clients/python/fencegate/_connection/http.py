@@ -112,7 +112,10 @@ class Answer:
         return self.status in PROXY_STATUSES and not self.problem
 
     def error(self) -> GatewayError:
-        detail = self.body.get("detail") or "check its URL"
+        advice = (
+            "a proxy in between may have sent this: see its log" if self.status >= 500 else "check its URL"
+        )
+        detail = self.body.get("detail") or advice
         kind = GatewayUnavailable if self.is_retryable else GatewayError
         if self.is_from_proxy:
             error = kind(f"a proxy answered {self.status}: the gateway behind it may be down or too slow")

@@ -200,7 +200,8 @@ export class Gateways {
     const problem = /^urn:fencegate:problem:(.+)/.exec(String(body?.['type']))?.[1]
     // Without a problem type, the answer is that of a proxy.
     const retryable = problem ? body?.['retryable'] === true : PROXY_STATUSES.includes(status)
-    const advice = retryable ? 'the one behind this proxy may be down or too slow' : 'check the URL'
+    const otherAdvice = status >= 500 ? 'see the log of the proxy in between' : 'check the URL'
+    const advice = retryable ? 'the one behind this proxy may be down or too slow' : otherAdvice
     const detail = problem ? String(body?.['detail']) : `this response is not from a gateway: ${advice}`
     const error = new GatewayError(`${url.origin} answered ${status}: ${detail}`, retryable, problem)
     error.retryAfter = 1000 * Math.min(Number(response.headers['retry-after']) || 0, 60)
