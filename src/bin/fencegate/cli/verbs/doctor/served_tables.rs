@@ -20,7 +20,7 @@ pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::
     let tables: Vec<_> = tables.iter().cloned().map(Arc::new).collect();
     let findings = store.check_served(&tables, &[]).await?;
     if findings.is_empty() {
-        report.ok("the served tables exist, and this role has the privileges that they need");
+        report.ok("the served tables exist, and this role may use them. Their triggers are not checked");
     }
     for finding in findings {
         let (severity, reason) = match finding.effect {
