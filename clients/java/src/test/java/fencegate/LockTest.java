@@ -225,6 +225,8 @@ class LockTest {
         "create role %s login; alter role %1$s set default_transaction_isolation = serializable",
         fence);
     sql("create database %s owner %1$s", fence);
+    // The warning needs a second login.
+    sql("create role %s_job login in role %1$s", fence);
     var source = new PGSimpleDataSource();
     source.setUrl(URL);
     source.setDatabaseName(fence);
