@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 46;
+    revision constant int := 47;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1027,7 +1027,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 46$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 47$$;
 
 
 -- sql/leases/lease_end.sql
@@ -3625,9 +3625,10 @@ execute $file$
 -- Returns a warning if a job that stalls could keep the next holder waiting, and otherwise null. That takes
 -- two logins that may use fencegate: one that the schema's owner may not disconnect, and another one that may
 -- not do so either. Superusers do not count, because no grant covers their sessions.
+-- The body is a string, because Citus rejects the dependencies of `begin atomic` as circular.
 create or replace function fencegate.takeover_warning() returns text
     language sql stable set search_path = pg_catalog, pg_temp
-begin atomic
+as $$
     with login as (
         select r.oid, n.nspowner from pg_roles r, pg_namespace n
          where n.nspname = 'fencegate' and r.rolcanlogin and not r.rolsuper
@@ -3642,7 +3643,7 @@ begin atomic
      where exists (select from login stalled, login waiter
                     where not pg_has_role(stalled.nspowner, stalled.oid, 'usage')
                       and not pg_has_role(waiter.oid, stalled.oid, 'usage'));
-end;
+$$;
 $file$;
 
 -- sql/leases/try_lock_token.sql
