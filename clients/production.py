@@ -15,7 +15,7 @@ import shutil
 from base64 import b64encode
 from urllib.parse import urlsplit
 
-from servers import ROOT, SERVED, Servers, Variables, accepts_connections, as_user, fencegate, program
+from servers import ROOT, SERVED, Servers, Variables, accepts_connections, fencegate, program
 
 SHIPPED = ROOT / "deploy/production"
 # The administrator is the test itself.
@@ -99,13 +99,7 @@ class Production:
         self.servers.run([fencegate(), "migrate", "--store", self.url_of("fencegate_owner_login")])
         self.servers.psql(self.url_of("app_login"), "-f", str(SHIPPED / "tables.sql"))
         self.variables["APP_DATABASE_URL"] = self.url_of("app_login")
-        self.start_standby(admin)
-
-    def start_standby(self, primary: str) -> None:
-        self.standby_port, data = self.servers.free_port(), self.folder / "standby"
-        backup = [program("pg_basebackup"), "--write-recovery-conf", "--checkpoint=fast", "--no-sync"]
-        self.servers.run(as_user([*backup, "-d", primary, "-D", str(data)]))
-        self.servers.run([*self.servers.control_postgres(data), "-o", f"-p {self.standby_port}", "start"])
+        self.standby_port = self.servers.standby(admin)
 
     def start_lock_service(self, service: str) -> None:
         start = self.servers.etcd if service == "etcd" else self.servers.zookeeper

@@ -193,6 +193,14 @@ class Servers(ExitStack):
         restart = shlex.join([*control, "restart"])
         return {"DATABASE_URL": url, "RESTART_POSTGRES": restart, **self.pgbouncer(url)}
 
+    def standby(self, primary: str) -> int:
+        """Starts a streaming standby of the server with this URL, and returns its port."""
+        port, data = self.free_port(), self.folder / "standby"
+        backup = [program("pg_basebackup"), "--write-recovery-conf", "--checkpoint=fast", "--no-sync"]
+        self.run(as_user([*backup, "-d", primary, "-D", str(data)]))
+        self.run([*self.control_postgres(data), "-o", f"-p {port}", "start"])
+        return port
+
     def pgbouncer(self, url: str) -> Variables:
         port = self.free_port()
         server = urlsplit(url)

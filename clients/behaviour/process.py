@@ -40,7 +40,8 @@ class Process:
         if command == "returns":
             self.go_file.touch()
             return
-        self.go_file.unlink(missing_ok=True)
+        if command != "work":
+            self.go_file.unlink(missing_ok=True)
         with suppress(BrokenPipeError):
             print(command, file=self.child.stdin, flush=True)
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests clients of fencegate: whether they do what situations.txt and outcomes.txt say.
+"""Tests clients of fencegate: whether they do what situations.txt, outcomes.txt and guards.txt say.
 
     clients/servers.py clients/behaviour/run.py                      # Rust, Python, TypeScript, CLI, HTTP
     clients/servers.py clients/behaviour/run.py --only lead python   # some situations, one client
@@ -30,18 +30,26 @@ GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
     begin [VALUE]            begins a transaction in the block of the held lock, through the guard, and leaves
                              it open: `begun`. It writes the value as above. Without one, it reads the table
     commit                   commits that transaction: `committed`
+    guarded MODE SQL         runs SQL under the held lock: `done` or `LeaseLost`. ` | ` separates the calls of
+                             the driver. The guarded connection leads to GUARDED_URL, or else to DATABASE_URL,
+                             and is kept for the next command. The mode is
+                               autocommit:  without a transaction
+                               transaction: in a transaction that the driver begins, and commits or rolls back
+                               enter:       the same on a connection without a guard, after the lease's `enter`
     release [failed]         releases all locks: `released` or `LeaseLost`
     once PERIOD FENCE VALUE  runs `write VALUE` at most once in the period: `ran` or `skipped`.
                              With the value `fail` the work ends with an error: `failed`
     once_for TTL TIME FENCE VALUE ENDING
                              runs a job for the scheduled time, which it passes on as text: `ran`, `skipped`
                              or `failed`. max_hold=TIME, wait=TIME, backfill=true and exactly_once=true may
-                             follow. The work does `write -VALUE`, and then
+                             follow. SIGUSR2 cancels the call, and with cancelled=true it is cancelled before
+                             it begins: `interrupted`. The work does `write -VALUE`, and then
                                return: does `write VALUE`, and returns
                                fail:   ends with an error
                                exit:   ends the process with the status 0
                                wait:   waits until it is told to stop, and returns without an error
                                forget: does `begin VALUE`, and returns
+                               forget-hold: does `begin VALUE`, answers `written`, and returns as `hold` does
                                linger: does `write VALUE`, answers `written`, and returns a second later
                                hold:   the same, but returns once the file GO_FILE exists
                                read:   does `write VALUE` and `begin`, and returns
@@ -60,6 +68,10 @@ GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
                              or it
                                writes: does `write 1` every 100 ms, and ends with the first error
                                fails:  ends with the error of a refused connection, which it has made itself
+                               wraps:  as `writes`, but ends with an error of its own, which hides the cause
+                               returns: returns once the file GO_FILE exists
+    resign                   shuts `lead` down as docs/leader-election.md does, and waits for that: `ended`.
+                             The work lets the language's error for a cancellation pass
     work                     tells whether that work is `running` or has `stopped`, or `lead` has `ended`
 
 After any other error the answer is `error` and its message. The test then repeats a `write`, as a program
@@ -95,6 +107,7 @@ CLIENTS = {
 # These run only the situations of outcomes.txt.
 JOB_ADAPTERS = {name: [sys.executable, str(FOLDER / "job_adapter.py"), name] for name in ("cli", "http")}
 OUTCOMES = FOLDER / "outcomes.txt"
+TABLES = [OUTCOMES, FOLDER / "situations.txt", FOLDER / "guards.txt"]
 # Situations mostly wait.
 SIDE_BY_SIDE = 6
 # Begins a line that names the clients to which a situation does not apply, and the reason.
@@ -131,7 +144,7 @@ class Test(NamedTuple):
 def situations(table: Path) -> list[list[str]]:
     """The title and the steps of each situation."""
     paragraphs = [
-        [line.strip() for line in paragraph.splitlines() if not line.startswith("#")]
+        [line.strip() for line in paragraph.splitlines() if not line.lstrip().startswith("#")]
         for paragraph in table.read_text().split("\n\n")
     ]
     return [lines for lines in paragraphs if lines]
@@ -172,9 +185,7 @@ def main() -> int:
     names, known = options.clients or [*JOB_ADAPTERS, *ADAPTERS], CLIENTS | JOB_ADAPTERS
     adapters = {name: known[name] for name in names} if set(names) <= set(known) else {names[0]: names}
     # tools/test-released-clients runs this file beside the tables of older releases.
-    tables = (
-        [options.table] if options.table else [*filter(Path.exists, [OUTCOMES, FOLDER / "situations.txt"])]
-    )
+    tables = [options.table] if options.table else [*filter(Path.exists, TABLES)]
     tests = [
         Test(client, adapter, title, [step for step in steps if not step.startswith(EXCEPTION)])
         for client, adapter in adapters.items()

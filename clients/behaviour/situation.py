@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from fnmatch import fnmatchcase
 from typing import Any
 from urllib.parse import urlsplit
@@ -22,13 +23,17 @@ from urllib.request import Request, urlopen
 from network import fatal_error
 from process import TIMEOUT, Failure, Process
 from psql import Psql, application_url
+from standby import Standby
 
 SIGNALS = {
     "pause": signal.SIGSTOP,
     "continue": signal.SIGCONT,
     "terminate": signal.SIGTERM,
     "kill": signal.SIGKILL,
+    "interrupt": signal.SIGUSR2,
 }
+# The modes of the adapter's command `guarded`.
+MODES = {"runs": "autocommit", "runs in a transaction": "transaction", "enters and runs": "enter"}
 TURNS = 20
 SHORT_TTL_MS = 4000
 GRANT_TIME = "floor(extract(epoch from granted_at))"
@@ -57,6 +62,8 @@ class Situation:
         self.sql = Psql()
         # The session in which the operator keeps a transaction open.
         self.operator: Psql | None = None
+        self.replica: Standby | None = None
+        # The name of the synchronous standby that the server waits for.
         self.standby = ""
         # When the last statement began whose wait for that standby was cancelled.
         self.last_cancelled = "-infinity"
@@ -84,12 +91,42 @@ class Situation:
         if "GATEWAY_URL" in os.environ:
             expected = differing.get("gateway", expected)
         expected = differing.get(self.client, expected)
+        action, _, sql = action.partition(": ")
         words = re.split(r"[ ,]+", action)
+        if words[1:] == ["shows"]:
+            eventually(lambda: self.session_of(words[0])(self.fill_in(sql)), expected)
+            return
         if self.observe(words, expected):
             return
-        answer = self.act(words) or ""
+        answer = (self.run_sql(words, self.fill_in(sql)) if sql else self.act(words)) or ""
         if not any(fnmatchcase(answer, pattern) for pattern in expected.split(" or ")):
             raise Failure(f"it answered: {answer}")
+
+    def fill_in(self, sql: str) -> str:
+        names = {"own": self.prefix.rstrip("-"), "billing": self.name("billing"), "owner": self.table_owner()}
+        return re.sub(r"\$(\w+)", lambda found: names[found[1]], sql)
+
+    def table_owner(self) -> str:
+        return self.sql("select tableowner from pg_tables where tablename = 'behaviour'")
+
+    def session_of(self, who: str) -> Psql:
+        if who == "operator":
+            return self.sql
+        assert self.replica, "no process guards a standby"
+        return self.replica.sql
+
+    def run_sql(self, words: list[str], sql: str) -> str | None:
+        """Like `act`, for a step that ends with SQL."""
+        match words:
+            case ["operator" | "standby" as who, "runs"]:
+                self.session_of(who)(sql)
+            case ["operator", "begins"]:
+                self.operator = self.operator or Psql()
+                self.operator(f"begin; {sql}")
+            case [who, *how]:
+                self.process(who).send(f"guarded {MODES[' '.join(how)]} {sql.removesuffix(' &')}")
+                return None if sql.endswith(" &") else self.process(who).answer()
+        return None
 
     def observe(self, words: list[str], expected: str) -> bool:
         """Waits until the step is true. Returns False for a step of another kind."""
@@ -184,6 +221,22 @@ class Situation:
                 self.operator = Psql()
                 row = f"fencegate.current_token where name = {self.name(fence)}"
                 self.operator(f"begin; select from {row} for no key update")
+            case ["operator", "commits", *condition]:
+                assert self.operator
+                if condition:
+                    pid = self.operator("select pg_backend_pid()")
+                    blocked = f"select from pg_stat_activity where {pid} = any (pg_blocking_pids(pid))"
+                    eventually(lambda: self.sql(f"select exists ({blocked})"))
+                self.operator("commit")
+            case ["operator", "terminates", "the", "writers", "of", fence]:
+                writers = "fencegate.current_token, fencegate.writers(fencegate.token_lock(holder))"
+                terminate = f"bool_and(pg_terminate_backend(pid, {TIMEOUT * 1000}))"
+                eventually(lambda: self.sql(f"select {terminate} from {writers} where name = {self.name(fence)}"))
+            case ["operator", "disables", "the", "login"]:
+                login = urlsplit(self.database).username
+                self.sql(f'alter role "{login}" nologin')
+                sessions = f"pg_stat_activity where usename = '{login}'"
+                self.sql(f"select pg_terminate_backend(pid, {TIMEOUT * 1000}) from {sessions}")
             case ["operator", "takes", fence]:
                 self.sql(f"select fencegate.take({self.name(fence)})")
             case [fence, "was", "granted", "before", "a", "failover"]:
@@ -196,6 +249,11 @@ class Situation:
                 self.sql(f"update fencegate.waiter set expires_at = now() + '1 min' where {waiters}")
             case ["operator", "sets", setting]:
                 self.use_login_with(setting)
+            case [who, "guards", "a", "standby"]:
+                self.replica = Standby()
+                self.process(who, GUARDED_URL=self.replica.url_like(self.database))
+            case [who, "notifies"]:
+                return self.notify(self.process(who))
             case [who, "uses", variable]:
                 self.process(who, os.environ[variable])
             case [who, what] if what in SIGNALS:
@@ -329,7 +387,7 @@ class Situation:
     def use_login_with(self, setting: str) -> None:
         """Later processes have a new login with this setting, which assumes the role that owns the table."""
         login, password = self.prefix + "login", secrets.token_hex(8)
-        owner = self.sql("select tableowner from pg_tables where tablename = 'behaviour'")
+        owner = self.table_owner()
         self.sql(f"""create role "{login}" login password '{password}' in role {owner}""")
         self.sql(f'alter role "{login}" set role {owner}; alter role "{login}" set {setting}')
         self.database = re.sub("//.*@", f"//{login}:{password}@", self.database)
@@ -361,6 +419,17 @@ class Situation:
             )
         return answer
 
+    def notify(self, process: Process) -> str:
+        """The notification arrives if and only if its statement succeeds."""
+        with closing(Psql()) as listener:
+            listener(self.fill_in("listen $own"))
+            answer = process.ask(self.fill_in("guarded autocommit select pg_notify('$own', 'sent')::text"))
+            # Notifications arrive in order, so the listener's own one comes last.
+            has_arrived = '"sent"' in listener(self.fill_in("notify $own"))
+        if (answer == "done") != has_arrived:
+            raise Failure(f"it answered {answer}, but the notification {'came' if has_arrived else 'is lost'}")
+        return answer
+
     def release_and_commit(self, process: Process, value: str) -> None:
         """The open transaction has written the value. It commits, or one of the two calls has an error."""
         answers = [process.ask("release"), process.ask("commit")]
@@ -387,6 +456,8 @@ class Situation:
             process.close()
         if self.operator:
             self.operator.close()
+        if self.replica:
+            self.replica.close()
         if self.standby:
             self.require_standby("")
         self.sql.close()

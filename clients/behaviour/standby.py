@@ -1,0 +1,28 @@
+"""A streaming standby of the test's database."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from psql import Psql
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+from servers import Servers
+
+
+class Standby:
+    def __init__(self) -> None:
+        self.servers = Servers()
+        self.port = self.servers.standby(os.environ["DATABASE_URL"])
+        self.sql = Psql(self.url_like(os.environ["DATABASE_URL"]))
+
+    def url_like(self, primary: str) -> str:
+        """Returns the standby's URL, with the login and the database of a URL of the primary."""
+        return primary.replace(f":{urlsplit(primary).port}/", f":{self.port}/")
+
+    def close(self) -> None:
+        self.sql.close()
+        self.servers.close()
