@@ -1,7 +1,7 @@
 //! Faults that stay for the whole test. Meanwhile a holder renews and writes all the time, and other fences are requested every second.
 //! These have to work again within seconds, without a restart, and `/readyz` has to tell when.
 //!
-//! `cargo nextest run --all-features --no-capture lasting_faults` prints the seconds: see docs/testing.md.
+//! `cargo nextest run --all-features --no-capture lasting_faults` prints the seconds.
 
 use std::time::{Duration, Instant};
 

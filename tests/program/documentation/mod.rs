@@ -1,12 +1,12 @@
 //! Commands on the pages: they have the output that the page shows.
 
-mod adopting;
 mod application_tests;
 mod cli;
 mod external_locks;
 mod how_to;
 mod http;
 mod links;
+mod protected_tables;
 mod readme;
 mod recipes;
 mod rust;
