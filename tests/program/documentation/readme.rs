@@ -42,11 +42,11 @@ async fn example_over_http_says_that_etcd_is_down() {
     let locks = format!("etcd://127.0.0.1:{}", unused_port.number());
     let terminal = Terminal::with_gateway(&["--locks", &locks]).await;
     let examples = super::examples(include_str!("../../../README.md"));
-    let until_first_write = examples
+    let first_lease = examples
         .iter()
-        .position(|example| !example.output.is_empty())
+        .position(|example| example.command.contains("/lease"))
         .unwrap();
-    let commands: Vec<_> = examples[..=until_first_write]
+    let commands: Vec<_> = examples[..=first_lease]
         .iter()
         .map(|example| &*example.command)
         .collect();
