@@ -5,7 +5,6 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 
 import com.zaxxer.hikari.HikariDataSource;
-import java.net.URI;
 import java.sql.Array;
 import java.sql.Connection;
 import java.sql.DriverManager;
@@ -37,9 +36,7 @@ public final class Fixtures {
   }
 
   static String jdbcUrl(String variable) {
-    URI url = URI.create(variable(variable));
-    return "jdbc:postgresql://%s:%d%s?user=%s"
-        .formatted(url.getHost(), url.getPort(), url.getPath(), url.getUserInfo());
+    return JdbcUrl.of(variable(variable));
   }
 
   public static HikariDataSource pool(String url, int size) {

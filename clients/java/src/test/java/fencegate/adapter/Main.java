@@ -5,6 +5,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import fencegate.AlreadyCompletedException;
 import fencegate.Fencegate;
 import fencegate.Holder;
+import fencegate.JdbcUrl;
 import fencegate.Job;
 import fencegate.JobResult;
 import fencegate.Lease;
@@ -371,10 +372,8 @@ public final class Main {
   }
 
   static DataSource source() {
-    URI url = URI.create(URL);
     var source = new PGSimpleDataSource();
-    source.setUrl("jdbc:postgresql://" + url.getHost() + ":" + url.getPort() + url.getPath());
-    source.setUser(url.getUserInfo());
+    source.setUrl(JdbcUrl.of(URL));
     source.setPrepareThreshold(0);
     return source;
   }
