@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -12,11 +13,15 @@ from psql import Psql
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from servers import Servers
 
+# The checkpoint of one base backup can remove the WAL that another one still needs.
+ONE_BACKUP = threading.Lock()
+
 
 class Standby:
     def __init__(self) -> None:
         self.servers = Servers()
-        self.port = self.servers.standby(os.environ["DATABASE_URL"])
+        with ONE_BACKUP:
+            self.port = self.servers.standby(os.environ["DATABASE_URL"])
         self.sql = Psql(self.url_like(os.environ["DATABASE_URL"]))
 
     def url_like(self, primary: str) -> str:
