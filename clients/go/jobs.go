@@ -25,7 +25,7 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 		held, err := c.service.Acquire(ctx, settings)
 		isOutage := lease.IsOutage(err)
 		if err == nil {
-			err = c.run(ctx, held, work)
+			err = c.runTerm(ctx, held, work)
 			// The work's error may as well be about a file or another server.
 			isOutage = lease.IsOutage(err) && held.LastOutage() != nil
 		}
@@ -39,6 +39,20 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 			return ctx.Err()
 		}
 	}
+}
+
+// runTerm is run for a leader. One that was shut down has not failed, although its work returns an error.
+func (c *Client) runTerm(ctx context.Context, held *lease.Lease, work Work) error {
+	var shutdownErr error
+	err := c.run(ctx, held, func(leased context.Context) error {
+		err := work(leased)
+		if ctx.Err() == nil {
+			return err
+		}
+		shutdownErr = err
+		return nil
+	})
+	return cmp.Or(err, shutdownErr)
 }
 
 // run runs the work, and releases the lease. The work has succeeded if it returned nil, its lease was

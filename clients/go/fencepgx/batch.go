@@ -37,8 +37,9 @@ func (p *Pool) sendAfterEnter(ctx context.Context, queries ...*pgx.QueuedQuery) 
 		return nil, err
 	}
 	batch := &pgx.Batch{}
-	enter, lists := guard.Tokens(leases).Call("enter")
-	batch.Queue(enter, lists[0], secret{&lists[1]})
+	tokens := guard.Tokens(leases)
+	lists := tokens.Lists()
+	batch.Queue("select "+tokens.UnlessOnStandby("enter"), lists[0], secret{&lists[1]})
 	for _, query := range queries {
 		// A copy, because pgx notes in each query how this connection has prepared it.
 		batch.Queue(query.SQL, query.Arguments...).Fn = query.Fn
@@ -52,8 +53,8 @@ func (p *Pool) sendAfterEnter(ctx context.Context, queries ...*pgx.QueuedQuery) 
 		return p.policy.Observe(ctx, err)
 	}
 	if _, err := results.Exec(); err != nil {
-		// The connection's guard renews the lease after a restart of Postgres, or reports the refusal.
-		if err = closeBatch(results, err); lease.IsRefusal(err) {
+		// The connection's guard renews the lease after a restart of Postgres, or explains the error.
+		if err = closeBatch(results, err); lease.IsRefusal(err) || lease.IsDenied(err) {
 			return nil, nil
 		}
 		return nil, finish(err)

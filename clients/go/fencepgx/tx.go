@@ -3,6 +3,7 @@ package fencepgx
 import (
 	"context"
 	"fmt"
+	"reflect"
 
 	"fencegate.invalid/fencegate"
 	"fencegate.invalid/fencegate/internal/drivers"
@@ -84,7 +85,7 @@ func (t *tx) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDe
 	}
 	// The guard will see only the name.
 	named, statement := guard.Classify(name), guard.Classify(sql)
-	if name != "" && named != statement && (named.IsControl() || statement.IsControl()) {
+	if name != "" && (named.IsControl() || statement.IsControl()) && !reflect.DeepEqual(named, statement) {
 		return nil, fmt.Errorf("%w: cannot tell whether the prepared statement %q controls the transaction",
 			fencegate.ErrUnguardable, name)
 	}

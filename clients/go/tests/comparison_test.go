@@ -44,6 +44,7 @@ var queries = map[string]string{
 	"large, then one more":  largeResult + "; select 'a'",
 	"listen in autocommit":  "listen fencegate_tests; unlisten *",
 	"savepoint, autocommit": "savepoint a",
+	"begin atomic":          "create or replace function @.one() returns int begin atomic select 1; end",
 }
 
 // record is what a program and its tracer saw. It is a pgx.QueryTracer and a pgx.BatchTracer.
@@ -185,6 +186,18 @@ func sqlPrograms(f *fixture, r *record) map[string]func(context.Context, *sql.DB
 				r.addResult(db.ExecContext(ctx, f.sql("update @.written set n = n + 1")))
 			}
 		},
+		"a script that sets its transaction": func(ctx context.Context, db *sql.DB) {
+			script := f.sql("set transaction isolation level serializable; lock @.written; " + insert)
+			r.addResult(db.ExecContext(ctx, script))
+			r.add(inTx(ctx, db, nil, func(tx *sql.Tx) error { return only(tx.Exec(script)) }))
+		},
+		"a query after a new column": func(ctx context.Context, db *sql.DB) {
+			for _, change := range []string{"create table @.made (a int)", "alter table @.made add b int"} {
+				must(admin.Exec(f.sql(change)))
+				r.addSQLRows(db.QueryContext(ctx, f.sql("select * from @.made")))
+				r.addSQLRows(db.QueryContext(ctx, f.sql("select * from @.made")))
+			}
+		},
 		"goes on in a failed transaction": func(ctx context.Context, db *sql.DB) {
 			texts := []string{"savepoint a", "select 1 / 0", insert, "rollback to a", insert}
 			r.add(inTx(ctx, db, nil, func(tx *sql.Tx) error {
@@ -280,6 +293,15 @@ func pgxPrograms(f *fixture, r *record) map[string]func(context.Context, pgxPool
 		"wrong arguments": func(ctx context.Context, db pgxPool) {
 			r.add(only(db.Exec(ctx, f.sql(insertValue), struct{}{})))
 			r.add(only(db.Exec(ctx, f.sql(insertValue), 1, 2)))
+		},
+		"batch with a bad value at its end": func(ctx context.Context, db pgxPool) {
+			batch := &pgx.Batch{}
+			batch.Queue("set local work_mem = '5MB'")
+			for n := range 1000 {
+				batch.Queue(f.sql(insertValue), n)
+			}
+			batch.Queue(f.sql(insertValue), struct{}{})
+			r.add(db.SendBatch(ctx, batch).Close())
 		},
 		"RowToMap": func(ctx context.Context, db pgxPool) {
 			rows, _ := db.Query(ctx, f.sql(queries["returning"]))

@@ -40,6 +40,21 @@ func TestSharedPoolPassesStatementsWithoutALease(t *testing.T) {
 	equal(t, f.written(), 1)
 }
 
+func TestRoleWithoutTheGrantLearnsOfIt(t *testing.T) {
+	f := parallel(t)
+	must(admin.Exec("create role " + f.name))
+	pool := must(pgxpool.New(t.Context(), directURL+"&role="+f.name))
+	defer pool.Close()
+	denied := fencegate.New(fencepgx.Connector(pool))
+	defer denied.Close()
+	for _, locks := range []*fencegate.Client{f.locks, denied} {
+		err := locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+			return only(fencepgx.Guard(locks, pool).Exec(ctx, "select 1"))
+		})
+		equal(t, strings.Contains(fmt.Sprint(err), "grant usage on schema fencegate"), true)
+	}
+}
+
 func TestLeaseGuardsItsOwnDatabaseThroughAnyClient(t *testing.T) {
 	f := parallel(t)
 	elsewhere := f.newDatabase()

@@ -46,6 +46,25 @@ func TestTransactionThatIsLeftOpenIsAnErrorOnlyIfItHasWritten(t *testing.T) {
 	}
 }
 
+func TestTransactionWhoseSessionHasEndedIsAnErrorUntilItIsRolledBack(t *testing.T) {
+	f := parallel(t)
+	for want, end := range map[error]func(*sql.Tx){
+		nil:                      func(tx *sql.Tx) { _ = tx.Rollback() },
+		fencegate.ErrUncommitted: func(*sql.Tx) {},
+		fencegate.ErrLeaseLost:   func(*sql.Tx) { f.lose() },
+	} {
+		expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+			var pid int
+			tx := must(f.db.BeginTx(ctx, nil))
+			expect(t, tx.QueryRow(f.sql(insert+" returning pg_backend_pid()")).Scan(&pid), nil)
+			must(admin.Exec("select pg_terminate_backend($1, 30000)", pid))
+			end(tx)
+			return nil
+		}), want)
+	}
+	equal(t, f.written(), 0)
+}
+
 func TestCancelledTransactionIsNotLeftOpen(t *testing.T) {
 	f := parallel(t)
 	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {

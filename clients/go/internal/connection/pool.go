@@ -108,7 +108,7 @@ func (p *Pool) send(
 	case hasReturned:
 		go conn.Discard()
 	}
-	if err = explain(ctx, err); lease.IsOutage(err) {
+	if err = explain(ctx, lease.NameMissingGrant(err)); lease.IsOutage(err) {
 		go closeAll(p.takeIdle()) // They went the same way.
 		p.mu.Lock()
 		defer p.mu.Unlock()

@@ -26,15 +26,29 @@ const (
 )
 
 // startTransaction begins a transaction for one statement.
-func (g *Guard) startTransaction(ctx context.Context, leases []*lease.Lease) (Finish, error) {
+func (g *Guard) startTransaction(
+	ctx context.Context, leases []*lease.Lease, preamble []string,
+) (Finish, error) {
 	g.status = statusOpen
-	if _, err := g.admit(ctx, leases, g.conn.BeginAndQuery); err != nil {
+	if err := g.beginAndAdmit(ctx, leases, preamble); err != nil {
 		if g.endTransaction(ctx, "rollback") != nil {
 			g.conn.Discard()
 		}
 		return nil, err
 	}
 	return func(err error) error { return g.Observe(ctx, g.commit(ctx, err)) }, nil
+}
+
+func (g *Guard) beginAndAdmit(ctx context.Context, leases []*lease.Lease, preamble []string) error {
+	query := g.conn.BeginAndQuery
+	if len(preamble) > 0 {
+		if err := g.execAll(ctx, append([]string{"begin"}, preamble...)); err != nil {
+			return err
+		}
+		query = g.conn.Query
+	}
+	_, err := g.admit(ctx, leases, query)
+	return err
 }
 
 // commit commits even after an error. If the statement has failed, Postgres rolls back instead. Any other
@@ -93,16 +107,28 @@ func (g *Guard) leaveSession(ctx context.Context, leases []*lease.Lease, stateme
 	return statementErr
 }
 
-// requireDirect fails unless the connection has a session of its own. A pooler makes a process id up.
+// requireDirect fails unless the connection has a session of its own on the primary.
 func (g *Guard) requireDirect(ctx context.Context) error {
-	if g.conn.PID() != 0 {
-		row, err := g.conn.Query(ctx, "select pg_backend_pid()::text")
-		if err != nil || row[0] == strconv.FormatUint(uint64(g.conn.PID()), 10) {
-			return err
-		}
+	if g.conn.PID() == 0 {
+		return cannotSpan("the driver is not pgx, or a wrapper hides it")
 	}
-	return fmt.Errorf("%w: it does not run in one transaction, so guarding it needs pgx and no pooler. "+
-		"To send it anyway, pass Unguarded(ctx)", lease.ErrUnguardable)
+	row, err := g.conn.Query(ctx, "select pg_backend_pid()::text, pg_catalog.pg_is_in_recovery()::text")
+	switch {
+	case err != nil:
+		return err
+	case row[1] == "true":
+		return cannotSpan("this server is a standby, which could be promoted between them")
+	case row[0] != strconv.FormatUint(uint64(g.conn.PID()), 10):
+		return cannotSpan("the session's process id differs from the one announced at login, " +
+			"as it does behind a pooler or a proxy such as Neon's")
+	}
+	return nil
+}
+
+func cannotSpan(cause string) error {
+	return fmt.Errorf("%w: it spans transactions, and %s. To send it anyway, pass Unguarded(ctx). "+
+		"If it writes, protect its tables, and call fencegate.enter in each of its transactions",
+		lease.ErrUnguardable, cause)
 }
 
 // forCleanup returns a context that ends some time after its parent.

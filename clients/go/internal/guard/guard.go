@@ -8,7 +8,7 @@
 //	spans transactions, or allows none    lets the session enter the fences, until the statement ends
 //
 // The last row needs a session that no pooler shares, and no open transaction. Otherwise the guard refuses
-// the statement.
+// the statement. It also does so on a standby, where all other statements run without entering a fence.
 package guard
 
 import (
@@ -197,13 +197,13 @@ func (g *Guard) Start(ctx context.Context, statement Statement) (_ Finish, err e
 		return nil, fmt.Errorf("%w: it goes on after the end of the transaction, or after a rollback. "+
 			"Send its parts one by one", lease.ErrUnguardable)
 	case isOpen:
-		err := g.enter(ctx, leases)
+		err := g.enter(ctx, leases, statement.preamble)
 		g.note(statement)
 		return nil, err
 	case statement.hasBoundary, statement.isProcedure && g.requireDirect(ctx) == nil:
 		return g.startSession(ctx, leases)
 	default:
-		return g.startTransaction(ctx, leases)
+		return g.startTransaction(ctx, leases, statement.preamble)
 	}
 }
 
@@ -218,7 +218,7 @@ func (g *Guard) Enter(ctx context.Context) error {
 	}
 	isOpen, err := g.isInTransaction(ctx)
 	if isOpen {
-		err = g.enter(ctx, leases)
+		err = g.enter(ctx, leases, nil)
 	}
 	return g.Observe(ctx, err)
 }
@@ -264,7 +264,7 @@ func (g *Guard) isInTransaction(ctx context.Context) (bool, error) {
 }
 
 // enter lets the application's transaction write under the leases.
-func (g *Guard) enter(ctx context.Context, leases []*lease.Lease) error {
+func (g *Guard) enter(ctx context.Context, leases []*lease.Lease, preamble []string) error {
 	missing := slices.DeleteFunc(slices.Clone(leases), func(l *lease.Lease) bool {
 		return slices.Contains(g.entered, l)
 	})
@@ -272,9 +272,16 @@ func (g *Guard) enter(ctx context.Context, leases []*lease.Lease) error {
 	if len(missing) == 0 || g.status == statusFailed {
 		return nil
 	}
+	if err := g.execAll(ctx, preamble); err != nil {
+		return err
+	}
 	pid, err := g.admit(ctx, missing, g.conn.Query)
 	if err != nil {
 		return err
+	}
+	g.entered = append(g.entered, missing...)
+	if pid == "" { // A transaction on a standby has no write to lose, and holds up no release.
+		return nil
 	}
 	open := lease.Transaction{PID: pid, Context: context.Background()}
 	if g.tx != nil {
@@ -286,22 +293,37 @@ func (g *Guard) enter(ctx context.Context, leases []*lease.Lease) error {
 			g.registered = append(g.registered, l)
 		}
 	}
-	g.entered = append(g.entered, missing...)
+	return nil
+}
+
+func (g *Guard) execAll(ctx context.Context, commands []string) error {
+	for _, sql := range commands {
+		if err := g.conn.Exec(ctx, sql); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
 type queryFunc func(ctx context.Context, sql string, args ...string) ([]string, error)
 
-// admit enters the fences, and returns the id of the server process. It begins with `try_enter`, because a
-// refusal would abort the transaction. After a restart of Postgres, a renewal is the remedy.
+// admit enters the fences, and returns the id of the server process, or "" on a standby. It begins with
+// `try_enter`, because a refusal would abort the transaction. After a restart, a renewal is the remedy.
 func (g *Guard) admit(ctx context.Context, leases []*lease.Lease, query queryFunc) (pid string, _ error) {
 	tokens := Tokens(leases)
-	sql := "select " + tokens.Expression("try_enter") + ", pg_backend_pid()::text"
+	sql := "select " + tokens.UnlessOnStandby("try_enter") + ", pg_backend_pid()::text"
 	row, err := query(ctx, sql, tokens.Lists()...)
 	if err != nil {
-		return "", err
+		return "", lease.NameMissingGrant(err)
+	} else if row[0] == "standby" {
+		return "", nil
 	} else if row[0] == "true" {
 		return row[1], nil
+	}
+	// At read committed a refusal is final, even if a former primary still renews the lease.
+	isolation, err := g.conn.Query(ctx, "show transaction_isolation")
+	if err != nil {
+		return "", err
 	}
 	for _, l := range leases {
 		lives, err := l.Revive(ctx)
@@ -309,7 +331,7 @@ func (g *Guard) admit(ctx context.Context, leases []*lease.Lease, query queryFun
 			return "", err
 		}
 		token, err := g.callEach(ctx, "enter", l)
-		if lives && lease.IsRefusal(err) {
+		if lives && lease.IsRefusal(err) && isolation[0] != "read committed" {
 			return "", fmt.Errorf("fencegate: the snapshot is older than the lease: begin again: %w", err)
 		} else if err != nil {
 			return "", l.Refused(token, err)

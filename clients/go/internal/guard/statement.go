@@ -21,6 +21,8 @@ type Statement struct {
 	// It has a `copy`, whose messages a driver does not expect in a batch.
 	hasCopy  bool
 	isSingle bool
+	// The guard sends these commands before `enter`, which takes the snapshot. The script repeats them.
+	preamble []string
 }
 
 // Plain is a single statement that neither begins nor ends a transaction.
@@ -28,25 +30,32 @@ var Plain = Statement{keepsTransaction: true, isSingle: true}
 
 // Classify reads the texts that a driver sends together.
 func Classify(texts ...string) Statement {
-	var heads []head
+	var standard, escaped []command
 	for _, text := range texts {
-		heads = append(heads, readHeads(text, false)...)
+		commands := readCommands(text, false)
+		standard = append(standard, commands...)
 		// Where a string ends depends on the setting standard_conforming_strings, so both readings count.
 		if strings.Contains(text, `\`) && strings.Contains(text, ";") {
-			heads = append(heads, readHeads(text, true)...)
+			commands = readCommands(text, true)
 		}
+		escaped = append(escaped, commands...)
 	}
-	if len(heads) == 0 {
+	if len(standard) == 0 {
 		return Statement{}
 	}
-	statement := Statement{isControl: true, keepsTransaction: true, isSingle: len(heads) == 1}
-	for _, head := range heads {
-		statement.isControl = statement.isControl && (head.isBoundary() || head.isSetting())
-		statement.hasBoundary = statement.hasBoundary || head.isBoundary()
-		statement.endsTransaction = statement.endsTransaction || head.endsTransaction()
-		statement.keepsTransaction = statement.keepsTransaction && head.keepsTransaction()
-		statement.isProcedure = statement.isProcedure || head.first == "call" || head.first == "do"
-		statement.hasCopy = statement.hasCopy || head.first == "copy"
+	statement := Statement{
+		isControl:        true,
+		keepsTransaction: true,
+		isSingle:         len(standard) == 1 && len(escaped) == 1,
+		preamble:         preambleOf(standard, escaped),
+	}
+	for _, c := range slices.Concat(standard, escaped) {
+		statement.isControl = statement.isControl && (c.isBoundary() || c.isSetting())
+		statement.hasBoundary = statement.hasBoundary || c.isBoundary()
+		statement.endsTransaction = statement.endsTransaction || c.endsTransaction()
+		statement.keepsTransaction = statement.keepsTransaction && c.keepsTransaction()
+		statement.isProcedure = statement.isProcedure || c.first == "call" || c.first == "do"
+		statement.hasCopy = statement.hasCopy || c.first == "copy"
 	}
 	return statement
 }
@@ -59,128 +68,56 @@ func (s Statement) FitsBatch() bool {
 // IsControl reports whether the guard sends the statement as it is.
 func (s Statement) IsControl() bool { return s.isControl }
 
-// head has the first two tokens of a statement, in lower case.
-type head struct{ first, second string }
+// preambleOf returns the first commands of a script that must precede the snapshot. The settings before a
+// `lock` belong to it, for example lock_timeout. The two arguments are the two readings of the script.
+func preambleOf(standard, escaped []command) []string {
+	var texts []string
+	needed := 0
+	for i, c := range standard {
+		// They are sent without a guard, so none may hide a write.
+		if !c.isSetting() || i >= len(escaped) || c != escaped[i] {
+			break
+		}
+		if slices.Contains([]string{"set", "reset", "lock"}, c.first) && !c.hasParameter() {
+			texts = append(texts, c.text)
+		}
+		if c.first == "lock" || c.first == "set" && c.second == "transaction" {
+			needed = len(texts)
+		}
+	}
+	return texts[:needed]
+}
 
-func (h head) isBoundary() bool {
-	switch h.first {
+func (c command) isBoundary() bool {
+	switch c.first {
 	case "begin", "commit", "end", "rollback", "abort":
 		// `commit prepared` makes the writes of another transaction visible.
-		return h.second == "" || h.hasTwoWords() && h.second != "prepared"
+		return c.second == "" || c.hasTwoWords() && c.second != "prepared"
 	case "start", "prepare":
-		return h.second == "transaction"
+		return c.second == "transaction"
 	}
 	return false
 }
 
 // endsTransaction leaves out every longer form of `rollback`, which may name a savepoint.
-func (h head) endsTransaction() bool {
-	begins := h.first == "begin" || h.first == "start"
-	return h.isBoundary() && !begins && (h.first != "rollback" || h.second == "")
+func (c command) endsTransaction() bool {
+	begins := c.first == "begin" || c.first == "start"
+	return c.isBoundary() && !begins && (c.first != "rollback" || c.second == "")
 }
 
-func (h head) isSetting() bool {
+func (c command) isSetting() bool {
 	settings := []string{
 		"savepoint", "release", "set", "reset", "show", "lock", "listen", "unlisten", "discard",
 	}
-	return slices.Contains(settings, h.first) && h.hasTwoWords() || h == head{"unlisten", "*"}
+	return slices.Contains(settings, c.first) && c.hasTwoWords() || c.first == "unlisten" && c.second == "*"
 }
 
-func (h head) keepsTransaction() bool {
+func (c command) keepsTransaction() bool {
 	common := []string{"select", "insert", "update", "delete", "merge", "with", "values", "copy", "fetch"}
-	return slices.Contains(common, h.first) && h.second != "" || h.isSetting() && h.first != "reset"
+	return slices.Contains(common, c.first) && c.second != "" || c.isSetting() && c.first != "reset"
 }
 
 // hasTwoWords tells SQL from the name of a prepared statement, such as "set-price", which pgx also accepts.
-func (h head) hasTwoWords() bool {
-	return h.second != "" && (isLetter(h.second[0]) || h.second[0] == '"')
+func (c command) hasTwoWords() bool {
+	return c.second != "" && (isLetter(c.second[0]) || c.second[0] == '"')
 }
-
-// readHeads returns the head of each statement in the text.
-func readHeads(text string, backslashEscapes bool) []head {
-	var heads []head
-	count, inEscapeString := 0, false
-	afterLastSemicolon := len(text) - strings.LastIndexByte(text, ';') - 1
-	for text = skipBlanks(text); text != ""; text = skipBlanks(text) {
-		if count >= 2 && len(text) <= afterLastSemicolon {
-			break
-		}
-		token := text[:tokenLength(text, backslashEscapes || inEscapeString)]
-		text = text[len(token):]
-		// A string that follows another one continues it.
-		inEscapeString = inEscapeString && token[0] == '\'' ||
-			strings.EqualFold(token, "e") && strings.HasPrefix(text, "'")
-		switch count++; {
-		case token == ";":
-			count = 0
-		case count == 1:
-			heads = append(heads, head{first: strings.ToLower(token)})
-		case count == 2:
-			heads[len(heads)-1].second = strings.ToLower(token)
-		}
-	}
-	return heads
-}
-
-// skipBlanks removes white space and comments from the start of the text.
-func skipBlanks(text string) string {
-	for depth := 0; text != ""; {
-		switch {
-		case strings.HasPrefix(text, "/*"):
-			depth, text = depth+1, text[2:]
-		case depth > 0 && strings.HasPrefix(text, "*/"):
-			depth, text = depth-1, text[2:]
-		case depth > 0 || strings.IndexByte(" \t\n\r\f\v", text[0]) >= 0:
-			text = text[1:]
-		case strings.HasPrefix(text, "--"):
-			end := strings.IndexAny(text, "\n\r")
-			if end < 0 {
-				return ""
-			}
-			text = text[end:]
-		default:
-			return text
-		}
-	}
-	return ""
-}
-
-func tokenLength(text string, backslashEscapes bool) int {
-	switch first := text[0]; {
-	case isLetter(first):
-		return 1 + wordLength(text[1:], "$")
-	case first == '\'' || first == '"':
-		for end := 1; end < len(text); end++ {
-			if text[end] == first {
-				return end + 1
-			} else if text[end] == '\\' && first == '\'' && backslashEscapes {
-				end++
-			}
-		}
-		return len(text)
-	case first == '$' && len(text) > 1 && !isDigit(text[1]):
-		end := 1 + wordLength(text[1:], "")
-		if !strings.HasPrefix(text[end:], "$") {
-			return 1
-		}
-		tag := text[:end+1]
-		_, rest, _ := strings.Cut(text[len(tag):], tag)
-		return len(text) - len(rest)
-	}
-	return 1
-}
-
-// wordLength counts the letters, digits and other given bytes at the start of the text.
-func wordLength(text, others string) int {
-	for end := range len(text) {
-		if !isLetter(text[end]) && !isDigit(text[end]) && strings.IndexByte(others, text[end]) < 0 {
-			return end
-		}
-	}
-	return len(text)
-}
-
-func isLetter(b byte) bool {
-	return 'a' <= b && b <= 'z' || 'A' <= b && b <= 'Z' || b == '_' || b >= 0x80
-}
-func isDigit(b byte) bool { return '0' <= b && b <= '9' }

@@ -46,3 +46,16 @@ func TestNameOfAPreparedStatementIsGuarded(t *testing.T) {
 		}
 	}
 }
+
+func TestPreambleHasOnlyWhatMustPrecedeTheSnapshot(t *testing.T) {
+	for text, want := range map[string]string{
+		"set a.b = 1; savepoint a; lock t; set role r; delete from t": "set a.b = 1; lock t;",
+		"set role r; delete from t; lock t":                           "",
+		"set a.b = $1; lock t; delete from t":                         " lock t;",
+		`set a.b = '\''; delete from t; --'; lock t; select 1`:        "",
+	} {
+		if got := strings.Join(Classify(text).preamble, ""); got != want {
+			t.Errorf("%q has the preamble %q, want %q", text, got, want)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package lease
 import (
 	"database/sql/driver"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"reflect"
@@ -34,6 +35,17 @@ func SQLState(err error) string {
 		return coded.SQLState()
 	}
 	return ""
+}
+
+// IsDenied reports whether the role lacks a privilege.
+func IsDenied(err error) bool { return SQLState(err) == "42501" }
+
+// NameMissingGrant adds the remedy to the error of a statement that calls one of fencegate's functions.
+func NameMissingGrant(err error) error {
+	if !IsDenied(err) {
+		return err
+	}
+	return fmt.Errorf("fencegate: the current role needs `grant usage on schema fencegate to ROLE`: %w", err)
 }
 
 // IsDisconnection reports whether Postgres or a pooler has ended or refused the connection.

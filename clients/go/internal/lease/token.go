@@ -104,6 +104,12 @@ func (t Tokens) Call(function string) (sql string, args []string) {
 	return "select " + t.Expression(function), t.Lists()
 }
 
+// UnlessOnStandby is [Tokens.Expression] for a guard. On a standby it yields "standby", and calls nothing: a
+// transaction that has begun there cannot write, not even after a promotion.
+func (t Tokens) UnlessOnStandby(function string) string {
+	return "case when pg_catalog.pg_is_in_recovery() then 'standby' else " + t.Expression(function) + " end"
+}
+
 // Expression is the column of [Tokens.Call]. For one token it has no subquery, which is slow to plan.
 func (t Tokens) Expression(function string) string {
 	if len(t) == 1 {

@@ -13,13 +13,16 @@ import (
 // selectWritten tells whether one of these server processes is in a guarded transaction that has written.
 // A transaction gets its id with its first write. Above read committed, it gets one already for the lock on
 // the fence's row. There, its locks on other tables tell.
+//
+// The second column tells whether one of the processes has ended, and so has rolled its transaction back.
 const selectWritten = `select exists (
 	select from pg_locks
 	 where pid = any (string_to_array($1, ' ')::int[])
 	 group by pid
 	having bool_or(locktype = 'advisory') and bool_or(locktype = 'transactionid')
 	   and (bool_or(relation = 'fencegate.current_token'::regclass and mode = 'RowShareLock') is not true
-	        or bool_or(locktype in ('relation', 'object') and mode like '%ExclusiveLock')))::text`
+	        or bool_or(locktype in ('relation', 'object') and mode like '%ExclusiveLock')))::text,
+	(not string_to_array($1, ' ')::int[] <@ array(select pid from pg_stat_activity))::text`
 
 // postgresGrant is behind a lease that Postgres has granted to this process.
 type postgresGrant struct{ *releaser }
@@ -57,7 +60,8 @@ func (s *Service) check(ctx context.Context, l *lease.Lease) error {
 }
 
 // RequireCommitted returns an error if a transaction of this process has written under the lease, and is
-// still open. It uses the client's own connection, because another goroutine may be using the transaction's.
+// still open. One whose session has ended may have written, so it counts until the application rolls it back.
+// The query uses the client's own connection, because another goroutine may be using the transaction's.
 func (s *Service) RequireCommitted(l *lease.Lease) error {
 	var pids []string
 	for _, transaction := range l.OpenTransactions() {
@@ -71,10 +75,16 @@ func (s *Service) RequireCommitted(l *lease.Lease) error {
 	row, err := s.pool.Query(context.Background(), connection.RequestTimeout, selectWritten,
 		strings.Join(pids, " "))
 	l.Observe(err)
-	if err == nil && row[0] != "true" {
+	if err != nil || row[0] == "true" {
+		return errors.Join(uncommitted(l), err)
+	} else if row[1] != "true" {
 		return nil
 	}
-	return errors.Join(uncommitted(l), err)
+	// A takeover may have ended that session.
+	if err := s.verify(context.Background(), l); lease.IsFinalRefusal(err) {
+		return fmt.Errorf("%w: %w", lease.ErrLost, err)
+	}
+	return uncommitted(l)
 }
 
 func uncommitted(l *lease.Lease) error {

@@ -35,20 +35,22 @@ func (a *adapter) once(period time.Duration, name, value string) (fencegate.Resu
 func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 	scheduled, name, value, ending := args[1], args[2], args[3], args[4]
 	options := []fencegate.Option{fencegate.TTL(milliseconds(args[0]))}
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGUSR2)
+	defer stop()
 	for _, word := range args[5:] {
 		switch option, value, _ := strings.Cut(word, "="); option {
 		case "max_hold":
 			options = append(options, fencegate.MaxHold(milliseconds(value)))
 		case "wait":
 			options = append(options, fencegate.WaitForRun(milliseconds(value)))
+		case "cancelled":
+			stop()
 		case "backfill":
 			options = append(options, fencegate.Backfill())
 		case "exactly_once":
 			options = append(options, fencegate.ExactlyOnce())
 		}
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
 	return a.locks.OnceFor(ctx, name, scheduled, func(ctx context.Context) error {
 		a.held.Store(&ctx)
 		if err := a.write(ctx, "-"+value); err != nil {
@@ -74,7 +76,10 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 			}
 			return nil
 		case "hold", "complete-hold":
-			defer awaitGoFile()
+			defer reportAndHold()
+		case "forget-hold":
+			defer reportAndHold()
+			return a.begin([]string{value})
 		case "read":
 			return errors.Join(a.write(ctx, value), a.begin(nil))
 		case "fail", "complete-fail", "complete-rollback":
@@ -101,8 +106,13 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 	}, options...)
 }
 
+func reportAndHold() {
+	fmt.Println("written")
+	awaitGoFile()
+}
+
 func awaitGoFile() {
-	for fmt.Println("written"); ; time.Sleep(20 * time.Millisecond) {
+	for ; ; time.Sleep(20 * time.Millisecond) {
 		if _, err := os.Stat(os.Getenv("GO_FILE")); err == nil {
 			return
 		}
@@ -133,14 +143,22 @@ func (a *adapter) writeUntilRefused(ctx context.Context, value string) error {
 	return nil
 }
 
-func (a *adapter) lead(ttl time.Duration, name, kind string) {
-	err := a.locks.Lead(context.Background(), name, func(ctx context.Context) error {
+func (a *adapter) lead(ctx context.Context, ttl time.Duration, name, kind string) {
+	err := a.locks.Lead(ctx, name, func(ctx context.Context) error {
 		a.held.Store(&ctx)
 		a.isLeading.Store(true)
 		defer a.isLeading.Store(false)
 		switch kind {
 		case "fails":
 			return &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+		case "returns":
+			awaitGoFile()
+			return nil
+		case "wraps":
+			for a.write(ctx, "1") == nil {
+				time.Sleep(100 * time.Millisecond)
+			}
+			return errWorkFailed
 		case "writes":
 			for ; ; time.Sleep(100 * time.Millisecond) {
 				if err := a.write(ctx, "1"); err != nil {
@@ -153,5 +171,5 @@ func (a *adapter) lead(ttl time.Duration, name, kind string) {
 	}, fencegate.TTL(ttl))
 	log.Print(err)
 	// Lead has to return the error of the work, and no other one.
-	a.hasLeadEnded.Store(errors.Is(err, syscall.ECONNREFUSED))
+	a.hasLeadEnded.Store(kind != "fails" || errors.Is(err, syscall.ECONNREFUSED))
 }

@@ -3,8 +3,10 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"log"
@@ -14,6 +16,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -30,6 +33,10 @@ var errWorkFailed = errors.New("the work failed")
 type adapter struct {
 	locks *fencegate.Client
 	db    *sql.DB
+	// For the command `guarded`.
+	guardedDB, plainDB *sql.DB
+	// Shuts the leader down, and waits for that.
+	resign func()
 	// The context of the latest work.
 	held atomic.Pointer[context.Context]
 	// Ends that work with an error, and returns the result of the call that ran it.
@@ -42,18 +49,23 @@ type adapter struct {
 	interrupts chan os.Signal
 }
 
-func main() {
+func connectorFor(url string) driver.Connector {
 	// PgBouncer may be in between.
-	url := os.Getenv("DATABASE_URL") + "?sslmode=disable&default_query_exec_mode=exec"
-	config, err := pgx.ParseConfig(url)
+	config, err := pgx.ParseConfig(url + "?sslmode=disable&default_query_exec_mode=exec")
 	if err != nil {
 		log.Fatal(err)
 	}
-	connector := stdlib.GetConnector(*config)
+	return stdlib.GetConnector(*config)
+}
+
+func main() {
+	connector := connectorFor(os.Getenv("DATABASE_URL"))
 	a := &adapter{locks: fencegate.New(connector), interrupts: make(chan os.Signal, 1)}
 	defer a.locks.Close()
 	a.db = sql.OpenDB(a.locks.Guard(connector))
 	a.db.SetMaxIdleConns(0) // The table tests the client's connections, not the program's.
+	guarded := connectorFor(cmp.Or(os.Getenv("GUARDED_URL"), os.Getenv("DATABASE_URL")))
+	a.guardedDB, a.plainDB = sql.OpenDB(a.locks.Guard(guarded)), sql.OpenDB(guarded)
 	signal.Notify(a.interrupts, syscall.SIGUSR2)
 
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
@@ -100,6 +112,8 @@ func (a *adapter) run(command string, args []string) (string, error) {
 		return "begun", a.begin(args)
 	case "commit":
 		return "committed", a.tx.Commit()
+	case "guarded":
+		return "done", a.guarded(args[0], strings.Split(strings.Join(args[1:], " "), " | "))
 	case "take":
 		confirm := lockInRedis(args[2], args[0])
 		if slices.Contains(args, "renew=hangs") {
@@ -136,8 +150,17 @@ func (a *adapter) run(command string, args []string) (string, error) {
 	case "once_for":
 		return a.answer(a.onceFor(args))
 	case "lead":
-		go a.lead(milliseconds(args[0]), args[1], strings.Join(args[2:], ""))
+		ctx, cancel := context.WithCancel(context.Background())
+		var leader sync.WaitGroup
+		leader.Go(func() { a.lead(ctx, milliseconds(args[0]), args[1], strings.Join(args[2:], "")) })
+		a.resign = func() {
+			cancel()
+			leader.Wait()
+		}
 		return "started", nil
+	case "resign":
+		a.resign()
+		return a.run("work", nil)
 	case "work":
 		if a.hasLeadEnded.Load() {
 			return "ended", nil
@@ -190,6 +213,36 @@ func (a *adapter) begin(args []string) (err error) {
 	}
 	_, err = a.tx.Exec(update, args[0], fences(ctx))
 	return err
+}
+
+func (a *adapter) guarded(mode string, statements []string) error {
+	ctx := context.WithoutCancel(*a.held.Load())
+	sendAll := func(exec func(context.Context, string, ...any) (sql.Result, error)) error {
+		for _, statement := range statements {
+			if _, err := exec(ctx, statement); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	db := a.guardedDB
+	switch mode {
+	case "autocommit":
+		return sendAll(db.ExecContext)
+	case "enter": // A lease has no method for it.
+		held := fencegate.FromContext(ctx)
+		enter := fmt.Sprintf("select fencegate.enter('%s', '%s')", held.Name(), held.Token())
+		db, statements = a.plainDB, slices.Insert(statements, 0, enter)
+	}
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+	if err := sendAll(tx.ExecContext); err != nil {
+		return err
+	}
+	return tx.Commit()
 }
 
 func fences(ctx context.Context) []string {
