@@ -10,9 +10,10 @@ import { AlreadyCompleted, Client, LeaseLost, LockHeld } from '../typescript/dis
 // The drivers are where the client's tests have them.
 const load = createRequire(new URL('../typescript/test/package.json', import.meta.url))
 /** @type {typeof import('pg')} */
-const { Pool } = load('pg')
+const { Client: PgClient, Pool } = load('pg')
 
 const { DATABASE_URL, REDIS_URL, GATEWAY_URL, GATEWAY_API_KEY, GATEWAY_CA } = process.env
+const { GUARDED_URL = DATABASE_URL } = process.env
 const pool = new Pool({ connectionString: DATABASE_URL })
 const tls = GATEWAY_CA ? { ca: readFileSync(GATEWAY_CA) } : undefined
 const locks = new Client(pool, { gateway: GATEWAY_URL, apiKey: GATEWAY_API_KEY, tls })
@@ -21,6 +22,10 @@ const locks = new Client(pool, { gateway: GATEWAY_URL, apiKey: GATEWAY_API_KEY, 
 let lease
 /** @type {import('pg').PoolClient} */
 let transaction
+/** @type {import('pg').PoolClient | undefined} */
+let guardedConnection
+/** @type {Promise<string>} */
+let endOfLead
 let lastError = ''
 let leaderState = 'stopped'
 // A leader keeps the process alive until it is told to stop.
@@ -59,7 +64,35 @@ function answerToJob({ ran, reason }) {
 /** @param {Lease} lease */
 async function untilStopped({ signal }) {
   // A lease does not keep the process alive.
-  while (!signal.aborted) await setTimeout(20)
+  while (!signal.aborted) await setTimeout(20, undefined, { signal: interruption.signal })
+}
+
+async function untilGoFile() {
+  while (!existsSync(String(process.env.GO_FILE))) await setTimeout(20)
+}
+
+/** A lease guards only its client's pool, so that pool opens the connection, as if it had a read replica. */
+async function connectToGuardedUrl() {
+  pool.options.connectionString = GUARDED_URL
+  const client = await pool.connect().finally(() => (pool.options.connectionString = DATABASE_URL))
+  client.on('error', () => (guardedConnection = undefined))
+  return client
+}
+
+/**
+ * @param {import('pg').ClientBase} client
+ * @param {string} mode
+ * @param {string[]} statements
+ */
+async function runStatements(client, mode, statements) {
+  if (mode !== 'autocommit') await client.query('begin')
+  try {
+    if (mode === 'enter') await lease.enter(client)
+    for (const statement of statements) await client.query(statement)
+  } finally {
+    // Postgres rolls a failed transaction back instead.
+    if (mode !== 'autocommit') await client.query('commit')
+  }
 }
 
 /** @type {Record<string, (lease: Lease, value: string, time: string) => Promise<unknown>>} */
@@ -76,7 +109,7 @@ const jobEndings = {
   async hold(own, value) {
     await writeUnder(own, value)
     console.log('written')
-    while (!existsSync(String(process.env.GO_FILE))) await setTimeout(20)
+    await untilGoFile()
   },
   async read(own, value) {
     lease = own
@@ -86,6 +119,11 @@ const jobEndings = {
   async forget(own, value) {
     lease = own
     await commands.begin(value)
+  },
+  async 'forget-hold'(...job) {
+    await jobEndings.forget(...job)
+    console.log('written')
+    await untilGoFile()
   },
   async swallow(own, value) {
     const isRefused = () => writeUnder(own, `-${value}`).catch((error) => error instanceof LeaseLost)
@@ -113,7 +151,9 @@ const jobEndings = {
 
 /** @type {Record<string, (lease: Lease) => Promise<unknown>>} */
 const leaderWorks = {
-  waits: untilStopped,
+  waits: (own) => untilStopped(own).then(() => own.signal.throwIfAborted()),
+  returns: untilGoFile,
+  wraps: (own) => leaderWorks.writes(own).catch(() => Promise.reject(new WorkFailed())),
   async writes({ tokens, signal }) {
     for (; ; await setTimeout(100, undefined, { signal })) await pool.query(UPDATE, [1, Object.keys(tokens)])
   },
@@ -197,6 +237,19 @@ const commands = {
     return 'committed'
   },
 
+  async guarded(mode, ...words) {
+    const statements = words.join(' ').split(' | ')
+    if (mode === 'enter') {
+      const plain = new PgClient(GUARDED_URL)
+      await plain.connect()
+      await runStatements(plain, mode, statements).finally(() => plain.end())
+    } else {
+      guardedConnection ??= await connectToGuardedUrl()
+      await lease.wrap(runStatements)(guardedConnection, mode, statements)
+    }
+    return 'done'
+  },
+
   async release(how) {
     return (await lease.release({ failed: how === 'failed' })) ? 'released' : 'LeaseLost'
   },
@@ -217,7 +270,9 @@ const commands = {
       wait: given.wait && Number(given.wait),
       backfill: given.backfill === 'true',
       exactlyOnce: given.exactly_once === 'true',
+      signal: interruption.signal,
     }
+    if (given.cancelled) interruption.abort()
     const result = await locks.onceFor(name, time, options, async (lease) => {
       await writeUnder(lease, `-${value}`)
       await jobEndings[ending](lease, value, time)
@@ -231,8 +286,13 @@ const commands = {
       leaderState = 'running'
       await leaderWorks[work](own).finally(() => (leaderState = 'stopped'))
     })
-    void leading.catch(answerTo).then(() => (leaderState = 'ended'))
+    endOfLead = leading.catch(answerTo).then(() => (leaderState = 'ended'))
     return 'started'
+  },
+
+  resign() {
+    shutdown.abort()
+    return endOfLead
   },
 
   async work() {
@@ -255,3 +315,4 @@ for await (const line of createInterface({ input: process.stdin })) {
   console.log(await commands[command](...words).catch(answerTo))
 }
 shutdown.abort()
+guardedConnection?.release(true)

@@ -72,6 +72,11 @@ const RESULTS: Record<string, Way> = {
   'a script that sets its transaction': texts(() => [
     'set transaction isolation level serializable, deferrable; show transaction_deferrable; select 1',
   ]),
+  'a script that sets its open transaction': texts(({ update }) => [
+    'begin',
+    `set transaction isolation level serializable; lock invoice; ${update}`,
+    'commit',
+  ]),
   'Prisma, requests that it merges': ({ prisma }) =>
     Promise.all([1, 2, 0].map((id) => prisma.invoice.findUnique({ where: { id } }))),
 }

@@ -4,7 +4,9 @@ import { EventEmitter, once } from 'node:events'
 import { after, describe, test } from 'node:test'
 import { Client, LeaseLost, unguarded, type Lease } from 'fencegate'
 import pg from 'pg'
+import { to as copyTo } from 'pg-copy-streams'
 import Cursor from 'pg-cursor'
+import { QueryTypes, Sequelize } from 'sequelize'
 import { fence, isPaid, one, other, steal, until, url, warningsOf } from './setup.js'
 
 const pool = new pg.Pool({ connectionString: url, max: 1 })
@@ -47,6 +49,17 @@ describe('after the lock was lost', () => {
       )
     }
     assert.equal(await state(), before)
+  })
+
+  test("Sequelize's connection for reads writes nothing, even if it leads to the primary", async () => {
+    await other.query('update invoice set paid = false')
+    const sequelize = new Sequelize(url, { logging: false, replication: { read: [{}], write: {} } })
+    const locks = new Client(sequelize)
+    const pay = () =>
+      sequelize.query('update invoice set paid = true returning id', { type: QueryTypes.SELECT })
+    await assert.rejects(under(await lostLease(locks), pay), /was lost/)
+    assert.equal(await isPaid(1), false)
+    await Promise.all([sequelize.close(), locks.close()])
   })
 
   test('a rollback to a savepoint that gave the fence up does not let a write pass', async () => {
@@ -204,6 +217,19 @@ describe('while the lock is held', () => {
     }
     const plain = await observe()
     assert.deepEqual(await locks.lock(fence(), observe).finally(() => client.release()), plain)
+  })
+
+  test('a streamed write commits before the program has read its rows', async () => {
+    await other.query('update invoice set paid = false')
+    const client = await pool.connect()
+    await locks
+      .lock(fence(), async () => {
+        const rows = client.query(
+          copyTo("copy (update invoice set paid = true returning repeat('x', 20000)) to stdout"),
+        )
+        await until(() => isPaid(1)).finally(() => rows.toArray())
+      })
+      .finally(() => client.release())
   })
 
   test('a cursor can be closed at once', async () => {

@@ -83,3 +83,27 @@ test('one that gave the fence up with a savepoint does not hide a loss', async (
   await assert.rejects(late, LeaseLost)
   await client.query('commit').finally(() => client.release())
 })
+
+test('one whose connection has broken is an error, unless the program has given it up', async () => {
+  const breakAndThen = async (end: (client: pg.PoolClient, name: string) => unknown) => {
+    const client = await begin()
+    await locks.lock(fence(), async ({ name }) => {
+      const hasEnded = new Promise((resolve) => client.once('end', resolve))
+      const { rows } = await client.query<{ pid: number }>(`${PAY} returning pg_backend_pid() pid`)
+      await other.query('select pg_terminate_backend($1)', [rows[0]?.pid])
+      await hasEnded
+      await end(client, name)
+    })
+  }
+  await assert.rejects(
+    breakAndThen((client) => client.release()),
+    /a transaction was still open/,
+  )
+  await assert.rejects(
+    breakAndThen((client, name) => steal(name).then(() => client.release())),
+    LeaseLost,
+  )
+  await breakAndThen((client) => client.query('rollback').catch(() => client.release()))
+  await breakAndThen((client) => client.release(true))
+  assert.equal(await isPaid(1), false)
+})

@@ -2,7 +2,7 @@
 import type { EventEmitter } from 'node:events'
 import { AS_TEXT, type Connection, type PostgresJs } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
-import { isFatal, isLostAnswer, sqlstate, surviveErrors } from '../lease/errors.ts'
+import { isFatal, isLostAnswer, MISSING_GRANT, sqlstate, surviveErrors } from '../lease/errors.ts'
 import type { CreatePool } from './settings.ts'
 
 export const REQUEST_TIMEOUT = 10_000
@@ -288,11 +288,7 @@ export function isOldSchema(error: unknown): boolean {
 }
 
 function explained(cause: unknown): unknown {
-  if (sqlstate(cause) === '42501') {
-    return new Error('this role may not use fencegate: run `grant usage on schema fencegate to ROLE`', {
-      cause,
-    })
-  }
+  if (sqlstate(cause) === '42501') return new Error(MISSING_GRANT, { cause })
   if (!isOldSchema(cause)) return cause
   return new Error("the database lacks fencegate's functions, or has old ones: run `npx fencegate migrate`", {
     cause,

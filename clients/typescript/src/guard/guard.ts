@@ -5,6 +5,8 @@
  * - Outside a transaction, `enter` and the statement share one.
  * - A query whose lease is lost runs in a read-only transaction, so a program can still read.
  * - A statement that spans transactions runs while the session holds the token's lock.
+ *
+ * A transaction on a standby enters no fence. It cannot write, not even after the standby's promotion.
  */
 import { sqlstate, warn } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
@@ -14,23 +16,32 @@ import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Submission } from './submission.ts'
 import { endsTransaction, type Answer, type Call, type Wire } from './wire.ts'
 
+const unlessOnStandby = (name: string) =>
+  `case when pg_catalog.pg_is_in_recovery() then true else fencegate.${name}($1, $2) end`
+
 // Not `select fencegate.enter(...)`, which the server takes for a call that guards nothing.
-const ENTER = 'select where fencegate.enter($1, $2)'
-const ENTER_OR_READ_ONLY =
-  "select set_config('transaction_read_only', 'on', true) where not fencegate.try_enter($1, $2)"
+const ENTER = `select where ${unlessOnStandby('enter')}`
+const ENTER_OR_READ_ONLY = `select set_config('transaction_read_only', 'on', true)
+  where not ${unlessOnStandby('try_enter')}`
+/** Fails on a standby. It is for a statement whose later transactions could begin after a promotion. */
+const ENTER_STRICTLY = 'select where fencegate.enter($1, $2)'
 const ENTER_SESSION = 'select fencegate.enter_session($1, $2)'
 const LEAVE_SESSION = 'select fencegate.leave_session($1, $2)'
-/** A pooler makes up the process id of its handshake. */
-const CAN_ENTER_SESSION = `select 'yes' where pg_backend_pid()::text = $1
-  and to_regprocedure('fencegate.enter_session(text, text)') is not null`
+/** Only a direct session can enter fences. A pooler makes up the process id of its handshake. */
+const SESSION_KIND = `select case
+  when pg_backend_pid()::text <> $1 then 'proxied'
+  when to_regprocedure('fencegate.enter_session(text, text)') is null then 'old-schema'
+  when pg_catalog.pg_is_in_recovery() then 'standby'
+  else 'direct' end`
 export const HAS_WRITTEN = "select 'yes' where pg_current_xact_id_if_assigned() is not null"
 
 /** "Cannot run inside a transaction block", and "invalid transaction termination". */
 const NEEDS_OWN_TRANSACTIONS = ['25001', '2D000']
+const READ_ONLY = '25006'
 
-/** A call for one fence of a lease, or `begin`. */
+/** A call for one fence of a lease, or a command such as `begin`. */
 interface FenceCall extends Call {
-  lease?: Lease
+  lease?: Lease | undefined
   fence?: Fence
 }
 
@@ -45,12 +56,14 @@ export class Guard {
   readonly #processId: string
   /** The leases that the open transaction has entered. */
   readonly #entered = new Set<Lease>()
+  /** Those of them whose tokens the transaction still shows to protected tables. */
+  readonly #shown = new Set<Lease>()
   /** The leases whose release has to wait for the open transaction. A savepoint does not change them. */
   readonly #joined = new Set<Lease>()
   readonly #transaction: OpenTransaction
   /** The fences whose locks the session holds. */
   readonly #session = new Set<Fence>()
-  #canEnterSession: boolean | undefined
+  #sessionKind: string | null | undefined
   #isCommitting = false
   /** Settles when the running statement has been given its error. */
   #failure: Promise<void> | undefined
@@ -78,9 +91,20 @@ export class Guard {
   /** Notes that the transaction has ended, or was rolled back to a savepoint. */
   forgetEntered(): void {
     this.#entered.clear()
+    this.forgetTokens()
   }
 
-  /** Notes that the transaction has ended. */
+  /** Notes that the transaction may have lost its tokens, although it keeps their locks. */
+  forgetTokens(): void {
+    this.#shown.clear()
+  }
+
+  /** Notes that the connection has broken, and that the program may not know of the rollback. */
+  abandonTransaction(): void {
+    for (const lease of this.#joined) lease.transactions.abandon(this.#transaction)
+  }
+
+  /** Notes that the transaction has ended, and that the program knows it. */
   leaveTransaction(): void {
     for (const lease of this.#joined) lease.transactions.delete(this.#transaction)
     this.#joined.clear()
@@ -109,19 +133,24 @@ export class Guard {
       status === 'I'
         ? this.#outsideTransaction(statement, leases)
         : this.#inOpenTransaction(statement, leases)
-    if (!statement.maySpanTransactions(status)) return inTransactions()
-    return this.#inSession(statement, leases, async () => {
+    if (!statement.needsSession(status)) return inTransactions()
+    return this.#inSession(statement, leases, statement.isSpanning, async () => {
       const outcome = await inTransactions()
-      if (outcome.tags.slice(0, -1).some(endsTransaction)) warnOfCommit(leases)
+      if (outcome.tags.slice(0, -1).some(endsTransaction)) warnOfCommit(leases, this.#sessionKind)
       return outcome
     })
   }
 
   async #inOpenTransaction(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
-    const missing = leases.filter((lease) => !this.#entered.has(lease))
+    // The earlier calls have checked nothing if this is a standby.
+    if (statement.isSpanning && this.#wire.status === 'T') this.forgetTokens()
+    const missing = leases.filter((lease) => !this.#shown.has(lease))
     // Before it is sent: the statement may end the transaction. If `enter` fails, only a rollback can follow.
-    for (const lease of missing) this.#entered.add(lease)
-    const outcome = await this.#send(calls(ENTER, missing), statement)
+    for (const lease of missing) {
+      this.#entered.add(lease)
+      this.#shown.add(lease)
+    }
+    const outcome = await this.#send(callsToEnter(statement, missing), statement)
     // A commit that fails ends its transaction.
     if (outcome.refused && statement.isCommit) await this.#wire.send([{ text: 'rollback' }])
     return outcome
@@ -140,11 +169,11 @@ export class Guard {
       return this.#readOnlyIfRefused(statement, leases)
     }
     if (outcome.refused || !NEEDS_OWN_TRANSACTIONS.includes(state)) return outcome
-    return this.#inSession(statement, leases, () => this.#afterCheck(statement, leases))
+    return this.#inSession(statement, leases, true, () => this.#afterCheck(statement, leases))
   }
 
   async #inOneTransaction(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
-    const enter = calls(ENTER, leases)
+    const enter = callsToEnter(statement, leases)
     // In a transaction block a procedure cannot commit. In a pipeline it can.
     if (statement.isPipelined && !statement.maySpanTransactions('I')) return this.#send(enter, statement)
     const level = statement.isolationLevel
@@ -160,34 +189,45 @@ export class Guard {
   async #readOnlyIfRefused(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
     const outcome = await this.#send([{ text: 'begin' }, ...calls(ENTER_OR_READ_ONLY, leases)], statement)
     const refused = calls(ENTER_OR_READ_ONLY, leases)[outcome.values.indexOf('on') - 1]?.lease
-    if (!refused) return this.#endTransaction(outcome, 'commit')
+    if (!refused || outcome.error) return this.#endTransaction(outcome, 'commit')
     // A read-only transaction can write temporary tables and, before Postgres 16, large objects.
-    if (!outcome.error && statement.isPlain && (await this.#wire.send([{ text: HAS_WRITTEN }])).values[0]) {
-      outcome.error = Object.assign(new Error('cannot write in a read-only transaction'), { code: '25006' })
+    const check = await this.#wire.send([{ text: HAS_WRITTEN }])
+    // A rollback would drop the notifications and the settings of a query that has succeeded.
+    if (!check.error && !check.values[0]) return this.#endTransaction(outcome, 'commit')
+    if (statement.isPlain) {
+      const refusal = Object.assign(new Error('cannot write in a read-only transaction'), { code: READ_ONLY })
+      outcome.error = check.error ?? refusal
       outcome.refused = refused
     }
     return this.#endTransaction(outcome, 'rollback')
   }
 
   /**
-   * @param otherwise Runs the statement behind a pooler, where the next transaction may have another session.
+   * @param mustSpan False if one transaction may do. Only then can the statement run on a standby.
+   * @param otherwise Runs the statement if the session cannot enter fences, for example behind a pooler.
    */
   async #inSession(
     statement: Submission,
     leases: readonly Lease[],
+    mustSpan: boolean,
     otherwise: () => Promise<Outcome>,
   ): Promise<Outcome> {
-    if (this.#canEnterSession === undefined) {
-      const answer = await this.#wire.send([{ text: CAN_ENTER_SESSION, values: [this.#processId] }])
+    const preamble = this.#wire.status === 'T' ? statement.preamble : []
+    // A standby can be promoted.
+    if (!this.#sessionKind || this.#sessionKind === 'standby') {
+      const query = { text: SESSION_KIND, values: [this.#processId], lease: leases[0] }
+      const answer = await this.#send([...preamble, query])
       if (answer.error) return answer
-      this.#canEnterSession = answer.values[0] === 'yes'
+      this.#sessionKind = answer.values.at(-1)
     }
-    if (!this.#canEnterSession) return otherwise()
+    const usesSession = this.#sessionKind === 'direct' || (this.#sessionKind === 'standby' && mustSpan)
+    if (!usesSession) return otherwise()
     const entry = await this.#afterRestart(statement, async () => {
       const missing = calls(ENTER_SESSION, leases).filter(({ fence }) => !this.#session.has(fence))
-      const outcome = await this.#send(missing)
+      const outcome = await this.#send([...preamble, ...missing])
+      const count = outcome.values.slice(preamble.length).length
       // The locks of a session outlast an error.
-      for (const { fence } of missing.slice(0, outcome.values.length)) this.#session.add(fence)
+      for (const { fence } of missing.slice(0, count)) this.#session.add(fence)
       if (outcome.error && this.#wire.status === 'I') await this.#leaveSession()
       return outcome
     })
@@ -205,9 +245,9 @@ export class Guard {
   }
 
   async #afterCheck(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
-    const check = await this.#send(calls(ENTER, leases))
+    const check = await this.#send(calls(ENTER_STRICTLY, leases))
     if (check.error) return check
-    warnOfCommit(leases)
+    warnOfCommit(leases, this.#sessionKind)
     return this.#send([], statement)
   }
 
@@ -258,7 +298,8 @@ export class Guard {
   }
 
   #fail({ error, refused }: Outcome): Promise<void> {
-    const fail = async () => this.#wire.fail(refused ? await refused.explain(error) : error)
+    const wasMadeReadOnly = sqlstate(error) === READ_ONLY
+    const fail = async () => this.#wire.fail(refused ? await refused.explain(error, wasMadeReadOnly) : error)
     return (this.#failure ??= fail())
   }
 }
@@ -269,10 +310,15 @@ function calls(text: string, leases: readonly Lease[]): Required<FenceCall>[] {
   )
 }
 
+function callsToEnter(statement: Submission, leases: readonly Lease[]): FenceCall[] {
+  if (leases.length === 0) return []
+  return [...statement.preamble, ...calls(statement.isSpanning ? ENTER_STRICTLY : ENTER, leases)]
+}
+
 function refusedLease(before: readonly FenceCall[], { values, error }: Answer): Lease | undefined {
   if (!error) return undefined
-  if (values.length < before.length) return before[values.length]?.lease
-  return sqlstate(error) === '25006' ? before[values.indexOf('on')]?.lease : undefined
+  // Unless the guard has made the transaction read-only, this error says nothing about a token.
+  return before[sqlstate(error) === READ_ONLY ? values.indexOf('on') : values.length]?.lease
 }
 
 /** Whether the statement failed before the program could learn anything of it. */
@@ -282,11 +328,16 @@ function canRepeat(statement: Submission, { error, hasResults }: Outcome): boole
 
 let hasWarned = false
 
-function warnOfCommit([lease]: readonly Lease[]): void {
-  if (hasWarned) return
+function warnOfCommit([lease]: readonly Lease[], sessionKind: unknown): void {
+  if (hasWarned || sessionKind === 'standby') return
   hasWarned = true
+  const cause =
+    sessionKind === 'old-schema'
+      ? 'the database lacks fencegate.enter_session, which `npx fencegate migrate` adds'
+      : "the session's process id differs from the one announced at login, as it does behind a pooler " +
+        "or a proxy such as Neon's"
   warn(
-    `a statement under the lock "${lease?.name}" spans several transactions, and its token was checked ` +
-      'only at the start: connect without a pooler and run `npx fencegate migrate`, or protect its tables',
+    `a statement under the lock "${lease?.name}" spans transactions, and its token is checked only at the ` +
+      `start, because ${cause}. Protect its tables, and call fencegate.enter in each of its transactions`,
   )
 }

@@ -36,6 +36,7 @@ export interface PgClient {
 type Callback = (...results: unknown[]) => void
 
 const GUARDED = Symbol.for('fencegate.guarded')
+const connections = new WeakMap<PgClient, GuardedConnection>()
 
 /** Returns true the first time that any copy of this package asks for an object. */
 export function markGuarded(target: object): boolean {
@@ -61,9 +62,15 @@ export function guardConnection(client: PgClient, database: object): void {
   if (!markGuarded(client)) return
   surviveErrors(client)
   const guarded = new GuardedConnection(client, connection, database)
+  connections.set(client, guarded)
   // Every form of `query` ends here, in the context of its caller.
   const push = (query: Submittable) => Array.prototype.push.call(queue, guarded.watch(query))
   Object.defineProperty(queue, 'push', { value: push })
+}
+
+/** Notes that the program has given up the connection, and so expects no commit of its transaction. */
+export function noteDiscarded(client: PgClient): void {
+  connections.get(client)?.noteRollback()
 }
 
 /** Tells the current leases if `database` could not connect for an outage. A leader then campaigns again. */
@@ -81,6 +88,7 @@ class GuardedConnection {
   /** Statements that the driver has submitted, and the guard has not sent. Several only in pipeline mode. */
   readonly #waiting: { query: Submittable; context: Context; leases: readonly Lease[] }[] = []
   #isRunning = false
+  #isInspecting = false
   /** The leases of the code whose statement is being answered. */
   #context: Context
 
@@ -91,9 +99,13 @@ class GuardedConnection {
     this.#wire = new Wire(connection, client.getTransactionStatus?.() ?? undefined, {
       onReady: () => this.#runNext(),
       onLocksReleased: () => this.#guard.forgetEntered(),
+      onReset: () => this.#guard.forgetTokens(),
       onIdle: () => this.#guard.leaveTransaction(),
       onBreak: () => {
-        this.#guard.leaveTransaction()
+        // A running statement of the program fails, which tells it of the rollback.
+        const isIdle = client.readyForQuery || this.#isInspecting
+        if (isIdle && this.#wire.status === 'T' && !client._ending) this.#guard.abandonTransaction()
+        else this.#guard.leaveTransaction()
         this.#explainLaterQueries()
       },
     })
@@ -123,6 +135,10 @@ class GuardedConnection {
     return query
   }
 
+  noteRollback(): void {
+    if (this.#wire.isBroken) this.#guard.leaveTransaction()
+  }
+
   #own(leases: readonly Lease[]): readonly Lease[] {
     return leases.filter((lease) => lease.database === this.#database)
   }
@@ -131,11 +147,14 @@ class GuardedConnection {
     // Behind other statements, the query might run in the transaction of the connection's next user.
     if (!this.#client.readyForQuery || this.#client._activeQuery || this.#wire.status !== 'T') return false
     const query = { text: HAS_WRITTEN, types: AS_TEXT }
+    this.#isInspecting = true
     const result = unguarded(() => this.#client.query(query)) as Promise<{ rowCount: number }>
-    return result.then(
-      ({ rowCount }) => rowCount === 0,
-      () => false,
-    )
+    return result
+      .then(
+        ({ rowCount }) => rowCount === 0,
+        () => false,
+      )
+      .finally(() => (this.#isInspecting = false))
   }
 
   #runNext(): void {
@@ -187,6 +206,7 @@ class GuardedConnection {
   #explainLaterQueries(): void {
     const query = this.#client.query.bind(this.#client)
     this.#client.query = (...question) => {
+      this.noteRollback()
       const leases = this.#own(currentLeases())
       if (leases.length === 0) return query(...question)
       if (typeof question.at(-1) === 'function') {

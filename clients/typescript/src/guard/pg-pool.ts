@@ -2,7 +2,14 @@
 import type { PgPool } from '../drivers.ts'
 import { bindLeases } from '../lease/context.ts'
 import { surviveErrors } from '../lease/errors.ts'
-import { guardConnection, markGuarded, noteFailedConnect, refuseNative, type PgClient } from './pg-client.ts'
+import {
+  guardConnection,
+  markGuarded,
+  noteDiscarded,
+  noteFailedConnect,
+  refuseNative,
+  type PgClient,
+} from './pg-client.ts'
 
 type Callback = (error: unknown, ...results: unknown[]) => void
 
@@ -12,6 +19,9 @@ export function guardPool(pool: PgPool): void {
   surviveErrors(pool)
   watchConnects(pool)
   pool.on('acquire', (client: PgClient) => guardConnection(client, pool))
+  pool.on('release', (isDiscarded: unknown, client: PgClient) => {
+    if (isDiscarded) noteDiscarded(client)
+  })
   // The program may have taken connections already.
   for (const client of (pool as { _clients?: PgClient[] })._clients ?? []) {
     // One that still connects gets another socket for TLS, and is guarded when it is acquired.

@@ -6,9 +6,8 @@ export function guardSequelize(sequelize: Sequelize): void {
   const manager = sequelize.connectionManager as ConnectionManager
   refuseNative(manager.lib.Client)
   if (!markGuarded(sequelize)) return
-  const guard = (client: SequelizeConnection) => {
-    // A replica cannot write, and may not know the token yet.
-    if (client.queryType !== 'read') guardConnection(client, sequelize)
+  const guard = (client: PgClient) => {
+    guardConnection(client, sequelize)
     return client
   }
   const getConnection = manager.getConnection.bind(manager)
@@ -20,17 +19,17 @@ export function guardSequelize(sequelize: Sequelize): void {
       throw error
     })
   // Transactions may be open already.
-  for (const { resource } of (manager.pool.write ?? manager.pool)._inUseObjects ?? []) guard(resource)
+  for (const pool of [manager.pool, manager.pool.write, manager.pool.read]) {
+    for (const { resource } of pool?._inUseObjects ?? []) guard(resource)
+  }
 }
-
-type SequelizeConnection = PgClient & { readonly queryType?: string }
 
 interface ConnectionManager {
   readonly lib: { Client: unknown }
-  readonly pool: SequelizePool & { readonly write?: SequelizePool }
-  getConnection(options: unknown): Promise<SequelizeConnection>
+  readonly pool: SequelizePool & { readonly write?: SequelizePool; readonly read?: SequelizePool }
+  getConnection(options: unknown): Promise<PgClient>
 }
 
 interface SequelizePool {
-  readonly _inUseObjects?: { resource: SequelizeConnection }[]
+  readonly _inUseObjects?: { resource: PgClient }[]
 }

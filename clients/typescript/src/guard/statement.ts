@@ -2,6 +2,7 @@
  * The little that the guard reads from the text of a statement. The text never says whether it writes: it
  * only chooses how it is guarded. clients/behaviour/statements.txt defines the kinds for all clients.
  */
+import { readCommands, type Command } from './commands.ts'
 
 export type Kind = 'control' | 'commit' | 'spanning' | 'procedure' | 'query' | 'other'
 
@@ -13,6 +14,10 @@ export interface Statement {
   readonly setsTransaction: boolean
   /** The isolation level that a script begins with. It can be set only before `enter`. */
   readonly isolationLevel: string | undefined
+  /** The first commands of a script that must precede the snapshot. They do no harm if they run twice. */
+  readonly preamble: readonly string[]
+  /** Whether it may be a `copy (... returning ...)`. */
+  readonly copiesWrittenRows: boolean
 }
 
 /** A statement whose text is not known gets the strictest guard. */
@@ -21,10 +26,9 @@ export const UNKNOWN: Statement = {
   only: undefined,
   setsTransaction: false,
   isolationLevel: undefined,
+  preamble: [],
+  copiesWrittenRows: false,
 }
-
-/** The first two tokens of a command, in lower case. */
-type Head = [first: string, second?: string]
 
 /** A boundary begins a transaction, or rolls all or a part of it back. */
 type Role = 'boundary' | 'commit' | 'setting' | 'procedure' | 'query' | 'other'
@@ -42,28 +46,36 @@ const ROLES = new Map(
   ),
 )
 
-const BLANK = /[ \t\n\r\f\v]+|--[^\n\r]*/y
-const WORD = /[a-zA-Z_\x80-\uffff][\w$\x80-\uffff]*/y
-const DOLLAR_QUOTE = /\$(?:[a-zA-Z_\x80-\uffff][\w\x80-\uffff]*)?\$/y
-const COMMENT_MARK = /\/\*|\*\//g
 const ISOLATION_LEVEL = /\bisolation\s+level\s+(serializable|repeatable\s+read|read\s+(?:un)?committed)\b/i
 
 export function classify(text: string): Statement {
-  const heads = readHeads(text, false)
+  const standard = readCommands(text, false)
   // Where a string ends depends on the setting standard_conforming_strings, so both readings count.
-  if (text.includes(';') && text.includes('\\')) {
-    const others = readHeads(text, true)
-    if (JSON.stringify(others) !== JSON.stringify(heads)) for (const head of others) heads.push(head)
-  }
-  const first = heads[0]?.[0]
+  const escaped = text.includes(';') && text.includes('\\') ? readCommands(text, true) : standard
+  const isUnambiguous = (command: Command, index: number) => command.text === escaped[index]?.text
+  const isSingle = standard.length === 1 && escaped.length === 1
+  const commands = escaped === standard ? standard : standard.concat(escaped)
+  const first = commands[0]?.head[0]
   return {
-    kind: kindOf(heads.map(roleOf)),
-    only: heads.length === 1 ? first : undefined,
-    setsTransaction: heads.some(([first, second]) => first === 'set' && second === 'transaction'),
+    kind: kindOf(commands.map(roleOf)),
+    only: isSingle ? first : undefined,
+    setsTransaction: commands.some(setsTransaction),
     isolationLevel: ['begin', 'start', 'set'].includes(first ?? '')
       ? ISOLATION_LEVEL.exec(text)?.[1]
       : undefined,
+    preamble: isSingle ? [] : preambleOf(takeWhile(standard, isUnambiguous)),
+    copiesWrittenRows: first === 'copy' && /\breturning\b/i.test(text),
   }
+}
+
+/** The settings before a `lock` belong to it, for example `lock_timeout` and `search_path`. */
+function preambleOf(commands: readonly Command[]): string[] {
+  const leading = takeWhile(commands, (each) => roleOf(each) === 'setting' || isOneOf(each, 'begin', 'start'))
+  const last = leading.map((each) => isOneOf(each, 'lock') || setsTransaction(each)).lastIndexOf(true)
+  return leading
+    .slice(0, last + 1)
+    .filter((each) => isOneOf(each, 'set', 'reset', 'lock'))
+    .map(({ text }) => text)
 }
 
 function kindOf(roles: readonly Role[]): Kind {
@@ -75,71 +87,22 @@ function kindOf(roles: readonly Role[]): Kind {
   return hasOnly('query') ? 'query' : 'other'
 }
 
-function roleOf([first, second]: Head): Role {
+function roleOf({ head: [first = '', second] }: Command): Role {
   if (first === 'prepare' && second === 'transaction') return 'commit'
   // They decide about the writes of another transaction.
   if ((first === 'commit' || first === 'rollback') && second === 'prepared') return 'other'
   return ROLES.get(first) ?? 'other'
 }
 
-/** @param backslashEscapes Whether a backslash escapes in every string, or only in `e'...'`. */
-function readHeads(text: string, backslashEscapes: boolean): Head[] {
-  const heads: Head[] = []
-  const lastSemicolon = text.lastIndexOf(';')
-  let head: Head | undefined
-  let isEscapeString = false
-  for (let start = skipBlanks(text, 0); start < text.length;) {
-    if (head?.length === 2 && start > lastSemicolon) break
-    const end = tokenEnd(text, start, backslashEscapes || isEscapeString)
-    const token = text.slice(start, end)
-    // A string that follows another one continues it.
-    isEscapeString = token[0] === "'" ? isEscapeString : (token === 'e' || token === 'E') && text[end] === "'"
-    if (token === ';') head = undefined
-    else if (!head) heads.push((head = [token.toLowerCase()]))
-    else head[1] ??= token.toLowerCase()
-    start = skipBlanks(text, end)
-  }
-  return heads
+function setsTransaction({ head: [first, second] }: Command): boolean {
+  return first === 'set' && second === 'transaction'
 }
 
-/** Returns the position after a word, a string, a quoted name, or any other character. */
-function tokenEnd(text: string, start: number, backslashEscapes: boolean): number {
-  const first = text[start]
-  if (first === "'" || first === '"') {
-    let end = start + 1
-    while (end < text.length && text[end] !== first) {
-      end += backslashEscapes && first === "'" && text[end] === '\\' ? 2 : 1
-    }
-    return end + 1
-  }
-  const tag = first === '$' ? matchAt(DOLLAR_QUOTE, text, start) : undefined
-  if (tag === undefined) return start + (matchAt(WORD, text, start)?.length ?? 1)
-  const closing = text.indexOf(tag, start + tag.length)
-  return closing < 0 ? text.length : closing + tag.length
+function isOneOf({ head: [first = ''] }: Command, ...words: string[]): boolean {
+  return words.includes(first)
 }
 
-/** Returns the first position from `start` that is no white space or comment. */
-function skipBlanks(text: string, start: number): number {
-  for (let position = start; ;) {
-    const blank = matchAt(BLANK, text, position)
-    if (blank !== undefined) position += blank.length
-    else if (text.startsWith('/*', position)) position = commentEnd(text, position)
-    else return position
-  }
-}
-
-/** Comments nest. */
-function commentEnd(text: string, start: number): number {
-  COMMENT_MARK.lastIndex = start + 2
-  for (let depth = 1; depth > 0;) {
-    const mark = COMMENT_MARK.exec(text)
-    if (!mark) return text.length
-    depth += mark[0] === '/*' ? 1 : -1
-  }
-  return COMMENT_MARK.lastIndex
-}
-
-function matchAt(pattern: RegExp, text: string, position: number): string | undefined {
-  pattern.lastIndex = position
-  return pattern.exec(text)?.[0]
+function takeWhile<T>(items: readonly T[], test: (item: T, index: number) => boolean): readonly T[] {
+  const end = items.findIndex((item, index) => !test(item, index))
+  return end < 0 ? items : items.slice(0, end)
 }

@@ -1,6 +1,7 @@
 /** A statement of the program, as node-postgres submits it to a connection. */
 import type { Connection } from '../drivers.ts'
 import { classify, UNKNOWN, type Statement } from './statement.ts'
+import type { Call } from './wire.ts'
 
 /** What node-postgres has in its queue: a `Query`, a cursor, a stream of rows, or a COPY stream. */
 export interface Submittable {
@@ -54,6 +55,12 @@ export class Submission {
     return kind === 'spanning' || (only === undefined && (kind === 'commit' || setsTransaction))
   }
 
+  /** Whether the session should enter the fences, so that the server alone decides when it commits. */
+  needsSession(status: string): boolean {
+    // The program may write to the rows of a stream before it has read them all.
+    return this.maySpanTransactions(status) || (status === 'I' && this.#statement.copiesWrittenRows)
+  }
+
   /** Whether it may commit, if it is sent with this transaction status. */
   mayCommit(status: string): boolean {
     return !this.isControl(status) && (status === 'I' || this.isCommit || this.maySpanTransactions(status))
@@ -65,6 +72,15 @@ export class Submission {
 
   get isCommit(): boolean {
     return this.#statement.kind === 'commit'
+  }
+
+  get isSpanning(): boolean {
+    return this.#statement.kind === 'spanning'
+  }
+
+  /** The guard sends these before `enter`, which takes the snapshot. The script then repeats them. */
+  get preamble(): Call[] {
+    return this.#statement.preamble.map((text) => ({ text }))
   }
 
   get isolationLevel(): string | undefined {

@@ -49,6 +49,8 @@ export interface WireListener {
   onReady(): void
   /** The transaction has ended, or was rolled back to a savepoint. */
   onLocksReleased(): void
+  /** A setting was reset, perhaps the one in which protected tables find the tokens. */
+  onReset(): void
   /** The server has said that no transaction is open. */
   onIdle(): void
   onBreak(): void
@@ -149,6 +151,7 @@ export class Wire {
     if (event === 'readyForQuery') this.status = status
     const hasEnded = event === 'commandComplete' ? endsTransaction(text) : status === 'I'
     if (hasEnded) this.#listener.onLocksReleased()
+    if (event === 'commandComplete' && text === 'RESET') this.#listener.onReset()
     if (status === 'I') this.#listener.onIdle()
     // The severity is in the server's language.
     const isFatal = event === 'errorMessage' && (severity === 'FATAL' || code.startsWith('57P'))

@@ -16,17 +16,29 @@ export interface OpenTransaction {
 /** The open transactions of one lease, as far as the guard has seen them. */
 export class OpenTransactions {
   readonly #open = new Set<OpenTransaction>()
+  readonly #abandoned = new Set<OpenTransaction>()
   readonly #onEnd: (() => void)[] = []
 
   get isAnyEntered(): boolean {
     return [...this.#open].some((transaction) => transaction.isEntered())
   }
 
+  /** Whether a broken connection has rolled one back, and no statement has told the program of that. */
+  get isAnyAbandoned(): boolean {
+    return this.#abandoned.size > 0
+  }
+
   add(transaction: OpenTransaction): void {
     this.#open.add(transaction)
   }
 
+  abandon(transaction: OpenTransaction): void {
+    this.delete(transaction)
+    this.#abandoned.add(transaction)
+  }
+
   delete(transaction: OpenTransaction): void {
+    this.#abandoned.delete(transaction)
     this.#open.delete(transaction)
     if (this.#open.size === 0) for (const callback of this.#onEnd.splice(0)) callback()
   }
@@ -53,6 +65,7 @@ export class OpenTransactions {
   }
 
   async haveOnlyRead(): Promise<boolean> {
+    if (this.isAnyAbandoned) return false
     const answers = Promise.all([...this.#open].map((transaction) => transaction.hasOnlyRead()))
     return (await within(INSPECTION_TIMEOUT, answers, () => [false])).every(Boolean)
   }
