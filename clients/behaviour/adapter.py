@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import functools
 import os
 import signal
 import sys
@@ -18,6 +19,7 @@ sys.path.insert(0, str(Path(__file__).parent.parent / "python"))
 import fencegate
 
 URL = os.environ["DATABASE_URL"]
+GUARDED_URL = os.environ.get("GUARDED_URL", URL)
 locks = fencegate.Client(
     URL,
     gateway=os.environ.get("GATEWAY_URL"),
@@ -27,6 +29,7 @@ locks = fencegate.Client(
 block: AbstractContextManager[fencegate.Lease]
 lease: fencegate.Lease
 open_connection: psycopg.Connection[Any]
+resigning = threading.Event()
 work_state, last_error = "stopped", ""
 
 
@@ -148,6 +151,35 @@ def commit() -> str:
     return "committed"
 
 
+@functools.cache
+def guarded_engine() -> Any:
+    import sqlalchemy
+
+    engine = sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(GUARDED_URL))
+    fencegate.Client(engine)
+    return engine
+
+
+def guarded(mode: str, *words: str) -> str:
+    statements = " ".join(words).split(" | ")
+    if mode == "enter":
+        with psycopg.connect(GUARDED_URL) as plain:
+            lease.enter(plain)
+            for statement in statements:
+                plain.execute(statement.encode())
+        return "done"
+    options = {"isolation_level": "AUTOCOMMIT"} if mode == "autocommit" else {}
+    with guarded_engine().execution_options(no_parameters=True, **options).begin() as connection:
+        for statement in statements:
+            connection.exec_driver_sql(statement)
+    return "done"
+
+
+def wait_for_go_file() -> None:
+    while not os.path.exists(os.environ["GO_FILE"]):
+        time.sleep(0.02)
+
+
 def release(how: str = "") -> str:
     if how == "failed":
         block.__exit__(WorkFailed, WorkFailed(), None)
@@ -186,8 +218,11 @@ def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, 
                     complete(f"-{value}", commits=True)
             case "hold" | "complete-hold":
                 print(write(value), flush=True)
-                while not os.path.exists(os.environ["GO_FILE"]):
-                    time.sleep(0.02)
+                wait_for_go_file()
+            case "forget-hold":
+                begin(value)
+                print("written", flush=True)
+                wait_for_go_file()
             case "read":
                 write(value)
                 begin()
@@ -208,6 +243,16 @@ def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, 
             case "nest":
                 locks.once_for(name, scheduled_time, lambda: None)
 
+    async def async_job(own: fencegate.Lease) -> None:
+        job(own)
+
+    async def call_when_cancelled() -> str:
+        for task in asyncio.all_tasks():
+            task.cancel()
+        return outcome(await locks.once_for(name, scheduled_time, async_job, ttl=seconds(ttl)))
+
+    if "cancelled=true" in words:
+        return asyncio.run(call_when_cancelled())
     pairs = (word.split("=") for word in words)
     options: dict[str, Any] = {key: text == "true" or seconds(text) for key, text in pairs}
     return outcome(locks.once_for(name, scheduled_time, job, ttl=seconds(ttl), **options))
@@ -245,7 +290,17 @@ def lead(ttl: str, name: str, kind: str = "waits") -> str:
         try:
             if kind == "fails":
                 raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+            if kind == "returns":
+                return wait_for_go_file()
+            if kind == "wraps":
+                with suppress(Exception):
+                    while True:
+                        write("1")
+                        time.sleep(0.1)
+                raise WorkFailed
             while not own.wait(0.1):
+                if resigning.is_set():
+                    sys.exit()  # As the handler of SIGTERM does in the main thread.
                 if kind == "writes":
                     write("1")
         finally:
@@ -262,13 +317,20 @@ def lead(ttl: str, name: str, kind: str = "waits") -> str:
     return "started"
 
 
+def resign() -> str:
+    resigning.set()
+    while work_state != "ended":
+        time.sleep(0.02)
+    return work_state
+
+
 def work() -> str:
     return work_state
 
 
 COMMANDS: list[Callable[..., str]] = [
     *(lock, nest, holder, why, take, signal_, token, adopt),
-    *(write, begin, commit, release, once, once_for, lead, work),
+    *(write, begin, commit, guarded, release, once, once_for, lead, resign, work),
 ]
 
 signal.signal(signal.SIGUSR2, interrupt)
@@ -281,7 +343,7 @@ for line in sys.stdin:
         answer, last_error = "LeaseLost", str(error)
     except fencegate.LockHeld as error:
         answer, last_error = type(error).__name__, str(error)
-    except Interrupted:
+    except (Interrupted, asyncio.CancelledError):
         answer = "interrupted"
     except WorkFailed:
         answer = "failed"

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Any
 
 _IDLE_IN_TRANSACTION = 2  # libpq's PQTRANS_INTRANS
+_IN_FAILED_TRANSACTION = 3  # PQTRANS_INERROR
 
 
 class Secret(str):
@@ -63,10 +64,27 @@ def send_secrets_as_text(context: Any) -> None:
         context.adapters.register_dumper(Secret, sys.modules["psycopg.types.string"].StrDumper)
 
 
+def is_closed(connection: Any) -> bool:
+    return bool(connection.is_closed() if hasattr(connection, "is_closed") else connection.closed)
+
+
 def is_in_transaction(connection: Any) -> bool:
     if hasattr(connection, "is_in_transaction"):  # asyncpg
         return not connection.is_closed() and bool(connection.is_in_transaction())
     return not connection.closed and bool(connection.info.transaction_status)  # libpq's: 0 is idle
+
+
+def was_rolled_back(connection: Any) -> bool:
+    """Whether the server has rolled back a transaction that the application has not ended."""
+    if hasattr(connection, "is_closed"):  # asyncpg notices a disconnection by itself, and keeps the status.
+        try:
+            return connection.is_in_transaction() and was_disconnected(connection)
+        except AttributeError:  # The application has called `terminate`.
+            return False
+    # libpq notices it only in a call of the application, which then gets the error.
+    if not is_in_transaction(connection):
+        return False
+    return connection.info.transaction_status == _IN_FAILED_TRANSACTION or was_disconnected(connection)
 
 
 def was_disconnected(connection: Any) -> bool:

@@ -1,5 +1,6 @@
 """What several files of tests share."""
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -12,10 +13,13 @@ import psycopg
 import sqlalchemy as sa
 from conftest import URL
 from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.util import greenlet_spawn
 
 ROOT = Path(__file__).parents[3]
 sys.path.append(str(ROOT / "clients"))
 from behaviour import network  # noqa: E402
+
+DRIVERS = ["psycopg", "psycopg2", "psycopg_async", "asyncpg"]
 
 # The fixtures `sql` and `steal`.
 Sql = Callable[..., Any]
@@ -38,6 +42,19 @@ def make_pooled_engine(driver: str, autocommit: bool, url: str = os.environ["PGB
         "asyncpg": {"statement_cache_size": 0, "prepared_statement_cache_size": 0, **names},
     }.get(driver, {"prepare_threshold": None})
     return make_engine(driver, autocommit=autocommit, url=url, connect_args=arguments)
+
+
+def run_blocking(engine: Any, program: Callable[[Any], object]) -> None:
+    """Runs a function of a blocking engine with any driver."""
+    blocking = getattr(engine, "sync_engine", engine)
+
+    async def main() -> None:
+        try:
+            await greenlet_spawn(program, blocking)
+        finally:
+            await greenlet_spawn(blocking.dispose)
+
+    asyncio.run(main())
 
 
 def pay(engine: Any, number: int = 7) -> None:

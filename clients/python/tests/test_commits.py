@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 import pytest
 from conftest import URL, eventually
-from support import Network, Sql, Steal, make_engine
+from support import DRIVERS, Network, Sql, Steal, make_engine
 
 from behaviour.network import fatal_error
 from fencegate import Client, Error, LeaseLost, OutcomeUnknown
@@ -17,7 +17,6 @@ from fencegate._route import Route
 
 pytestmark = pytest.mark.usefixtures("unpaid")
 
-DRIVERS = ["psycopg", "psycopg2", "psycopg_async", "asyncpg"]
 PAY = "update invoice set paid = true where id = 7"
 IS_PAID = "select paid from invoice where id = 7"
 

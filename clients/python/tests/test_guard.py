@@ -13,7 +13,18 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 from conftest import URL, eventually
-from support import Sql, Steal, command, make_engine, new_database, pay, python
+from support import (
+    DRIVERS,
+    Sql,
+    Steal,
+    command,
+    make_engine,
+    make_pooled_engine,
+    new_database,
+    pay,
+    python,
+    run_blocking,
+)
 from test_django import Invoice
 from test_django import connection as django_connection
 
@@ -41,7 +52,7 @@ def test_set_transaction_and_lock_table_come_before_the_snapshot(engine: Any, fe
         assert connection.exec_driver_sql(f"select fencegate.is_guarded('{fence}')").scalar()
 
 
-@pytest.mark.parametrize("start", ["", "set transaction isolation level serializable;"])
+@pytest.mark.parametrize("start", ["", "set transaction isolation level serializable;", "/* 100 %%, né */"])
 def test_script_locks_its_table_before_the_snapshot(engine: Any, fence: str, sql: Sql, start: str) -> None:
     def commit_once_awaited(writer: psycopg.Connection[Any]) -> None:
         eventually(lambda: sql("select count(*) from pg_locks where not granted"))
@@ -71,6 +82,63 @@ def test_transaction_enters_once_and_leaves_nothing_behind(fence: str, url: str)
         assert connection.exec_driver_sql(calls).scalar() == first
     with engine.begin() as connection:
         assert connection.exec_driver_sql(settings).one() in [("off", ""), ("off", None)]
+
+
+@pytest.mark.parametrize(
+    ("driver", "arguments"), [("psycopg2", {}), ("psycopg", {"cursor_factory": psycopg.ClientCursor})]
+)
+def test_settings_with_parameters_come_before_the_snapshot(fence: str, driver: str, arguments: Any) -> None:
+    engine = make_engine(driver, connect_args=arguments)
+    script = "set local app.name = %s; set transaction isolation level serializable; select %s"
+    with Client(engine).lock(fence), engine.begin() as connection:
+        connection.exec_driver_sql(script, ("né; 1%", 1))
+        assert connection.exec_driver_sql("show app.name").scalar() == "né; 1%"
+
+
+@pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_role_learns_which_grant_it_lacks(fence: str, sql: Sql, driver: str, autocommit: bool) -> None:
+    def program(engine: Any) -> None:
+        def fail(text: str) -> str:
+            with pytest.raises(sa.exc.ProgrammingError) as caught, engine.begin() as connection:
+                connection.exec_driver_sql(f'set role "{fence}"')
+                connection.exec_driver_sql(text)
+            return str(caught.value)
+
+        with Client(engine).lock(fence):
+            for text in ("select 1", "do $$ begin end $$"):
+                assert "grant usage on schema fencegate to" in fail(text)
+            sql(f'grant usage on schema fencegate to "{fence}"')
+            assert "grant" not in fail(PAID)
+
+    sql(f'create role "{fence}"')
+    run_blocking(make_engine(driver, autocommit=autocommit), program)
+
+
+def test_snapshot_that_is_older_than_the_lock_is_no_loss(engine: Any, fence: str, sql: Sql) -> None:
+    locks = Client(engine)
+    with engine.connect() as connection:
+        connection.exec_driver_sql("set transaction isolation level repeatable read, read only; select 1")
+        with locks.lock(fence) as lease:
+            with pytest.raises(fencegate.Error, match="snapshot may be older"):
+                connection.exec_driver_sql(PAID)
+            connection.rollback()
+            assert not lease.lost
+
+
+def test_remedy_for_a_procedure_behind_a_pooler(sql: Sql, caplog: pytest.LogCaptureFixture) -> None:
+    sql("""create or replace procedure bill(token text) language plpgsql as $$ begin
+               commit;
+               perform fencegate.enter('billed', token) where token is not null;
+               update billed set paid = paid;
+           end $$""")
+    engine = make_pooled_engine("psycopg", autocommit=True)
+    with Client(engine).lock("billed") as lease, engine.connect() as connection:
+        with pytest.raises(sa.exc.DBAPIError, match="has no token"):
+            connection.exec_driver_sql("call bill(null)")
+        connection.exec_driver_sql("call bill(%s)", (lease.token,))
+    assert "process id differs" in caplog.text
+    assert "Protect its tables, and call fencegate.enter" in caplog.text
 
 
 def test_queries_in_autocommit_outlive_the_lock(engine: Any, fence: str, steal: Steal) -> None:

@@ -5,6 +5,7 @@ import contextlib
 import queue
 import signal
 import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +15,7 @@ import pytest
 import sqlalchemy as sa
 from apscheduler.schedulers.background import BackgroundScheduler
 from conftest import URL, eventually
-from support import Network, Sql, make_engine, pay, python
+from support import DRIVERS, Network, Sql, make_engine, pay, python
 from test_django import Invoice, connection
 
 import fencegate
@@ -142,6 +143,60 @@ def test_only_a_broken_connection_of_the_own_engine_is_an_outage(driver, fence):
     for other in (make_engine(driver), sa.create_engine("sqlite://")):
         with pytest.raises(sa.exc.OperationalError):
             count_terms(Client(engine), fence, lambda _, other=other: disconnect(other))
+
+
+def test_outage_that_the_work_has_wrapped_is_an_outage(fence):
+    def fail(_):
+        try:
+            disconnect(engine)
+        except sa.exc.DBAPIError as error:
+            raise RuntimeError("the work has failed") from error
+
+    engine = make_engine()
+    assert count_terms(Client(engine), fence, fail) == 2
+
+
+def test_loss_of_another_lock_is_an_error_of_the_work(fence, steal):
+    def fail(_):
+        with Client(URL).lock(fence + "inner"):
+            steal(fence + "inner")
+
+    with pytest.raises(LeaseLost, match="inner"):
+        count_terms(Client(URL), fence, fail)
+
+
+if sys.version_info >= (3, 11):
+
+    def test_task_group_hides_neither_a_loss_nor_an_outage(fence, sql):
+        engine, terms = make_engine(), []
+
+        async def task():
+            if len(terms) in (1, 3):
+                sql("select fencegate.force_release(%s)", fence)
+            if len(terms) == 2:
+                disconnect(engine)
+            if len(terms) == 3:  # This term is cancelled.
+                with contextlib.suppress(LeaseLost):
+                    pay(engine)
+                await asyncio.Event().wait()
+            pay(engine)
+
+        async def work(lease):
+            terms.append(lease)
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(task())
+
+        asyncio.run(Client(engine).lead(fence, work))
+        assert len(terms) == 4
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+@pytest.mark.parametrize(
+    "url", [URL.replace("postgres@", "missing@"), URL + "_missing"], ids=["role", "database"]
+)
+def test_rejected_login_ends_the_campaign(fence, driver, url):
+    with pytest.raises(sa.exc.DBAPIError, match="does not exist"):
+        Client(make_engine(driver, url=url)).lead(fence, pytest.fail)
 
 
 def test_broken_connection_that_no_guard_watches_is_an_outage(fence):

@@ -2,7 +2,9 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
+import asyncpg
 import flask
 import flask_sqlalchemy
 import psycopg
@@ -11,10 +13,11 @@ import sqlalchemy as sa
 from conftest import URL, eventually
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
-from support import make_engine, pay, python
+from sqlalchemy.util import await_only
+from support import DRIVERS, make_engine, pay, python, run_blocking
 from test_sqlalchemy import Invoice
 
-from fencegate import Client, LeaseLost, LockHeld
+from fencegate import Client, LeaseLost, LockHeld, unguarded
 
 pytestmark = pytest.mark.usefixtures("unpaid")
 HELD = "select held from fencegate.fences where name = %s"
@@ -99,6 +102,95 @@ def test_forgotten_commit_is_an_error_and_a_failure(fence, sql, write, isolation
     with engine.connect() as connection, pytest.raises(RuntimeError, match="commit before you release"):
         Client(engine).once(fence, 600, lambda: connection.exec_driver_sql(write), ttl=600)
     eventually(lambda: sql(OUTCOMES, fence) == ["failed"])
+
+
+def write_and_get_disconnected(connection, sql):
+    write = "update invoice set paid = true where id = 1 returning pg_backend_pid()"
+    sql("select pg_terminate_backend(%s, 60000)", connection.exec_driver_sql(write).scalar())
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_job_fails_if_the_server_has_rolled_its_open_write_back(fence, sql, driver):
+    def program(engine):
+        def work():
+            write_and_get_disconnected(connection, sql)
+            while driver == "asyncpg" and not connection.connection.driver_connection.is_closed():
+                await_only(asyncio.sleep(0))
+
+        locks, connection = Client(engine), engine.connect()
+        with pytest.raises(RuntimeError, match="left a transaction open"):
+            locks.once_for(fence, "2026-12-01", work)
+        connection.invalidate()
+
+    run_blocking(make_engine(driver), program)
+    assert (sql(OUTCOMES, fence), sql(PAID)) == (["failed"], None)
+
+
+def test_job_fails_if_its_open_write_times_out_while_it_ends(fence, sql):
+    def work(lease):
+        lease.enter(connection)
+        connection.execute("update invoice set paid = true; set idle_in_transaction_session_timeout = 250")
+
+    with closing(psycopg.connect(URL)) as connection, pytest.raises(RuntimeError, match="open"):
+        Client(URL).once_for(fence, "2026-12-01", work)
+    eventually(lambda: sql(OUTCOMES, fence) == ["failed"])
+
+
+def test_job_fails_if_an_error_has_aborted_its_open_write(engine, fence, sql):
+    def work():
+        connection.exec_driver_sql("update invoice set paid = true")
+        with pytest.raises(sa.exc.DataError):
+            connection.exec_driver_sql("select 1/0")
+
+    locks = Client(engine)
+    with engine.connect() as connection, pytest.raises(RuntimeError, match="left a transaction open"):
+        locks.once(fence, 600, work)
+    assert (sql(OUTCOMES, fence), sql(PAID)) == (["failed"], None)
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_job_succeeds_if_it_retries_a_broken_transaction(fence, sql, driver):
+    broken = []  # Keeps it from the garbage collector.
+
+    def work(engine):
+        with pytest.raises(sa.exc.DBAPIError), engine.begin() as connection:
+            broken.append(connection.connection.driver_connection)
+            write_and_get_disconnected(connection, sql)
+        pay(engine)
+
+    run_blocking(
+        make_engine(driver), lambda own: Client(own).once_for(fence, "2026-12-01", lambda: work(own))
+    )
+    assert (sql(OUTCOMES, fence), sql(PAID)) == (["released"], [7])
+
+
+def test_job_succeeds_if_it_retries_on_a_connection_of_asyncpg_without_a_guard(fence, sql):
+    async def main():
+        first, second = await asyncpg.connect(URL), await asyncpg.connect(URL)
+
+        async def work(lease):
+            with pytest.raises((asyncpg.InterfaceError, asyncpg.PostgresError)):
+                async with first.transaction():
+                    await lease.enter(first)
+                    await first.execute("select pg_terminate_backend(pg_backend_pid())")
+            async with second.transaction():
+                await lease.enter(second)
+            await second.close()
+
+        return await Client(URL).once_for(fence, "2026-12-01", work)
+
+    assert asyncio.run(main()).ran
+
+
+def test_job_is_not_blamed_for_a_later_transaction_on_its_connection(engine, fence):
+    def work():
+        pay(engine)
+        connection = engine.connect()
+        with unguarded(), pytest.raises(sa.exc.DataError):
+            connection.exec_driver_sql("select 1/0")
+        return connection
+
+    Client(engine).once_for(fence, "2026-12-01", work).value.close()
 
 
 @pytest.mark.parametrize("limit", [None, 1])

@@ -10,8 +10,8 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 from conftest import URL, eventually
-from sqlalchemy.util import greenlet_spawn
-from support import describe, make_engine, make_pooled_engine
+from sqlalchemy.util import await_only, greenlet_spawn
+from support import DRIVERS, describe, make_engine, make_pooled_engine
 
 from fencegate import Client
 
@@ -126,6 +126,79 @@ def test_batch_that_fails_leaves_the_same_rows(fence, sql, driver, autocommit):
 
     plain, held = in_both_runs(make_engine(driver, autocommit=autocommit), fence, program)
     assert held == plain
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_batch_with_a_value_that_the_driver_rejects(fence, sql, driver):
+    # So long that asyncpg has sent some rows before it finds the bad one.
+    rows = [{"id": each, "name": "x" * 20_000} for each in (*range(2, 20), object)]
+
+    def program(engine):
+        sql(TABLES)
+        with engine.connect() as connection:
+            error = outcome(lambda: connection.execute(sa.text("insert into item values (:id, :name)"), rows))
+        return error, sql("select count(*) from item")
+
+    plain, held = in_both_runs(make_engine(driver, autocommit=True), fence, program)
+    assert held == plain
+
+
+def test_cached_statement_of_asyncpg_outlasts_a_new_column(fence, sql):
+    def program(engine):
+        sql(TABLES)
+        with contextlib.closing(engine.raw_connection()) as raw:
+            query = "update item set id = id + 1 returning *"
+            await_only(raw.driver_connection.fetchrow(query))
+            sql("alter table item add price int")
+            return tuple(await_only(raw.driver_connection.fetchrow(query)))
+
+    plain, held = in_both_runs(make_engine("asyncpg", autocommit=True), fence, program)
+    assert held == plain == (3, "one", None)
+
+
+CLAIM = "update item set name = 'claimed' returning id"
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg_async"])
+@pytest.mark.parametrize(
+    ("is_pooled", "text"),
+    [
+        (False, CLAIM),
+        (False, "select id from item for update"),
+        (True, f"with claimed as ({CLAIM}) table claimed"),
+    ],
+)
+def test_streamed_rows_can_be_written_by_another_connection(fence, sql, driver, is_pooled, text):
+    async def finish_async(rows):
+        return [finish(sql, row) async for row in rows]
+
+    def program(engine):
+        sql(TABLES)
+        with contextlib.closing(engine.raw_connection()) as raw:
+            rows = raw.driver_connection.cursor().stream(text)
+            seen = (
+                [finish(sql, row) for row in rows] if driver == "psycopg" else await_only(finish_async(rows))
+            )
+        return seen, sql(ROWS)
+
+    engine = (make_pooled_engine if is_pooled else make_engine)(driver, autocommit=True)
+    plain, held = in_both_runs(engine, fence, program)
+    assert held == plain == ([1], ["(1,done)"])
+
+
+def test_copied_rows_can_be_written_by_another_connection(fence, sql):
+    def program(engine):
+        sql(TABLES)
+        with contextlib.closing(engine.raw_connection()) as raw:
+            with raw.driver_connection.cursor().copy(f"copy ({CLAIM}) to stdout") as copy:
+                return [finish(sql, row) for row in copy.rows()]
+
+    assert in_both_runs(make_engine(autocommit=True), fence, program) == (["1"], ["1"])
+
+
+def finish(sql, row):
+    update = f"set lock_timeout = '5s'; update item set name = 'done' where id = {row[0]}"
+    return outcome(lambda: sql(update)) or row[0]
 
 
 def keeps_prepared_statements(connection):

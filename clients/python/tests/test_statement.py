@@ -18,8 +18,9 @@ def test_case_that_all_clients_share(kinds, text):
 @pytest.mark.parametrize(
     ("text", "statement"),
     [
-        ("set a = ';'; update a set b = 1", Statement(Kind.OTHER, preamble="set a = ';'; ")),
+        ("set a = ';'; lock a; set role b; table a", Statement(Kind.OTHER, preamble="set a = ';'; lock a; ")),
         ("set a = %s; update a set b = 1", Statement(Kind.OTHER)),
+        ("lock é; table é".encode(), Statement(Kind.OTHER, preamble="lock é; ".encode())),
         (b"(select ';commit', \"; end\", $a$; end; $$ $a$, e'\\';end') ;", Statement(Kind.QUERY, True)),
         ("/* a */ update a set b = '\\';;", Statement(Kind.OTHER, True)),
         ("update a set b = 1; update a set b = 2", Statement(Kind.OTHER)),

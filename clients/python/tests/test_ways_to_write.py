@@ -645,11 +645,11 @@ def test_behind_a_pooler(judge: Judge, driver: str, caplog: pytest.LogCaptureFix
 
     for name in ("insert", "function", "do"):
         judge.run(locks, name, lambda: write(STATEMENTS[name]))  # noqa: B023
-    assert "is checked only at its start" not in caplog.text
+    assert "is checked only at the start" not in caplog.text
     for name, text in ONLY_IN_AUTOCOMMIT.items():
         judge.run(locks, name, lambda: write(text))  # noqa: B023
     assert judge.faults == []
-    assert caplog.text.count("is checked only at its start") == len(ONLY_IN_AUTOCOMMIT)
+    assert caplog.text.count("is checked only at the start") == len(ONLY_IN_AUTOCOMMIT)
 
 
 @pytest.mark.parametrize("cache", [100, 0], ids=["cache", "no cache"])

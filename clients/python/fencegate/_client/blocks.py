@@ -22,7 +22,7 @@ from .._service.acquisition import Acquisition
 from .._service.external import ExternalGrant, prepare_take, take
 from .._service.postgres import Postgres
 from .._service.service import AdoptedGrant, LockService, Options, OwnGrant
-from .._service.verdict import end_run
+from .._service.verdict import end_run, has_uncommitted_write
 from .._threads import wait_in_thread
 from .options import require_name
 from .watch import Watch
@@ -84,9 +84,12 @@ class Block:
         await wait_in_thread(lambda: self._finish(lease, error))
 
     def _finish(self, lease: Lease, error: Raised) -> None:
+        self._release(lease, error, failed=self._has_failed(lease, error))
+
+    def _release(self, lease: Lease, error: Raised, *, failed: bool) -> None:
         """Releases the block's lease. Raises LeaseLost if that is the cause of its error, or news to it."""
         try:
-            is_lost = not lease._release(failed=self._has_failed(lease, error))
+            is_lost = not lease._release(failed=failed)
         except Exception as failure:
             if isinstance(failure, OpenTransaction):
                 lease._release_later(failed=True)  # The error probably ends the transaction, too.
@@ -141,6 +144,7 @@ class Lock(Block):
         return self._begin(Acquisition(self._service, self._names, self._options).run())
 
     async def __aenter__(self) -> Lease:
+        await asyncio.sleep(0)  # A task that is already cancelled must not request the lock.
         await self._prepare_async()
         acquisition = Acquisition(self._service, self._names, self._options)
         try:
@@ -168,12 +172,28 @@ class Lock(Block):
         return cast(Function, call_async if inspect.iscoroutinefunction(function) else call)
 
     def _finish(self, lease: Lease, error: Raised) -> None:
+        if error is None and self._options.is_job:
+            self._require_committed(lease)
         if error is None and self._options.once_for is not None:
             return self._end_run(lease)
         super()._finish(lease, error)
         # `once` would skip a repetition, so work that was only told to stop gets no error.
         if error is None and self._options.is_job and lease._was_refused():
             raise lease._loss()
+
+    def _require_committed(self, lease: Lease) -> None:
+        """Fails a job that has returned with an uncommitted write, unless only `complete` decides."""
+        report = lease._run_report()
+        if report is None or report.called_complete or self._options.exactly_once:
+            return
+        if has_uncommitted_write(
+            report.transactions, self._service.database, lease.tokens.values(), self._options.outage_timeout
+        ):
+            self._release(lease, None, failed=True)
+            raise OpenTransaction(
+                f'the job "{self.name}" left a transaction open that may have written, and has not '
+                "committed: commit or roll back before the job returns"
+            )
 
     def _end_run(self, lease: Lease) -> None:
         """Raises an error unless the database's verdict on the run is a success."""

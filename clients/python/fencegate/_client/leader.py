@@ -6,9 +6,9 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
-from .._lease.commits import CommitOutcomeUnknown
-from .._lease.errors import LeaseLost, is_database_error, is_from_driver, logger, lost_answer, message
+from .._lease.errors import is_database_error, is_from_driver, logger, lost_answer, message, with_causes
 from .._lease.leaders import Leader
 from .._lease.lease import Lease
 from .._service.releaser import exiting
@@ -21,13 +21,18 @@ from .work import Result, finished
 LEADER_PAUSE = 0.5
 
 
+class _Term(NamedTuple):
+    lease: Lease
+    elected: float
+
+
 def lead(lock: Lock, work: Callable[[Lease], Result], all_threads: bool | None) -> Result:
     with _leader(all_threads) as leader:
         while True:
-            elected = None
+            term = None
             try:
                 with lock as lease:
-                    elected = clock()
+                    term = _Term(lease, clock())
                     leader.begin_term(lease)
                     result = finished(work(lease))
                     _require_unbroken(lease)
@@ -35,7 +40,7 @@ def lead(lock: Lock, work: Callable[[Lease], Result], all_threads: bool | None) 
             except Exception as error:
                 if exiting.is_set():  # The exit has released the lock, and this is a daemon thread.
                     raise SystemExit from error
-                if not _campaigns_again(lock, elected, error):
+                if not _campaigns_again(lock, term, error):
                     raise
             time.sleep(LEADER_PAUSE)
 
@@ -45,16 +50,16 @@ async def lead_async(
 ) -> Result:
     with _leader(all_threads) as leader:
         while True:
-            elected = None
+            term = None
             try:
                 async with lock as lease:
-                    elected = clock()
+                    term = _Term(lease, clock())
                     leader.begin_term(lease)
                     result = await work(lease)
                     _require_unbroken(lease)
                 return result
             except Exception as error:
-                if not _campaigns_again(lock, elected, error):
+                if not _campaigns_again(lock, term, error):
                     raise
             await asyncio.sleep(LEADER_PAUSE)
 
@@ -75,20 +80,22 @@ def _require_unbroken(lease: Lease) -> None:
         raise lease._loss()
 
 
-def _campaigns_again(lock: Lock, elected: float | None, error: Exception) -> bool:
-    """After a loss, and after an outage. Other errors are the application's."""
-    if isinstance(error, LeaseLost | CommitOutcomeUnknown) or _is_outage(lock._service, elected, error):
+def _campaigns_again(lock: Lock, term: _Term | None, error: Exception) -> bool:
+    """After a loss, and after an outage. The lease tells of a loss, because the work may wrap its error."""
+    if term is None:  # The client's own request has failed.
+        is_transient = lost_answer(error)
+    else:
+        outages = (_is_outage(lock._service, term.elected, cause) for cause in with_causes(error))
+        is_transient = term.lease._was_cut_short() or any(outages)
+    if is_transient:
         logger.warning("campaigning again for %r: %s", lock.name, message(error))
-        return True
-    return False
+    return is_transient
 
 
-def _is_outage(service: LockService, elected: float | None, error: Exception) -> bool:
+def _is_outage(service: LockService, elected: float, error: BaseException) -> bool:
     """A failed connection of the work is an outage only if it leads to the client's own servers."""
     if not lost_answer(error):
         return False
-    if elected is None:  # The client's own request has failed.
-        return True
     if service.has_failed_since(elected):
         return is_database_error(error) or is_from_driver(error) or isinstance(error, ConnectionError)
     # An error of Django, or of a bare driver, does not tell its database. It may be the client's.

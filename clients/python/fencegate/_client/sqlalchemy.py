@@ -17,6 +17,8 @@ from .._connection.connection import (
     Connection,
     in_loop,
 )
+from .._drivers import unwrap
+from .._guard.guard import sessions
 from .._guard.install import guard_connection, instances
 from .._lease.context import held
 from .._lease.errors import Error, is_database_error
@@ -41,6 +43,7 @@ class GuardedEngine(Database):
         if engine.driver == "psycopg2":
             _hook_psycopg2(engine)
         event.listen(engine, "checkout", self._guard)
+        event.listen(engine, "close", self._note_close)
         event.listen(engine, "before_cursor_execute", self._guard_older)
         event.listen(engine, "handle_error", lambda context: self.note_error(context.original_exception))
         # The program may have checked connections out before it made the client.
@@ -53,6 +56,12 @@ class GuardedEngine(Database):
 
     def _guard(self, connection: Any, *_: object) -> None:
         guard_connection(self._engine.dialect.get_driver_connection(connection), self)
+
+    def _note_close(self, connection: Any, *_: object) -> None:
+        """asyncpg itself does not tell whether the application has given up a broken transaction."""
+        driver = unwrap(self._engine.dialect.get_driver_connection(connection))
+        if driver in sessions:
+            sessions[driver].end_transaction(driver)
 
     def _guard_older(self, connection: EngineConnection, *_: object) -> None:
         """The search above misses connections after `gc.freeze`, and those of a pool that was replaced."""

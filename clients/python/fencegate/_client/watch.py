@@ -11,6 +11,8 @@ class Watch:
     def __init__(self, lease: Lease, ttl: float) -> None:
         self._interval = min(0.25, ttl / 10)
         self._lease, self._task, self._has_cancelled = lease, asyncio.current_task(), False
+        # Until Python 3.13, a TaskGroup whose task has failed leaves a cancellation counted.
+        self._earlier_cancellations: int = getattr(self._task, "cancelling", lambda: 0)()
         self._look_later()
 
     def _look_later(self) -> None:
@@ -29,4 +31,4 @@ class Watch:
         if not self._has_cancelled:
             return False
         uncancel = getattr(self._task, "uncancel", None)  # Since Python 3.11
-        return uncancel is None or uncancel() == 0
+        return uncancel is None or uncancel() <= self._earlier_cancellations

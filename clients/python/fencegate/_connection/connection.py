@@ -39,7 +39,7 @@ CONNECTION_DEFAULTS: dict[str, Any] = {
 REQUEST_TIMEOUT = 7.0
 
 _PROBE = """
-    select pg_backend_pid(),
+    select pg_backend_pid(), pg_is_in_recovery(),
            current_setting('default_transaction_isolation') = 'read committed'
            and current_setting('default_transaction_read_only') = 'off'
            and current_setting('statement_timeout')::interval not between '1 ms' and '10 s'"""
@@ -47,7 +47,7 @@ _USUAL_SETTINGS = """
     set default_transaction_isolation = 'read committed';
     set default_transaction_read_only = off;
     set statement_timeout = '15s'"""
-_BEGIN = "begin isolation level read committed, read write; set local statement_timeout = '15s'"
+_BEGIN = "begin isolation level read committed{}; set local statement_timeout = '15s'"
 
 # The function of Postgres that warns if the wait for a standby was cancelled. Its text may be translated.
 _STANDBY_WAIT = "SyncRepWaitForLSN"
@@ -63,6 +63,8 @@ class Connection(ABC):
     is_direct = False
     # Poolers in transaction mode allow no settings for a whole connection.
     _needs_transaction = False
+    # A standby rejects `read write`. The guard of a replica queries it for the identity of its database.
+    _may_be_standby = True
 
     def __init__(self, descriptor: int, process_id: int) -> None:
         # A socket object of its own: the driver may close its descriptor while the watchdog uses it.
@@ -86,7 +88,7 @@ class Connection(ABC):
 
     def configure(self, timeout: float) -> None:
         """The role may have another isolation level by default, only read, or have a short timeout."""
-        ((process_id, has_usual_settings),) = self.ask(_PROBE, {}, timeout)
+        ((process_id, self._may_be_standby, has_usual_settings),) = self.ask(_PROBE, {}, timeout)
         self.is_direct = process_id == self._process_id
         if self.is_direct and not has_usual_settings:
             self.ask(_USUAL_SETTINGS, None, timeout)
@@ -99,7 +101,7 @@ class Connection(ABC):
             watchdog.watch(self, clock() + timeout)
             if not self._needs_transaction:
                 return self._query(sql, parameters)
-            self._execute(_BEGIN, None)
+            self._execute(_BEGIN.format("" if self._may_be_standby else ", read write"), None)
             try:
                 rows = self._query(sql, parameters)
             except Exception as error:

@@ -105,17 +105,29 @@ def _guard_method(name: str) -> Callable[[Method], Method]:
                 return await original(sender, *arguments, **options)
 
             def text() -> Text:
+                if name == "copy_from_query":
+                    return f"copy ({arguments[0] if arguments else options.get('query')})"
                 if name.startswith("copy"):
                     return "copy"
                 if sender is not connection:
                     return str(sender._query)
                 return arguments[0] if arguments else options.get("query", options.get("command"))
 
-            guard = AsyncpgGuard(connection, session)
-            if is_repeatable:
-                return await guard.run(text, lambda: original(sender, *arguments, **options))
-            async with guard.guarding(text):
-                return await original(sender, *arguments, **options)
+            async def send(guard: AsyncpgGuard) -> Any:
+                guard.is_atomic = name in ("executemany", "fetchmany")
+                if is_repeatable:
+                    return await guard.run(text, lambda: original(sender, *arguments, **options))
+                async with guard.guarding(text):
+                    return await original(sender, *arguments, **options)
+
+            guard = AsyncpgGuard(connection, session, text)
+            try:
+                return await send(guard)
+            except asyncpg.InvalidCachedStatementError:
+                # asyncpg prepares a statement of its cache again, but only outside a transaction.
+                if not (guard.owns_transaction() and sender is connection and name not in _COPIES):
+                    raise
+            return await send(AsyncpgGuard(connection, session, text))
 
         return method
 

@@ -5,6 +5,9 @@
     is part of a transaction               enters the fences, once for that transaction
     is in autocommit                       begins a transaction for it, and enters the fences
     spans transactions, or allows none     lets the session enter the fences, until the statement ends
+    streams its rows in autocommit         the same, so that it commits before the caller has read them all
+
+A transaction on a standby enters no fence. It cannot write, not even after the standby's promotion.
 
 The protocol is written once, as coroutines. With a blocking driver they never suspend: see `complete`.
 psycopg.py, psycopg2.py and asyncpg.py hook it into the drivers. pipeline.py saves round trips.
@@ -16,14 +19,14 @@ import weakref
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
 from .._drivers import Secret, array, was_disconnected
 from .._lease.commits import sending
 from .._lease.context import held, is_subject_to_leaders
-from .._lease.enter import for_each
-from .._lease.errors import LeaseLost, logger, sqlstate
+from .._lease.enter import for_each, naming_missing_grant
+from .._lease.errors import Error, LeaseLost, logger, sqlstate
 from .._lease.grant import Store
 from .._lease.leaders import warn_of_missing_lease
 from .._lease.lease import Lease
@@ -41,13 +44,25 @@ Tokens = tuple[Secret, Secret]
 # of the transaction, or at a rollback to an earlier savepoint.
 MARK = "default_transaction_read_only"
 
-_TRY_ENTER = for_each(f"fencegate.try_enter(fence, token) and set_config('{MARK}', 'on', true) = 'on'")
-_ENTER = for_each("fencegate.enter(fence, token)")
+_ON_PRIMARY = "case when pg_catalog.pg_is_in_recovery() then true else fencegate.{}(fence, token) end"
+ENTER_ON_PRIMARY = _ON_PRIMARY.format("enter")
+
+_TRY_ENTER = for_each(f"{_ON_PRIMARY.format('try_enter')} and set_config('{MARK}', 'on', true) = 'on'")
+_ENTER = for_each(ENTER_ON_PRIMARY)
+# These two fail on a standby, because a later transaction of the statement could begin after a promotion.
+_CHECK_TOKEN = for_each("fencegate.enter(fence, token)")
 _ENTER_SESSION = for_each("fencegate.enter_session(fence, token)")
 _LEAVE_SESSION = for_each("fencegate.leave_session(fence, token)")
+# In a transaction that may write, Postgres itself reports such a snapshot, as a serialization failure.
+_IS_STALE_IN_SNAPSHOT = for_each(
+    """current_setting('transaction_read_only') = 'on'
+    and current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+    and (fencegate.refusal(fence, sha256(convert_to(token, 'UTF8')))).reason = 'stale'"""
+)
 _HAS_WRITTEN = "select 1 where pg_current_xact_id_if_assigned() is not null"
-_HAS_SESSION = """select 1 where pg_backend_pid()::text = %s
-    and to_regproc('fencegate.enter_session') is not null"""
+_IS_DIRECT = "select 1 where pg_backend_pid()::text = %s"
+_HAS_SESSION = f"""{_IS_DIRECT}
+    and not pg_catalog.pg_is_in_recovery() and to_regproc('fencegate.enter_session') is not null"""
 _ABORT = "do $$ begin raise 'an earlier statement of this transaction failed'; end $$"
 
 _READ_ONLY = "25006"
@@ -72,7 +87,15 @@ class Session:
     mutex: Any
     # The fences and tokens of the leases that the marked transaction has entered.
     entered: Sequence[Mapping[str, str]] = ()
+    # The leases that know of the open transaction. Unlike `entered`, they outlast a rollback to a savepoint.
+    joined: weakref.WeakSet[Lease] = field(default_factory=weakref.WeakSet)
     is_pooled: bool | None = None
+
+    def end_transaction(self, connection: Any) -> None:
+        """The connection's next transaction may belong to other code."""
+        while self.joined:
+            with suppress(KeyError):  # The lease was garbage collected in this moment.
+                self.joined.pop()._forget_transaction(connection)
 
 
 sessions: weakref.WeakKeyDictionary[Any, Session] = weakref.WeakKeyDictionary()
@@ -87,18 +110,22 @@ class Guard(ABC):
     """The guard of one statement. Each driver has a subclass."""
 
     is_async = False
+    # Whether the driver would roll the statement back in autocommit, if an error in the program stops it.
+    is_atomic = False
 
-    def __init__(self, connection: Any, session: Session) -> None:
+    def __init__(self, connection: Any, session: Session, mogrify: Callable[[], Text] | None = None) -> None:
+        """mogrify: returns the statement's text as the server gets it, if the driver inserts parameters."""
         self.connection, self.session = connection, session
+        self._mogrify = mogrify
         self._leases: Sequence[Lease] = ()
-        self._preamble = ""
+        self._preamble: str | bytes = ""
         # Whether the guard has begun a transaction for the statement.
         self._has_begun = False
         # Whether the session has adopted the tokens of an open transaction, along with its own.
         self._has_copied_tokens = False
 
     @abstractmethod
-    async def execute(self, sql: str, *parameters: Secret) -> bool:
+    async def execute(self, sql: Any, *parameters: Secret) -> bool:
         """Runs a statement, whose parameters are written %s, past the guard. Returns whether it has a row.
 
         It reads no value, because the application may have taught its driver to read types otherwise.
@@ -153,7 +180,7 @@ class Guard(ABC):
             async with self._guarding(statement):
                 return await send()
         except Exception as error:
-            if not (self._owns_transaction() and sqlstate(error) in _NEEDS_AUTOCOMMIT):
+            if not (self.owns_transaction() and sqlstate(error) in _NEEDS_AUTOCOMMIT):
                 raise
         async with self._in_session():
             return await send()
@@ -165,14 +192,17 @@ class Guard(ABC):
         return complete(self.run(text, send_at_once))
 
     @asynccontextmanager
-    async def guarding(self, text: Callable[[], Text]) -> AsyncIterator[None]:
+    async def guarding(self, text: Callable[[], Text], *, is_streamed: bool = False) -> AsyncIterator[None]:
         """Guards the statement that the block sends."""
         statement = await self._read(text)
         if statement is None:
             yield
-            return
-        async with self._guarding(statement):
-            yield
+        elif (is_streamed or statement.copies_written_rows) and await self._can_stream_in_session():
+            async with self._session_entered():
+                yield
+        else:
+            async with self._guarding(statement):
+                yield
 
     async def enter_before_commit(self) -> None:
         """Guards the writes that the hooks have not seen."""
@@ -186,6 +216,8 @@ class Guard(ABC):
         leases, store = held(), self.session.store
         if not leases or self.is_pipelined() or not (self.is_in_transaction() and self.is_marked()):
             self.session.entered = ()
+        if self.session.joined and not self.is_in_transaction():
+            self.session.end_transaction(self.connection)
         if not leases and is_subject_to_leaders():
             warn_of_missing_lease(store)
         if not leases or not store.is_guarded():
@@ -199,7 +231,10 @@ class Guard(ABC):
             return None
         for lease in self._leases:
             lease._note_transaction(self.connection)
+            self.session.joined.add(lease)
         self._preamble = statement.preamble
+        if "%" in str(self._preamble):  # It may have parameters.
+            self._preamble = classify(self._mogrify()).preamble if self._mogrify else ""
         return statement
 
     async def _run_at_once(self, send: Callable[[], Awaitable[Result]]) -> list[Result]:
@@ -221,8 +256,10 @@ class Guard(ABC):
 
     @asynccontextmanager
     async def _guarding(self, statement: Statement) -> AsyncIterator[None]:
+        may_commit = statement.kind is Kind.PROCEDURE and self.is_autocommit()
+        # A pipeline is no transaction block, so it does not keep a procedure from committing.
         if statement.kind is Kind.SPANNING or (
-            statement.kind is Kind.PROCEDURE and self.is_autocommit() and await self._has_session()
+            may_commit and (self.is_pipelined() or await self._has_session())
         ):
             async with self._in_session():
                 yield
@@ -247,7 +284,7 @@ class Guard(ABC):
     async def _enter(self) -> None:
         """Enters the fences in the present transaction, or raises LeaseLost."""
         was_marked = self.is_marked()
-        if self._preamble and not (was_marked or self.is_autocommit()):
+        if self._preamble and not (self.session.entered or self.is_autocommit()):
             await self.execute(self._preamble)  # Entering takes the snapshot. The script repeats it.
         for lease in self._leases:
             if lease.tokens not in self.session.entered and not await self._try_enter(lease):
@@ -264,14 +301,22 @@ class Guard(ABC):
         if lease._was_given_back():
             return False
         tokens = _arrays([lease])
-        if await self.execute(_TRY_ENTER, *tokens):
-            return True
-        return await self._call(lease._renew_after_restart) and await self.execute(_TRY_ENTER, *tokens)
+        with naming_missing_grant():
+            if await self.execute(_TRY_ENTER, *tokens):
+                return True
+        if not await self._call(lease._renew_after_restart):
+            return False
+        if lease._is_own() and not self._has_begun and await self.execute(_IS_STALE_IN_SNAPSHOT, *tokens):
+            raise Error(
+                f'this transaction does not see the token of the lock "{lease.name}", which is still held. '
+                "Its snapshot may be older than the lease: begin the transaction inside the lock"
+            )
+        return await self.execute(_TRY_ENTER, *tokens)
 
     async def _enter_or_refuse(self, sql: str, lease: Lease) -> None:
         """One fence after the other, so that a refusal tells which one it is."""
         for fence, token in lease.tokens.items():
-            with lease._refusing(fence):
+            with lease._refusing(fence), naming_missing_grant():
                 await self.execute(sql, array([fence]), array([token]))
         if lease._was_given_back():
             raise lease._loss()
@@ -282,7 +327,7 @@ class Guard(ABC):
         self._has_begun, stale = True, None
         try:
             if not await self._begin():
-                if statement.kind is Kind.QUERY and self._owns_transaction():
+                if statement.kind is Kind.QUERY and self.owns_transaction():
                     stale = await self._first_stale()
                 else:
                     await self._enter()
@@ -292,9 +337,9 @@ class Guard(ABC):
             # Postgres 15 writes large objects in a read-only transaction.
             has_stale_write = stale and await self.execute(_HAS_WRITTEN)
         except BaseException as error:
-            # As in autocommit, an error in the program undoes nothing. An aborted transaction rolls back.
+            # An error in the program undoes no more than in autocommit. An aborted transaction rolls back.
             with suppress(Exception):
-                await self._end("rollback" if stale else "commit")
+                await self._end("rollback" if stale or self.is_atomic else "commit")
             if not (stale and sqlstate(error) == _READ_ONLY):
                 raise
             await self._enter_or_refuse(_ENTER, stale)  # Names the cause.
@@ -310,7 +355,8 @@ class Guard(ABC):
             await self.execute("begin")
             return False
         was_marked = self.is_marked()
-        is_admitted = await self.begin_with(_TRY_ENTER, *_arrays(self._leases))
+        with naming_missing_grant():
+            is_admitted = await self.begin_with(_TRY_ENTER, *_arrays(self._leases))
         if is_admitted:
             self._note_entered(was_marked)
         return is_admitted
@@ -321,12 +367,13 @@ class Guard(ABC):
                 return lease
         return None
 
-    def _owns_transaction(self) -> bool:
+    def owns_transaction(self) -> bool:
+        """Whether the statement has got a transaction of the guard's, in place of autocommit."""
         return self._has_begun and not self.has_driver_begun()
 
     async def _end(self, command: str) -> None:
         try:
-            if self._owns_transaction():
+            if self.owns_transaction():
                 with committing(self.connection) if command == "commit" else nullcontext():
                     await self.execute(command)
         except BaseException as error:
@@ -337,21 +384,47 @@ class Guard(ABC):
 
     async def _has_session(self) -> bool:
         """Whether the session can enter fences. Behind a pooler, the next statement may get another one."""
-        return await self.execute(_HAS_SESSION, Secret(self.process_id()))
+        with naming_missing_grant():
+            return await self.execute(_HAS_SESSION, Secret(self.process_id()))
+
+    async def _can_stream_in_session(self) -> bool:
+        """Not under a stale token, where a query needs the guard's read-only transaction."""
+        if self.is_pipelined() or not self.is_autocommit():
+            return False
+        return await self._has_session() and await self._first_stale() is None
 
     @asynccontextmanager
     async def _in_session(self) -> AsyncIterator[None]:
-        """The session holds the tokens' locks, so that a successor disconnects it."""
+        """For a statement that spans transactions."""
         self._has_begun = False
         await self._enter()
-        if not await self._has_session():
-            logger.warning(
-                "a statement that spans transactions is checked only at its start, and goes on if the lock "
-                "%r is lost: connect without a pooler, and run `python -m fencegate migrate` once",
-                self._leases[0].name,
-            )
+        if await self._has_session():
+            async with self._session_entered():
+                yield
+        else:
+            await self._check_only_at_start()
             yield
-            return
+
+    async def _check_only_at_start(self) -> None:
+        for lease in self._leases:
+            await self._enter_or_refuse(_CHECK_TOKEN, lease)
+        if await self.execute(_IS_DIRECT, Secret(self.process_id())):
+            cause = "the database lacks fencegate.enter_session, which `python -m fencegate migrate` adds"
+        else:
+            cause = (
+                "the session's process id differs from the one announced at login, as it does behind a "
+                "pooler or a proxy such as Neon's"
+            )
+        logger.warning(
+            'a statement under the lock "%s" spans transactions, and its token is checked only at the start, '
+            "because %s. Protect its tables, and call fencegate.enter in each of its transactions",
+            self._leases[0].name,
+            cause,
+        )
+
+    @asynccontextmanager
+    async def _session_entered(self) -> AsyncIterator[None]:
+        """The session holds the tokens' locks, so that a successor disconnects it."""
         self._has_copied_tokens = self.is_in_transaction()
         try:
             for lease in self._leases:
@@ -366,7 +439,8 @@ class Guard(ABC):
     async def _leave_session(self) -> None:
         try:
             try:
-                await self._leave()
+                with naming_missing_grant():
+                    await self._leave()
             except Exception as error:
                 if sqlstate(error) != "25P02":
                     raise

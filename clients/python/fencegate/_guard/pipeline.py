@@ -13,11 +13,12 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from .._drivers import plain_cursor, unwrap
+from .._lease.errors import INSUFFICIENT_PRIVILEGE, sqlstate
 from .._lease.refusal_reasons import refusal_reason
-from .guard import MARK, Session, Tokens
+from .guard import ENTER_ON_PRIMARY, MARK, Session, Tokens
 
 _ENTER = f"""
-    select pg_backend_pid(), set_config('{MARK}', 'on', true), bool_and(fencegate.enter(fence, token))
+    select pg_backend_pid(), set_config('{MARK}', 'on', true), bool_and({ENTER_ON_PRIMARY})
       from unnest(%s::text[], %s::text[]) held(fence, token)"""
 
 
@@ -31,7 +32,7 @@ class Pipeline:
         self._error: BaseException | None = None
 
     async def send(self, tokens: Tokens, send: Callable[[], Awaitable[object]]) -> bool:
-        """Returns false if a token was refused."""
+        """Returns false if a token or the role was refused."""
         is_alone, is_direct = self._connection.autocommit, self._session.is_pooled is False
         try:
             with self._collecting():
@@ -82,8 +83,9 @@ class Pipeline:
                     connection.pgconn.finish()
 
     def _is_refused(self) -> bool:
-        """A protected table raises the same codes, but only after `enter` has returned."""
-        return refusal_reason(self._error) is not None and self._enter.pgresult is None
+        """The statement may raise the same codes, but only after `enter` has returned."""
+        is_refusal = bool(refusal_reason(self._error)) or sqlstate(self._error) == INSUFFICIENT_PRIVILEGE
+        return is_refusal and self._enter.pgresult is None
 
     @contextmanager
     def _collecting(self) -> Iterator[None]:

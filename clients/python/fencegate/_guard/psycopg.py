@@ -10,6 +10,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager
+from functools import partial
 from typing import Any
 
 import psycopg
@@ -20,6 +21,7 @@ from .._drivers import Secret, plain_cursor, unwrap
 from .guard import MARK, Guard, Text, Tokens, committing, sessions
 from .methods import Method, blocking, replace_method
 from .pipeline import Pipeline
+from .statement import has_returning
 
 # Datadog replaces these two classes by proxies.
 _Cursor, _AsyncCursor = unwrap(psycopg.Cursor), unwrap(psycopg.AsyncCursor)
@@ -39,7 +41,7 @@ class PsycopgGuard(Guard):
     async def execute(self, sql: Any, *parameters: Secret) -> bool:
         with plain_cursor(self.connection) as cursor:
             _execute(cursor, sql, parameters or None, prepare=None if parameters else False)
-            return bool(sql.startswith("select") and cursor.fetchall())
+            return bool(sql[:6] == "select" and cursor.fetchall())
 
     async def send_with_enter(self, tokens: Tokens, send: Callable[[], Awaitable[object]]) -> bool:
         return _HAS_PIPELINE and await Pipeline(self.connection, self.session).send(tokens, send)
@@ -69,7 +71,7 @@ class AsyncPsycopgGuard(PsycopgGuard):
     async def execute(self, sql: Any, *parameters: Secret) -> bool:
         async with plain_cursor(self.connection) as cursor:
             await _execute_async(cursor, sql, parameters or None, prepare=None if parameters else False)
-            return bool(sql.startswith("select") and await cursor.fetchall())
+            return bool(sql[:6] == "select" and await cursor.fetchall())
 
 
 def _text(cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Text:
@@ -84,28 +86,36 @@ def _text(cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> T
     return sql.as_string(query, cursor) if hasattr(query, "interpolations") else None
 
 
+def _mogrify(cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Text:
+    """Only a client-side cursor can send a script with parameters."""
+    text = _text(cursor, arguments, options)
+    parameters = arguments[1] if len(arguments) > 1 else options.get("params")
+    return cursor.mogrify(text, parameters) if hasattr(cursor, "mogrify") else text
+
+
 @contextmanager
-def _guarding(cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Iterator[None]:
+def _guarding(cursor: Any, text: Callable[[], Text], *, is_streamed: bool = False) -> Iterator[bool]:
+    """Yields whether the guard commits after the block."""
     session = sessions.get(cursor.connection)
     if session is None:
-        yield
+        yield False
         return
     guard = PsycopgGuard(cursor.connection, session)
-    with session.mutex, blocking(guard.guarding(lambda: _text(cursor, arguments, options))):
-        yield
+    with session.mutex, blocking(guard.guarding(text, is_streamed=is_streamed)):
+        yield guard.owns_transaction()
 
 
 @asynccontextmanager
 async def _guarding_async(
-    cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]
-) -> AsyncIterator[None]:
+    cursor: Any, text: Callable[[], Text], *, is_streamed: bool = False
+) -> AsyncIterator[bool]:
     session = sessions.get(cursor.connection)
     if session is None:
-        yield
+        yield False
         return
     guard = AsyncPsycopgGuard(cursor.connection, session)
-    async with session.mutex, guard.guarding(lambda: _text(cursor, arguments, options)):
-        yield
+    async with session.mutex, guard.guarding(text, is_streamed=is_streamed):
+        yield guard.owns_transaction()
 
 
 def _guard_execute(original: Method) -> Method:
@@ -114,7 +124,8 @@ def _guard_execute(original: Method) -> Method:
         if session is None or cursor.closed:
             return original(cursor, *arguments, **options)
         with session.mutex:
-            return PsycopgGuard(cursor.connection, session).run_blocking(
+            guard = PsycopgGuard(cursor.connection, session, partial(_mogrify, cursor, arguments, options))
+            return guard.run_blocking(
                 lambda: _text(cursor, arguments, options), lambda: original(cursor, *arguments, **options)
             )
 
@@ -127,7 +138,10 @@ def _guard_execute_async(original: Method) -> Method:
         if session is None or cursor.closed:
             return await original(cursor, *arguments, **options)
         async with session.mutex:
-            return await AsyncPsycopgGuard(cursor.connection, session).run(
+            guard = AsyncPsycopgGuard(
+                cursor.connection, session, partial(_mogrify, cursor, arguments, options)
+            )
+            return await guard.run(
                 lambda: _text(cursor, arguments, options), lambda: original(cursor, *arguments, **options)
             )
 
@@ -137,7 +151,7 @@ def _guard_execute_async(original: Method) -> Method:
 # The others cannot be repeated: they use up their input, or have given rows to the program.
 def _guard_executemany(original: Method) -> Method:
     def executemany(cursor: Any, *arguments: Any, **options: Any) -> Any:
-        with _guarding(cursor, arguments, options):
+        with _guarding(cursor, partial(_text, cursor, arguments, options)):
             return original(cursor, *arguments, **options)
 
     return executemany
@@ -145,7 +159,7 @@ def _guard_executemany(original: Method) -> Method:
 
 def _guard_executemany_async(original: Method) -> Method:
     async def executemany(cursor: Any, *arguments: Any, **options: Any) -> Any:
-        async with _guarding_async(cursor, arguments, options):
+        async with _guarding_async(cursor, partial(_text, cursor, arguments, options)):
             return await original(cursor, *arguments, **options)
 
     return executemany
@@ -153,8 +167,15 @@ def _guard_executemany_async(original: Method) -> Method:
 
 def _guard_stream(original: Method) -> Method:
     def stream(cursor: Any, *arguments: Any, **options: Any) -> Iterator[Any]:
-        with _guarding(cursor, arguments, options):
-            yield from original(cursor, *arguments, **options)
+        text = partial(_text, cursor, arguments, options)
+        rows = original(cursor, *arguments, **options)
+        with _guarding(cursor, text, is_streamed=True) as commits_afterwards:
+            if not (commits_afterwards and has_returning(text())):
+                yield from rows
+                return
+            # Behind a pooler. The caller may use another connection, which would wait for these rows.
+            written = list(rows)
+        yield from written
 
     return stream
 
@@ -162,17 +183,24 @@ def _guard_stream(original: Method) -> Method:
 def _guard_stream_async(original: Method) -> Method:
     async def stream(cursor: Any, *arguments: Any, **options: Any) -> AsyncIterator[Any]:
         rows = original(cursor, *arguments, **options)
-        async with _guarding_async(cursor, arguments, options), aclosing(rows):
-            async for row in rows:
-                yield row
+        text = partial(_text, cursor, arguments, options)
+        async with _guarding_async(cursor, text, is_streamed=True) as commits_afterwards, aclosing(rows):
+            if not (commits_afterwards and has_returning(text())):
+                async for row in rows:
+                    yield row
+                return
+            written = [row async for row in rows]
+        for row in written:
+            yield row
 
     return stream
 
 
 def _guard_copy(original: Method) -> Method:
     def copy(cursor: Any, *arguments: Any, **options: Any) -> Iterator[Any]:
-        with _guarding(cursor, arguments, options), original(cursor, *arguments, **options) as stream:
-            yield stream
+        stream = original(cursor, *arguments, **options)
+        with _guarding(cursor, partial(_text, cursor, arguments, options)), stream as opened:
+            yield opened
 
     return contextmanager(copy)
 
@@ -180,7 +208,7 @@ def _guard_copy(original: Method) -> Method:
 def _guard_copy_async(original: Method) -> Method:
     async def copy(cursor: Any, *arguments: Any, **options: Any) -> AsyncIterator[Any]:
         stream = original(cursor, *arguments, **options)
-        async with _guarding_async(cursor, arguments, options), stream as opened:
+        async with _guarding_async(cursor, partial(_text, cursor, arguments, options)), stream as opened:
             yield opened
 
     return asynccontextmanager(copy)

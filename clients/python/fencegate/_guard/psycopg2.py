@@ -41,8 +41,8 @@ _warned: weakref.WeakSet[GuardedStore] = weakref.WeakSet()
 
 
 class Psycopg2Guard(Guard):
-    def __init__(self, connection: Any, session: Session) -> None:
-        super().__init__(connection, session)
+    def __init__(self, connection: Any, session: Session, mogrify: Callable[[], Text] | None = None) -> None:
+        super().__init__(connection, session, mogrify)
         self._status = connection.status
 
     async def execute(self, sql: str, *parameters: Secret) -> bool:
@@ -189,9 +189,13 @@ def _guard_cursor_method(base: Any, name: str) -> Method:
             query = "declare" if cursor.name else _CURSOR_METHODS[name] or first
             return query.as_string(cursor) if isinstance(query, sql.Composable) else query
 
+        def mogrify() -> Text:
+            parameters = arguments[1] if len(arguments) > 1 else options.get("vars")
+            return bytes(extensions.cursor.mogrify(cursor, text(), parameters))
+
         if session.store not in _warned and is_plain(cursor.connection) and held():
             _warn_of_plain_connection(session.store)
-        guard = Psycopg2Guard(cursor.connection, session)
+        guard = Psycopg2Guard(cursor.connection, session, mogrify if name == "execute" else None)
         with session.mutex:
             if name == "execute":
                 return guard.run_blocking(text, send)

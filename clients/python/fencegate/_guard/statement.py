@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import itertools
 import re
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -18,6 +19,11 @@ _QUERIES = frozenset({"select", "with", "values", "table", "(", "copy", "fetch",
 _PROCEDURES = frozenset({"call", "do"})
 _PLAIN = frozenset({"select", "with", "values", "table", "(", "insert", "update", "delete", "merge"})
 _TWO_WORDS = frozenset({"prepare transaction", "commit prepared", "rollback prepared"})
+_ROUTINES = [
+    [*create, kind]
+    for create in (["create"], ["create", "or", "replace"])
+    for kind in ("function", "procedure")
+]
 
 # `unclear` is the start of a string whose end depends on a setting of the server.
 _TOKEN = re.compile(
@@ -52,8 +58,10 @@ class Statement(NamedTuple):
     kind: Kind
     # A single select, insert, update, delete or merge. It behaves alike in a pipeline and outside.
     is_plain: bool = False
-    # The `set` and `lock` commands with which a script begins. They have to precede the first snapshot.
-    preamble: str = ""
+    # The start of a script, up to a `lock` or `set transaction`. It has to precede the first snapshot.
+    preamble: str | bytes = ""
+    # A `copy (... returning ...)`, whose rows the caller may use before it has read them all.
+    copies_written_rows: bool = False
 
 
 class _Command(NamedTuple):
@@ -63,28 +71,44 @@ class _Command(NamedTuple):
 
 def classify(text: str | bytes | None) -> Statement:
     """Text that cannot be read gets the strictest guard."""
-    if isinstance(text, bytes):
-        text = text.decode("latin-1")
-    if not isinstance(text, str) or (commands := _commands(text)) is None:
+    if not isinstance(text, str | bytes) or (commands := _commands(_decode(text))) is None:
         return Statement(Kind.SPANNING)
     names = [command.name for command in commands]
     if _CONTROLS.issuperset(names):
         return Statement(Kind.CONTROL)
     kind = Kind.QUERY if _QUERIES.issuperset(names) else Kind.OTHER
+    if names == ["copy"]:
+        return Statement(kind, copies_written_rows=has_returning(text))
     if len(names) == 1:
         return Statement(Kind.PROCEDURE if names[0] in _PROCEDURES else kind, is_plain=names[0] in _PLAIN)
-    preamble = text[: next(command for command in commands if command.name not in _PREAMBLES).start]
-    is_literal = preamble.isascii() and "%" not in preamble  # No parameters, and no doubt of encoding.
-    return Statement(
-        kind if _BOUNDARIES.isdisjoint(names) else Kind.SPANNING,
-        preamble=preamble if names[0] in _PREAMBLES and is_literal else "",
-    )
+    preamble = text[: _end_of_preamble(_decode(text), commands)]
+    return Statement(kind if _BOUNDARIES.isdisjoint(names) else Kind.SPANNING, preamble=preamble)
+
+
+def _end_of_preamble(text: str, commands: list[_Command]) -> int:
+    """It is as short as possible, because after `set role` the guard would need another grant."""
+    end = 0
+    for command, following in itertools.pairwise(commands):
+        if command.name not in _PREAMBLES:
+            break
+        if command.name == "lock" or "transaction" in text[command.start : following.start].lower():
+            end = following.start
+    return end
 
 
 def has_commit(text: str | bytes | None) -> bool:
     """For a statement of the kind CONTROL."""
-    commands = _commands(text.decode("latin-1") if isinstance(text, bytes) else text or "")
+    commands = _commands(_decode(text))
     return any(command.name in _COMMITS for command in commands or ())
+
+
+def has_returning(text: str | bytes | None) -> bool:
+    return any(token[0].lower() == "returning" for token in _tokens(_decode(text)))
+
+
+def _decode(text: str | bytes | None) -> str:
+    """Keeps the positions of the bytes, whatever their encoding is."""
+    return text.decode("latin-1") if isinstance(text, bytes) else text or ""
 
 
 def _commands(text: str) -> list[_Command] | None:
@@ -92,7 +116,7 @@ def _commands(text: str) -> list[_Command] | None:
     commands: list[_Command] = []
     place = 0  # Of the token in its command.
     last_separator = text.rstrip("; \t\r\n").rfind(";")
-    for token in _tokens(text):
+    for token in _outside_routine_bodies(_tokens(text)):
         if token.lastgroup == "unclear":
             if token.start() > last_separator and place > 0:
                 break
@@ -108,6 +132,33 @@ def _commands(text: str) -> list[_Command] | None:
         if place > 1 and token.end() > last_separator:
             break
     return commands
+
+
+def _outside_routine_bodies(tokens: Iterator[re.Match[str]]) -> Iterator[re.Match[str]]:
+    """Leaves out what follows `begin atomic` in `create function`: its semicolons end no command."""
+    words: list[str] = []  # Of the present command, outside parentheses.
+    depth = 0
+    for token in tokens:
+        yield token
+        word = token[0].lower()
+        depth += (word == "(") - (word == ")")
+        if word == ";":
+            words = []
+        elif depth == 0:
+            words.append(word)
+            if words[-2:] == ["begin", "atomic"] and (words[:2] in _ROUTINES or words[:4] in _ROUTINES):
+                yield from _skip_routine_body(tokens)
+
+
+def _skip_routine_body(tokens: Iterator[re.Match[str]]) -> Iterator[re.Match[str]]:
+    """Yields only unclear strings. The body's `end` stands where a command could, unlike that of `case`."""
+    is_at_command = True
+    for token in tokens:
+        if token.lastgroup == "unclear":
+            yield token
+        if is_at_command and token[0].lower() == "end":
+            return
+        is_at_command = token[0] == ";"
 
 
 def _tokens(text: str) -> Iterator[re.Match[str]]:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Protocol
 
 from .._drivers import array, plain_cursor, send_secrets_as_text, unwrap
+from .errors import GRANT_REMEDY, INSUFFICIENT_PRIVILEGE, message, sqlstate
 
 
 class AsyncConnection(Protocol):
@@ -18,6 +20,18 @@ def for_each(condition: str, fences: str = "%s", tokens: str = "%s") -> str:
     """A statement that returns a row if the condition is true for each `fence` and its `token`."""
     arrays = (f"cast(cast({texts} as text) as text[])" for texts in (fences, tokens))
     return f"select 1 from unnest({', '.join(arrays)}) held(fence, token) having bool_and({condition})"
+
+
+@contextmanager
+def naming_missing_grant() -> Iterator[None]:
+    """Adds the remedy to the driver's error. After `set role`, it is not the client's role that lacks it."""
+    try:
+        yield
+    except Exception as error:
+        if sqlstate(error) == INSUFFICIENT_PRIVILEGE and GRANT_REMEDY not in message(error):
+            cause = "Under a lock, the current role must be able to check the token"
+            error.args = (f"{message(error)}. {cause}: {GRANT_REMEDY}",)
+        raise
 
 
 def call(connection: Any, function: str, tokens_by_fence: Mapping[str, str]) -> Any:

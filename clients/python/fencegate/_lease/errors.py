@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 import logging
+import re
 import traceback
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Literal
 
 logger = logging.getLogger("fencegate")
 
 _DRIVERS = {"psycopg", "psycopg2", "asyncpg"}
+
+INSUFFICIENT_PRIVILEGE = "42501"
+GRANT_REMEDY = "run `grant usage on schema fencegate to ROLE`"
+
+# libpq gives no SQLSTATE for a failed login, so only the text tells a rejection from an outage.
+_REJECTED_LOGIN = re.compile(
+    r"no password supplied|server does not support SSL|certificate verify failed"
+    r"|FATAL: .*(authentication failed|pg_hba\.conf|is not permitted to log in"
+    r'|(role|database) ".*" does not exist|permission denied for database|no such (user|database))'
+)
 
 SkipReason = Literal["done", "superseded", "running", "failed"]
 
@@ -155,4 +166,18 @@ def lost_answer(error: BaseException) -> bool:
         return state.startswith(("08", "57P", "53300", "26000"))
     if isinstance(error, TimeoutError) and error.errno is None:
         return False  # A time limit of the program.
-    return isinstance(error, OSError) or type(error).__name__ in ("OperationalError", "InterfaceError")
+    if type(error).__name__ in ("OperationalError", "InterfaceError"):
+        return not _REJECTED_LOGIN.search(str(error))
+    return isinstance(error, OSError)
+
+
+def with_causes(error: BaseException) -> Iterator[BaseException]:
+    """Yields the error and all that it wraps: its causes, and the members of an ExceptionGroup."""
+    errors = [error]
+    for each in errors:
+        yield each
+        if is_database_error(each):  # Its cause is the same error, as the driver has raised it.
+            continue
+        members = getattr(each, "exceptions", None)
+        wrapped = (each.__cause__ or each.__context__, *(members if isinstance(members, tuple) else ()))
+        errors.extend(other for other in wrapped if isinstance(other, BaseException) and other not in errors)

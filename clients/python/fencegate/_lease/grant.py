@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from .._threads import clock
+from .transactions import OpenTransactions
 
 
 class State(enum.Enum):
@@ -21,13 +22,12 @@ class State(enum.Enum):
 
 
 class RunReport(NamedTuple):
-    """What the client has seen of a scheduled run whose work has returned."""
+    """What the client has seen of a job whose work has returned."""
 
     # The work was told to stop, so it may have returned before it was done.
     failed: bool
     called_complete: bool
-    # A connection that has entered the fence has an open transaction.
-    may_be_in_use: bool
+    transactions: OpenTransactions
 
 
 class Store(Protocol):

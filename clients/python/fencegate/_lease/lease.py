@@ -10,7 +10,6 @@ import inspect
 import math
 import os
 import time
-import weakref
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, TypeVar, cast, overload
@@ -19,14 +18,15 @@ from .._drivers import is_in_transaction
 from .._threads import clock, wait_in_thread
 from .commits import LeaseLostAndOutcomeUnknown
 from .context import held, holding
-from .enter import AsyncConnection, call, driver_connection, is_in_test_case
-from .errors import AlreadyCompleted, LeaseLost, message, sqlstate
+from .enter import AsyncConnection, call, driver_connection, is_in_test_case, naming_missing_grant
+from .errors import AlreadyCompleted, LeaseLost, lost_answer, message, sqlstate
 from .grant import Grant, RunReport, State, Store
 from .refusal_reasons import refusal_reason
 from .row_request import RowRequest, RowResponse, fence_path, without_blocking
 from .row_transaction import RowTransaction
 from .table import AsyncTable, Columns, Table
 from .token import Token
+from .transactions import OpenTransactions
 from .values import to_json
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -58,8 +58,8 @@ class Lease:
         self._has_refused_write = False
         self._has_called_complete = False
         self._may_have_written = False
-        # The connections on which a transaction has entered the fences.
-        self._connections: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
+        self._is_release_unconfirmed = False
+        self._transactions = OpenTransactions()
         grant.keep_for(self)
 
     def __repr__(self) -> str:
@@ -215,7 +215,8 @@ class Lease:
 
     def _enter(self, connection: Any) -> Awaitable[None] | None:
         # It raises no error, which would abort the transaction: after a restart, a renewal is the remedy.
-        is_admitted = call(connection, "try_enter", self.tokens)
+        with naming_missing_grant():
+            is_admitted = call(connection, "try_enter", self.tokens)
         if hasattr(is_admitted, "__await__"):
             return self._enter_async(connection, is_admitted)
         if not is_admitted:
@@ -226,8 +227,10 @@ class Lease:
         self._finish_enter(driver_connection(connection))
         return None
 
-    async def _enter_async(self, connection: Any, is_admitted: Awaitable[bool]) -> None:
-        if not await is_admitted:
+    async def _enter_async(self, connection: Any, trying: Awaitable[bool]) -> None:
+        with naming_missing_grant():
+            is_admitted = await trying
+        if not is_admitted:
             await wait_in_thread(self._renew_after_restart)
             for fence, token in self.tokens.items():
                 with self._refusing(fence):
@@ -242,6 +245,8 @@ class Lease:
             )
         if self._was_given_back():
             raise self._loss()
+        # asyncpg does not tell whether the application knows of a disconnection. A retry shows that it does.
+        self._transactions.discard_closed()
         self._note_transaction(connection)
 
     def release(self, *, failed: bool = False) -> bool:
@@ -259,11 +264,14 @@ class Lease:
             return True
         # Only the transaction with `complete` may store the success. Once stored, it outweighs this failure.
         failed = failed or self._has_called_complete
-        return self._grant.release(failed=failed, unused=unused, may_be_in_use=self._may_be_in_use())
-
-    def _may_be_in_use(self) -> bool:
-        connections = (reference() for reference in self._connections.keyrefs())
-        return any(is_in_transaction(known) for known in connections if known is not None)
+        may_be_in_use = self._transactions.is_any_open()
+        try:
+            was_held = self._grant.release(failed=failed, unused=unused, may_be_in_use=may_be_in_use)
+        except Exception as error:
+            self._is_release_unconfirmed |= lost_answer(error)
+            raise
+        self._is_release_unconfirmed |= not was_held
+        return was_held
 
     def _release_later(self, *, failed: bool) -> None:
         self._grant.release_later(failed=failed)
@@ -271,8 +279,10 @@ class Lease:
     def _note_transaction(self, connection: object) -> None:
         """Tells the release where a transaction may still be open."""
         self._may_have_written = True
-        if type(connection).__weakrefoffset__:  # The proxies of asyncpg's pool allow no weak references.
-            self._connections[connection] = None
+        self._transactions.add(connection)
+
+    def _forget_transaction(self, connection: object) -> None:
+        self._transactions.discard(connection)
 
     def _store(self) -> Store | None:
         return self._grant.store
@@ -292,6 +302,10 @@ class Lease:
         """Whether the work was told to stop. A late renewal may have saved the lease since."""
         return self._was_seen_lost or self._has_refused_write or clock() >= self._grant.limit
 
+    def _was_cut_short(self) -> bool:
+        """Whether the work was told to stop, or the release has found the lease lost or the server down."""
+        return self._was_interrupted() or self._is_release_unconfirmed
+
     def _was_refused(self) -> bool:
         """Whether the database has refused a write before the release. The work may have ignored that."""
         return self._has_refused_write
@@ -300,7 +314,7 @@ class Lease:
         """None after a fork: the run belongs to the parent."""
         if self._process != os.getpid():
             return None
-        return RunReport(self._was_interrupted(), self._has_called_complete, self._may_be_in_use())
+        return RunReport(self._was_interrupted(), self._has_called_complete, self._transactions)
 
     def _renew_after_restart(self) -> bool:
         """Returns whether a refused token may be admitted now."""

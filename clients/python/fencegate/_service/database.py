@@ -12,7 +12,15 @@ from .._connection.connection import REQUEST_TIMEOUT, Connection, Parameters, Ro
 from .._connection.pool import Pool, needs_new_session, open_connection
 from .._drivers import array
 from .._lease.enter import for_each
-from .._lease.errors import Error, OldSchema, Skipped, lost_answer, sqlstate
+from .._lease.errors import (
+    GRANT_REMEDY,
+    INSUFFICIENT_PRIVILEGE,
+    Error,
+    OldSchema,
+    Skipped,
+    lost_answer,
+    sqlstate,
+)
 from .._lease.grant import Store
 from .._lease.refusal_reasons import RefusalReason, refusal_reason
 from .._threads import PerProcess, clock
@@ -206,8 +214,8 @@ class Database:
         if sqlstate(error) in ("3F000", "42883", "42P01", "42703"):
             cause = "the database lacks fencegate's functions, or has old ones"
             return OldSchema(f"{cause}: run `python -m fencegate migrate`")
-        if sqlstate(error) == "42501":
-            return Error("this role may not use fencegate: run `grant usage on schema fencegate to ROLE`")
+        if sqlstate(error) == INSUFFICIENT_PRIVILEGE:
+            return Error(f"this role may not use fencegate: {GRANT_REMEDY}")
         return error
 
 

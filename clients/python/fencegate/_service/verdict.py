@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Collection
 from contextlib import suppress
 from typing import NamedTuple
 
 from .._drivers import Secret
 from .._lease.errors import OldSchema, OpenTransaction, OutcomeUnknown, lost_answer, message, sqlstate
 from .._lease.grant import RunReport, State
+from .._lease.transactions import OpenTransactions
 from .._threads import clock
 from .acquisition import OUTAGE_PAUSE
-from .database import Database
+from .database import Database, Usage
 from .older_releases import has_succeeded_without_end_run
 from .releaser import OBJECT_IN_USE, open_transaction
 from .service import OwnGrant
@@ -21,6 +23,10 @@ _END_RUN = """
       from fencegate.end_run({fence}, {token}, failed => {failed}::boolean,
                              called_complete => {called_complete}::boolean, end_writers => false)"""
 _LOCK_NOT_AVAILABLE = "55P03"
+
+# How long the end of a job waits for a commit that is under way. Postgres waits as long.
+COMMIT_TIMEOUT = 0.5
+COMMIT_POLL_INTERVAL = 0.05
 
 # A gateway sends only the reason.
 _DETAILS = {
@@ -35,6 +41,31 @@ class Verdict(NamedTuple):
     detail: str
 
 
+def has_uncommitted_write(
+    transactions: OpenTransactions, database: Database | None, tokens: Collection[str], outage_timeout: float
+) -> bool:
+    """Whether a job has left a transaction open that is not known to have only read.
+
+    The verdict cannot rely on the database for this. Once a timeout, an error or a restart has rolled the
+    transaction back, the database sees no trace of it.
+    """
+    began = clock()
+    while True:
+        timeout = COMMIT_TIMEOUT
+        try:
+            has_written = database and transactions.is_any_open() and database.usage(tokens) is Usage.WRITTEN
+            # In this order, because the server tells the driver before it releases a transaction's locks.
+            if not (has_written or transactions.is_any_rolled_back()):
+                return False
+        except Exception as error:
+            if lost_answer(error):
+                timeout = outage_timeout
+                time.sleep(OUTAGE_PAUSE)
+        if clock() >= began + timeout:
+            return True
+        time.sleep(COMMIT_POLL_INTERVAL)
+
+
 def end_run(grant: OwnGrant, report: RunReport, timeout: float) -> Verdict:
     """Releases the lease, and returns the verdict. Raises OutcomeUnknown after the timeout."""
     grant.service.renewer.get().remove(grant)
@@ -42,7 +73,7 @@ def end_run(grant: OwnGrant, report: RunReport, timeout: float) -> Verdict:
     while True:
         try:
             # A gateway would disconnect an open transaction, also one that has only read.
-            if grant.store and (report.may_be_in_use or not grant.service.disconnects_writers):
+            if grant.store and (report.transactions.is_any_open() or not grant.service.disconnects_writers):
                 with suppress(OldSchema):
                     return _call_end_run(grant.store, grant, report)
             return _release_and_ask(grant, report)
@@ -79,7 +110,7 @@ def _release_and_ask(grant: OwnGrant, report: RunReport) -> Verdict:
     """Through a gateway, whose response has the verdict, and for a schema without end_run."""
     # A release cannot report the call of complete. If that has committed, it outweighs this failure.
     failed = report.failed or report.called_complete
-    grant.release(failed=failed, may_be_in_use=report.may_be_in_use)
+    grant.release(failed=failed, may_be_in_use=report.transactions.is_any_open())
     has_succeeded, reason = grant.run_succeeded, grant.run_reason
     if has_succeeded is None:
         has_succeeded = _has_succeeded_on_old_server(grant, report)

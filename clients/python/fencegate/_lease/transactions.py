@@ -1,0 +1,36 @@
+"""The application's transactions that have entered a lease, as their drivers see them."""
+
+from __future__ import annotations
+
+import weakref
+from typing import Any
+
+from .._drivers import is_closed, is_in_transaction, was_rolled_back
+
+
+class OpenTransactions:
+    """The connections on which such a transaction may still be open. Any thread may use it."""
+
+    def __init__(self) -> None:
+        self._connections: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
+
+    def add(self, connection: object) -> None:
+        if type(connection).__weakrefoffset__:  # The proxies of asyncpg's pool allow no weak references.
+            self._connections[connection] = None
+
+    def discard(self, connection: object) -> None:
+        self._connections.pop(connection, None)
+
+    def discard_closed(self) -> None:
+        for connection in filter(is_closed, self._snapshot()):
+            self.discard(connection)
+
+    def is_any_open(self) -> bool:
+        return any(map(is_in_transaction, self._snapshot()))
+
+    def is_any_rolled_back(self) -> bool:
+        return any(map(was_rolled_back, self._snapshot()))
+
+    def _snapshot(self) -> list[Any]:
+        connections = (reference() for reference in self._connections.keyrefs())
+        return [connection for connection in connections if connection is not None]
