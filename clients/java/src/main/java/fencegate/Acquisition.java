@@ -107,14 +107,27 @@ final class Acquisition {
   /** Sends one request, without a place in the queue. */
   Optional<List<Grant>> attempt() {
     try {
+      requireJobNotInterrupted();
       if (share(Deadline.after(Duration.ZERO)) && !missing.isEmpty()) {
         poll(false);
+      }
+      if (missing.isEmpty()) {
+        requireJobNotInterrupted();
       }
       return missing.isEmpty() ? Optional.of(handOver()) : Optional.empty();
     } catch (InterruptedException e) {
       throw new AssertionError("an attempt does not wait", e);
     } finally {
       giveBack();
+    }
+  }
+
+  /** JDBC ignores an interrupt, so the job would commit its writes, and then count as failed. */
+  private void requireJobNotInterrupted() {
+    if (terms.isJob() && Thread.currentThread().isInterrupted()) {
+      throw new FencegateException(
+          "the job \"%s\" has not begun, because its thread is interrupted".formatted(names.get(0)),
+          new InterruptedException());
     }
   }
 

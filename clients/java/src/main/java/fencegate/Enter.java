@@ -1,6 +1,7 @@
 package fencegate;
 
 import static org.postgresql.core.TransactionState.IDLE;
+import static org.postgresql.core.TransactionState.OPEN;
 
 import java.sql.SQLException;
 import java.util.ArrayList;
@@ -8,17 +9,26 @@ import java.util.Collection;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * Presents tokens on one connection, for a transaction or for the session, and remembers which ones
  * it has presented. A refusal is thrown as {@link LeaseLostException}.
+ *
+ * <p>A transaction on a standby enters no fence. It cannot write, not even after a promotion.
  */
 final class Enter {
   /** It raises no error, which would abort the transaction: after a restart, a renewal helps. */
-  private static final String TRY_ENTER = "select fencegate.try_enter(?, ?)";
+  private static final String TRY_ENTER =
+      "select case when pg_catalog.pg_is_in_recovery() then true else fencegate.try_enter(?, ?) end";
+
+  private static final String ENTER_SESSION_ON_PRIMARY =
+      "select case when pg_catalog.pg_is_in_recovery() then false else fencegate.enter_session(?, ?) end";
 
   private static final String ENTER_SESSION = "select fencegate.enter_session(?, ?)";
   private static final String LEAVE_SESSION = "select fencegate.leave_session(?, ?)";
+
+  private static final AtomicBoolean HAS_WARNED = new AtomicBoolean();
 
   private final Pgjdbc connection;
 
@@ -52,14 +62,14 @@ final class Enter {
   }
 
   /** Enters the fences until the end of the transaction, which the driver begins if it has to. */
-  void transaction(Collection<Grant> grants) throws SQLException {
-    transaction(grants, "");
+  void transaction(Collection<Grant> grants, Preamble preamble) throws SQLException {
+    transaction(grants, preamble, "");
   }
 
   /** Begins a transaction as text, so the program still sees its connection in autocommit. */
-  void newTransaction(Collection<Grant> grants) throws SQLException {
+  void newTransaction(Collection<Grant> grants, Preamble preamble) throws SQLException {
     try {
-      transaction(grants, "begin;");
+      transaction(grants, preamble, "begin;");
     } catch (SQLException | RuntimeException e) {
       connection.rollBack(e);
       throw e;
@@ -67,17 +77,20 @@ final class Enter {
   }
 
   /** The prefix shares the round trip of the first token. */
-  private void transaction(Collection<Grant> grants, String prefix) throws SQLException {
+  private void transaction(Collection<Grant> grants, Preamble preamble, String prefix)
+      throws SQLException {
     boolean isNew = connection.state() == IDLE;
     if (isNew) {
       inTransaction.clear();
+    }
+    if (inTransaction.isEmpty()) {
+      connection.run(preamble, prefix);
     }
     for (Grant grant : grants) {
       if (!inTransaction.contains(grant.token)) {
         if (!connection.query(
             (connection.state() == IDLE ? prefix : "") + TRY_ENTER, grant.token)) {
-          grant.renewAfterRestart();
-          demand(LeaseService.ENTER, grant);
+          enterOrRefuse(grant);
         }
         if (isNew || seesTransactions) {
           inTransaction.add(grant.token);
@@ -86,25 +99,75 @@ final class Enter {
     }
   }
 
-  /** Enters the fences until {@link #leaveSession}. Returns false behind a pooler. */
-  boolean session(Collection<Grant> grants) throws SQLException {
-    if (connection.isBehindPooler()) {
-      return false;
+  private void enterOrRefuse(Grant grant) throws SQLException {
+    // At read committed a refusal is final, even if a former primary still renews the lease.
+    boolean hasOldSnapshot = grant.renewAfterRestart() && connection.hasFixedSnapshot();
+    try {
+      connection.query(LeaseService.ENTER, grant.token);
+    } catch (SQLException e) {
+      if (!RefusalReason.isRefusal(e)) {
+        throw e;
+      }
+      throw hasOldSnapshot ? grant.refusalOfOldSnapshot(e) : grant.refusal(e);
+    }
+  }
+
+  /**
+   * Enters the fences until {@link #leaveSession}. Returns false behind a pooler and on a standby.
+   */
+  boolean trySession(Collection<Grant> grants) throws SQLException {
+    return !connection.isBehindPooler() && session(ENTER_SESSION_ON_PRIMARY, grants);
+  }
+
+  /**
+   * The same for a statement that does not fit into one transaction. Behind a pooler, it checks the
+   * tokens and returns false. It fails on a standby, which may be promoted during the statement.
+   */
+  boolean acrossTransactions(Collection<Grant> grants, Preamble preamble) throws SQLException {
+    if (connection.state() == OPEN && inTransaction.isEmpty()) {
+      connection.run(preamble, "");
+    }
+    if (!connection.isBehindPooler()) {
+      return session(ENTER_SESSION, grants);
     }
     for (Grant grant : grants) {
+      connection.withoutBegin(() -> present(LeaseService.ENTER, grant));
+    }
+    warnOfPooler(grants);
+    return false;
+  }
+
+  private static void warnOfPooler(Collection<Grant> grants) {
+    if (!HAS_WARNED.getAndSet(true)) {
+      Errors.LOG.log(
+          System.Logger.Level.WARNING,
+          "a statement under the lock \""
+              + grants.iterator().next().token.fence()
+              + "\" spans transactions, and its token is checked only at the start, because the"
+              + " session's process id differs from the one announced at login, as it does behind"
+              + " a pooler or a proxy such as Neon's. Protect its tables, and call fencegate.enter"
+              + " in each of its transactions");
+    }
+  }
+
+  private boolean session(String sql, Collection<Grant> grants) throws SQLException {
+    for (Grant grant : grants) {
       if (!inSession.contains(grant.token)) {
-        connection.withoutBegin(() -> enterSession(grant));
+        if (!connection.withoutBegin(() -> present(sql, grant))) {
+          return false;
+        }
         inSession.add(grant.token);
       }
     }
     return true;
   }
 
-  private boolean enterSession(Grant grant) throws SQLException {
+  /** Runs a statement that raises a refusal. After a restart, it renews the lease first. */
+  private boolean present(String sql, Grant grant) throws SQLException {
     if (connection.state() == IDLE) {
       // No transaction is open that a refusal could abort.
       try {
-        return connection.query(ENTER_SESSION, grant.token);
+        return connection.query(sql, grant.token);
       } catch (SQLException e) {
         if (!RefusalReason.isRefusal(e)) {
           throw e;
@@ -114,7 +177,7 @@ final class Enter {
     if (!connection.query(TRY_ENTER, grant.token)) {
       grant.renewAfterRestart();
     }
-    return demand(ENTER_SESSION, grant);
+    return demand(sql, grant);
   }
 
   boolean isInSession() {

@@ -16,8 +16,13 @@ final class Errors {
   static final String ALREADY_COMPLETED = "ZF008";
   static final String LOCK_NOT_AVAILABLE = "55P03";
   static final String ADMIN_SHUTDOWN = "57P01";
+  static final String IN_FAILED_TRANSACTION = "25P02";
   static final String IN_USE = "55006";
   static final String UNDEFINED_FUNCTION = "42883";
+  static final String INSUFFICIENT_PRIVILEGE = "42501";
+
+  /** The driver lacks what the server demands, such as a password. A retry cannot help. */
+  private static final String LOGIN_IMPOSSIBLE = "08004";
 
   private static final int MAX_CAUSES = 50;
 
@@ -47,7 +52,7 @@ final class Errors {
 
   /** Whether the connection broke, or the server stops, starts, or has too many connections. */
   static boolean isDisconnection(SQLException error) {
-    return hasState(error, "08", "57P", "53300", "25P03");
+    return hasState(error, "08", "57P", "53300", "25P03") && !hasState(error, LOGIN_IMPOSSIBLE);
   }
 
   /** Whether Postgres or a pooler has ended the session with this error. */

@@ -7,6 +7,7 @@ import java.time.temporal.Temporal;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.function.Predicate;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
 
@@ -99,6 +100,7 @@ public final class Fencegate implements AutoCloseable {
    * @param scheduled an {@code Instant}, a time with a zone or an offset, a {@code LocalDate} or a
    *     {@code YearMonth}. It is never compared with a clock
    * @throws IllegalStateException if this thread, or its open transaction, already holds the lock
+   * @throws FencegateException if the thread is interrupted before the job has begun
    * @throws NoAnswerException if the database is out of reach. After a run, its outcome is unknown
    */
   public <E extends Exception> JobResult onceFor(String name, Temporal scheduled, Job<E> job)
@@ -225,6 +227,19 @@ public final class Fencegate implements AutoCloseable {
   private Lease takeFence(String name, Long number, OutsideLock lock) {
     service.requireOpen();
     return begin(List.of(service.take(name, number, lock)));
+  }
+
+  /**
+   * Continues a lease of {@link #take} that this thread has closed inside a transaction, which
+   * still keeps the external lock. An adapter calls it before it requests that lock from its
+   * service, where the thread would wait for itself.
+   *
+   * @param isWanted is given the lock that was passed to {@code take}
+   * @return empty if there is no such lease, or if it is lost
+   */
+  public Optional<Lease> resume(String name, Predicate<OutsideLock> isWanted) {
+    service.requireOpen();
+    return service.resume(name, isWanted).map(grant -> begin(List.of(grant)));
   }
 
   /**

@@ -40,6 +40,10 @@ final class Grant {
     /** Whether the work under this grant has begun it, and not the caller of that work. */
     boolean wasBegunUnder(Grant grant);
 
+    /** Whether it has changed a table. Only its own thread may ask. */
+    boolean hasWritten();
+
+    /** Whether it has failed, or its session has ended. Only its own thread may ask. */
     boolean isAborted();
   }
 
@@ -151,6 +155,18 @@ final class Grant {
     externalLocks.add(0, externalLock);
   }
 
+  /** The external lock of the latest block, or null. */
+  ExternalLock externalLock() {
+    return externalLocks.stream().findFirst().orElse(null);
+  }
+
+  /** Releases an external lock that fences nothing any more, without waiting for transactions. */
+  void abandon(ExternalLock externalLock) {
+    if (externalLocks.remove(externalLock)) {
+      externalLock.release(true);
+    }
+  }
+
   /** Returns false if the lease is over. */
   boolean renew() {
     Deadline sent = Deadline.after(Duration.ZERO);
@@ -174,7 +190,8 @@ final class Grant {
   }
 
   private boolean renewExternalLock() {
-    return externalLocks.stream().findFirst().map(ExternalLock::renew).orElse(false);
+    ExternalLock externalLock = externalLock();
+    return externalLock != null && externalLock.renew();
   }
 
   /** Throws {@link LeaseLostException} unless the database admits the token now. */
@@ -199,6 +216,13 @@ final class Grant {
     markLossReported();
     service.reportRefusal(token, reason);
     return new LeaseLostException(token.fence(), message, reason.isRenewable, error);
+  }
+
+  /** The same for a transaction that cannot see the grant or its renewal. The lease goes on. */
+  LeaseLostException refusalOfOldSnapshot(SQLException error) {
+    markLossReported();
+    String message = "the transaction's snapshot is older than the lease of \"%s\": begin it again";
+    return new LeaseLostException(token.fence(), message.formatted(token.fence()), true, error);
   }
 
   /** Returns the exception for a loss that the client has noticed by itself. */
@@ -284,12 +308,18 @@ final class Grant {
     return !transactions.isEmpty()
         && unseenWriter == null
         && outcome.transactionIds().isEmpty()
-        && transactions.entrySet().stream()
-            .allMatch(
-                open ->
-                    open.getValue() == Thread.currentThread()
-                        && open.getKey() instanceof Transaction transaction
-                        && condition.test(transaction));
+        && transactions.keySet().stream().allMatch(open -> isOwn(open, condition));
+  }
+
+  /** Whether such a transaction of this thread delays its release. */
+  boolean isKeptBy(Predicate<Transaction> condition) {
+    return transactions.keySet().stream().anyMatch(open -> isOwn(open, condition));
+  }
+
+  private boolean isOwn(Object open, Predicate<Transaction> condition) {
+    return transactions.get(open) == Thread.currentThread()
+        && open instanceof Transaction transaction
+        && condition.test(transaction);
   }
 
   /** Begins another block, if this thread's transaction keeps the grant. */

@@ -18,7 +18,6 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
-import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * Runs the statements of one borrowed connection so that none writes after its lease was lost.
@@ -47,8 +46,6 @@ final class Guard implements Grant.Transaction {
 
   /** A little less than the time for which a takeover waits before it terminates a session. */
   private static final Duration PAUSE = Duration.ofMillis(400);
-
-  private static final AtomicBoolean HAS_WARNED = new AtomicBoolean();
 
   /** The handler of a proxy whose calls pass through a guard. */
   interface Handler extends InvocationHandler {
@@ -131,9 +128,21 @@ final class Guard implements Grant.Transaction {
   }
 
   @Override
+  public boolean hasWritten() {
+    try {
+      return connection.isInTransaction() && connection.hasWritten();
+    } catch (SQLException e) {
+      return true;
+    }
+  }
+
+  @Override
   public boolean isAborted() {
     try {
-      return connection.isClosed() || connection.state() == FAILED;
+      if (connection.isInTransaction()) {
+        connection.ping();
+      }
+      return connection.isAborted();
     } catch (SQLException e) {
       return true;
     }
@@ -160,7 +169,8 @@ final class Guard implements Grant.Transaction {
   }
 
   /** Runs a call that sends these texts to the server. */
-  <T> T execute(List<String> texts, Mode mode, SqlCall<T> call) throws SQLException {
+  <T> T execute(List<String> texts, Preamble preamble, Mode mode, SqlCall<T> call)
+      throws SQLException {
     user = Thread.currentThread();
     isBetweenTransactions = false;
     if (!isActive()) {
@@ -171,18 +181,25 @@ final class Guard implements Grant.Transaction {
     }
     join(leases.grants());
     var text = new StatementText(texts);
+    boolean endsItsTransaction = connection.isAutocommit() && !text.begins();
     try {
-      return explaining(() -> guard(text, mode, call));
+      return explaining(() -> guard(text, preamble, mode, call));
     } finally {
       pausedFrom = Deadline.after(PAUSE);
       if (text.mayUndoEnter()) {
         enter.forgetTransaction();
       }
-      settle();
+      if (endsItsTransaction) {
+        // Also if the connection has broken: the program has left nothing open.
+        endTransaction();
+      } else {
+        settle();
+      }
     }
   }
 
-  private <T> T guard(StatementText text, Mode mode, SqlCall<T> call) throws SQLException {
+  private <T> T guard(StatementText text, Preamble preamble, Mode mode, SqlCall<T> call)
+      throws SQLException {
     Kind kind = text.kind();
     if (text.begins()) {
       begunUnder = leases.grants();
@@ -199,25 +216,25 @@ final class Guard implements Grant.Transaction {
       return call.run();
     }
     boolean isAutocommit = connection.isAutocommit();
-    if (kind == Kind.SPANNING || isAutocommit && (kind == Kind.PROCEDURE || mode == Mode.BATCH)) {
-      if (enter.session(grants)) {
-        return spanning(call);
-      }
-      if (kind == Kind.SPANNING) {
-        warnOfPooler();
-      }
+    boolean mayCommit = isAutocommit && (kind == Kind.PROCEDURE || mode == Mode.BATCH);
+    boolean isInSession =
+        kind == Kind.SPANNING
+            ? enter.acrossTransactions(grants, preamble)
+            : mayCommit && enter.trySession(grants);
+    if (isInSession) {
+      return spanning(call);
     }
     SqlCall<T> watched = text.commits() ? () -> spanning(call) : call;
     if (isAutocommit) {
-      return inOwnTransaction(text, mode, watched);
+      return inOwnTransaction(text, preamble, mode, watched);
     }
-    enterTransaction();
+    enterTransaction(preamble);
     return watched.run();
   }
 
   /** Runs a call that sends a commit. */
   private <T> T committing(SqlCall<T> call) throws SQLException {
-    boolean wasOpen = !connection.isClosed() && connection.state() == OPEN;
+    boolean wasOpen = connection.isInTransaction();
     try {
       return call.run();
     } catch (SQLException e) {
@@ -251,20 +268,19 @@ final class Guard implements Grant.Transaction {
     return Errors.isDisconnection(error) || Errors.isFatal(error) || connection.isClosed();
   }
 
-  private <T> T inOwnTransaction(StatementText text, Mode mode, SqlCall<T> call)
+  private <T> T inOwnTransaction(StatementText text, Preamble preamble, Mode mode, SqlCall<T> call)
       throws SQLException {
-    enter.newTransaction(grants);
+    enter.newTransaction(grants, preamble);
     T result;
     try {
-      result = call.run();
+      boolean isPlain = mode != Mode.BATCH && text.kind() == Kind.OTHER;
+      result = isPlain ? connection.withRetryOfOutdatedPlan(call) : call.run();
     } catch (SQLException | RuntimeException | Error e) {
       if (mode == Mode.REPEATABLE
           && !text.commits()
           && Errors.hasState(e, NEEDS_OWN_TRANSACTIONS)) {
         connection.rollBack(e);
-        if (!enter.session(grants)) {
-          warnOfPooler();
-        }
+        enter.acrossTransactions(grants, preamble);
         return spanning(call);
       }
       if (e instanceof BatchUpdateException batch && text.kind() != Kind.SPANNING) {
@@ -285,7 +301,7 @@ final class Guard implements Grant.Transaction {
 
   /** The driver also throws after writes that autocommit keeps, such as executeQuery("delete"). */
   private void endAfterFailure(Throwable failure) throws SQLException {
-    if (connection.state() == OPEN && !connection.isClosed()) {
+    if (connection.isInTransaction()) {
       commitOwnTransaction();
     } else {
       connection.rollBack(failure);
@@ -316,9 +332,9 @@ final class Guard implements Grant.Transaction {
     boolean isAutocommit = connection.isAutocommit();
     try {
       if (isAutocommit) {
-        enter.newTransaction(grants);
+        enter.newTransaction(grants, Preamble.NONE);
       } else {
-        enterTransaction();
+        enterTransaction(Preamble.NONE);
       }
       return isAutocommit;
     } finally {
@@ -361,9 +377,9 @@ final class Guard implements Grant.Transaction {
         if (pausedFrom.hasPassed()) {
           // A takeover may have terminated the session. After the commit is sent, that proves
           // nothing.
-          enter.forgetTransaction();
+          connection.ping();
         }
-        enterTransaction();
+        enterTransaction(Preamble.NONE);
       }
     } catch (SQLException | RuntimeException e) {
       connection.rollBack(e);
@@ -411,8 +427,8 @@ final class Guard implements Grant.Transaction {
     boolean mayBeOpen = !grants.isEmpty();
     T result;
     try {
+      tieJobsToTransaction(true);
       if (mayBeOpen && !connection.isClosed()) {
-        tieJobsToTransaction(true);
         // With autosave, a refusal leaves the transaction open.
         boolean isLeftOver =
             connection.state() == FAILED
@@ -438,8 +454,8 @@ final class Guard implements Grant.Transaction {
   private void moveSessionToTransaction() throws SQLException {
     if (enter.isInSession()) {
       enter.leaveSession();
-      if (!connection.isClosed() && connection.state() == OPEN) {
-        enterTransaction();
+      if (connection.isInTransaction()) {
+        enterTransaction(Preamble.NONE);
       }
     }
   }
@@ -449,10 +465,10 @@ final class Guard implements Grant.Transaction {
     for (Grant grant : grants) {
       if (grant.outcome.isJob() && (isClosing || !grant.isInBlock())) {
         try {
-          String id = connection.state() == OPEN ? connection.transactionId() : null;
+          String id = connection.isInTransaction() ? connection.transactionId() : null;
           if (id != null) {
             grant.outcome.dependOn(id);
-          } else if (connection.state() == FAILED && !grant.isInBlock()) {
+          } else if (connection.isAborted() && !grant.isInBlock()) {
             grant.outcome.markFailed();
           }
         } catch (SQLException e) {
@@ -513,8 +529,8 @@ final class Guard implements Grant.Transaction {
     }
   }
 
-  private void enterTransaction() throws SQLException {
-    enter.transaction(grants);
+  private void enterTransaction(Preamble preamble) throws SQLException {
+    enter.transaction(grants, preamble);
     refusal = null;
   }
 
@@ -540,16 +556,5 @@ final class Guard implements Grant.Transaction {
     enter.forgetTransaction();
     refusal = null;
     ended.forEach(grant -> grant.removeTransaction(this, mayBeOpen));
-  }
-
-  private void warnOfPooler() {
-    if (!HAS_WARNED.getAndSet(true)) {
-      Errors.LOG.log(
-          System.Logger.Level.WARNING,
-          "a statement under "
-              + grants.stream().map(grant -> grant.token).toList()
-              + " spans transactions, and its token was checked only at the start: connect without a"
-              + " pooler, or protect its tables");
-    }
   }
 }

@@ -58,6 +58,9 @@ final class JdbcProxy implements Guard.Handler {
 
   private final List<String> batch = new ArrayList<>();
 
+  /** That of the latest call, which another thread may cancel. */
+  private volatile Preamble preamble = Preamble.NONE;
+
   /** Only the root has these, once the program has asked for them. */
   private LargeObjectManager largeObjects;
 
@@ -108,21 +111,30 @@ final class JdbcProxy implements Guard.Handler {
   private Object dispatch(String name, Object first, SqlCall<Object> call) throws SQLException {
     if (target instanceof Blob || target instanceof Clob) {
       boolean writes = name.startsWith("set") || name.equals("truncate");
-      return writes ? guard.execute(WRITE, Mode.ONCE, call) : call.run();
+      return writes ? send(WRITE, Mode.ONCE, call) : call.run();
     }
     return switch (name) {
       case "commit" -> guard.commit(call);
       case "rollback" -> first == null ? guard.rollback(call) : guard.rollbackToSavepoint(call);
       case "setAutoCommit" -> guard.setAutoCommit((Boolean) first, call);
       case "close" -> target instanceof Connection ? guard.close(call) : call.run();
+      case "cancel" -> {
+        preamble.cancel();
+        yield call.run();
+      }
       case "addBatch" -> addBatch(first, call);
       case "clearBatch" -> clearBatch(call);
       case "executeBatch", "executeLargeBatch" -> executeBatch(call);
       case "insertRow", "updateRow", "deleteRow", "fastpathCall", "alterUserPassword" ->
-          guard.execute(WRITE, Mode.ONCE, call);
+          send(WRITE, Mode.ONCE, call);
       case "startCopy" -> guard.isActive() ? startCopy(call) : call.run();
       default -> name.startsWith("exec") ? execute(first, call) : call.run();
     };
+  }
+
+  private Object send(List<String> texts, Mode mode, SqlCall<Object> call) throws SQLException {
+    preamble = new Preamble(texts, target instanceof Statement statement ? statement : null);
+    return guard.execute(texts, preamble, mode, call);
   }
 
   /** Returns the proxy of a result that needs one. */
@@ -171,13 +183,13 @@ final class JdbcProxy implements Guard.Handler {
         && guard.isActive()
         && guard.isAutocommit()
         && statement.getFetchSize() > 0)) {
-      return guard.execute(texts, Mode.REPEATABLE, call);
+      return send(texts, Mode.REPEATABLE, call);
     }
     // The guard's commit would close a cursor. In autocommit, the driver uses none either.
     int fetchSize = statement.getFetchSize();
     statement.setFetchSize(0);
     try {
-      Object result = guard.execute(texts, Mode.REPEATABLE, call);
+      Object result = send(texts, Mode.REPEATABLE, call);
       ResultSet rows = statement.getResultSet();
       if (rows != null) {
         rows.setFetchSize(fetchSize);
@@ -206,7 +218,7 @@ final class JdbcProxy implements Guard.Handler {
   private Object executeBatch(SqlCall<Object> call) throws SQLException {
     List<String> texts = text == null ? List.copyOf(batch) : List.of(text);
     try {
-      return guard.execute(texts, Mode.BATCH, call);
+      return send(texts, Mode.BATCH, call);
     } catch (SQLException | RuntimeException e) {
       // As after any other failure, the next batch does not have these commands.
       try {

@@ -35,7 +35,7 @@ final class Jobs {
         job.run(lease);
         hasSucceeded =
             !Thread.currentThread().isInterrupted()
-                && lease.grants().stream().allMatch(Grant::isRenewable);
+                && lease.grants().stream().allMatch(Jobs::isIntact);
       } finally {
         if (hasSucceeded) {
           lease.markSucceeded();
@@ -47,6 +47,11 @@ final class Jobs {
       afterReturn.run();
     }
     return resultOf(lease);
+  }
+
+  /** The database cannot see a transaction that it has rolled back, but the driver can. */
+  private static boolean isIntact(Grant grant) {
+    return grant.isRenewable() && !grant.isKeptBy(Grant.Transaction::isAborted);
   }
 
   /** Returns how the job of a closed lease has ended, as far as that is known yet. */
@@ -96,7 +101,7 @@ final class Jobs {
       }
       if (failure instanceof Error error) {
         throw error;
-      } else if (isLost) {
+      } else if (isLost || wasCutShort(lease)) {
         continue;
       } else if (failure == null) {
         return;
@@ -107,6 +112,14 @@ final class Jobs {
       }
       pauseAfter(failure);
     }
+  }
+
+  /**
+   * Whether the release has found the lease lost, or the job was told of a loss. It may have
+   * stopped for that reason, even if a late renewal has saved the lease.
+   */
+  private static boolean wasCutShort(Lease lease) {
+    return lease.grants().stream().anyMatch(grant -> grant.isLost() || grant.isLossReported());
   }
 
   /** The job's thread counts as the holder, so it gets an error if it asks for its own lock. */

@@ -34,7 +34,10 @@ public final class LeaseLostException extends FencegateException {
     return name;
   }
 
-  /** Whether Postgres was restarted, and the token writes again once its holder has renewed it. */
+  /**
+   * Whether the token may write again: after a restart of Postgres, once its holder has renewed it,
+   * or in a new transaction, if this one's snapshot was too old.
+   */
   public boolean isRenewable() {
     return isRenewable;
   }

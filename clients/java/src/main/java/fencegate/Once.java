@@ -132,12 +132,15 @@ final class Once {
   private void requestVerdict(Grant grant) {
     if (grant.isKeptOnlyByReaders()) {
       unlessWritten(grant, () -> service.verdicts.endRunBesideReaders(grant.token, grant.outcome));
-    } else if (terms.isExactlyOnce()) {
+    } else if (terms.isExactlyOnce() || grant.isKeptOnlyBy(Grant.Transaction::isAborted)) {
       grant.revoke();
     } else if (!grant.isKeptOnlyBy(transaction -> transaction.wasBegunUnder(grant))) {
       grant.repeatRelease();
     } else if (grant.isKeptOnlyBy(transaction -> !transaction.isAborted())) {
-      // Above read committed, only the database can tell a reader from a writer.
+      if (grant.isKeptBy(Grant.Transaction::hasWritten)) {
+        // The server may roll it back before it gives the verdict, and would then see no writer.
+        grant.outcome.markFailed();
+      }
       unlessWritten(grant, () -> service.verdicts.endRun(grant.token, grant.outcome, false));
     } else {
       grant.revoke();

@@ -1,16 +1,26 @@
 package fencegate;
 
+import static org.postgresql.core.TransactionState.FAILED;
 import static org.postgresql.core.TransactionState.IDLE;
+import static org.postgresql.core.TransactionState.OPEN;
 
 import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.util.List;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
+import org.postgresql.jdbc.AutoSave;
 
 /** What the {@link Guard} needs of pgjdbc: the state of a connection, and statements of its own. */
 final class Pgjdbc {
+  private static final String HAS_WRITTEN =
+      """
+      select 1 from pg_locks
+       where pid = pg_backend_pid() and pg_current_xact_id_if_assigned() is not null
+         and locktype in ('relation', 'object') and mode not in ('AccessShareLock', 'RowShareLock')""";
+
   private final Connection connection;
   private BaseConnection driver;
 
@@ -32,6 +42,16 @@ final class Pgjdbc {
 
   boolean isClosed() throws SQLException {
     return connection.isClosed() || driver().isClosed();
+  }
+
+  /** Whether a transaction is open, and can run statements. */
+  boolean isInTransaction() throws SQLException {
+    return !isClosed() && state() == OPEN;
+  }
+
+  /** Whether a transaction is known to have failed, or to have ended with its session. */
+  boolean isAborted() throws SQLException {
+    return driver != null && (state() == FAILED || state() == OPEN && driver.isClosed());
   }
 
   /** The mode that the program sees. */
@@ -58,12 +78,66 @@ final class Pgjdbc {
       }
       ResultSet row = statement.getResultSet();
       return row.next() && row.getBoolean(1);
+    } catch (SQLException e) {
+      if (!Errors.hasState(e, Errors.INSUFFICIENT_PRIVILEGE)) {
+        throw e;
+      }
+      throw new SQLException(
+          Errors.message(e)
+              + ". Under a lock, the current role must be able to check the token:"
+              + " grant usage on schema fencegate to ROLE",
+          e.getSQLState(),
+          e);
     }
+  }
+
+  void run(Preamble preamble, String prefix) throws SQLException {
+    preamble.run(connection, prefix);
+  }
+
+  /**
+   * Lets the driver repeat a statement whose cached plan is outdated, as it does in autocommit. In
+   * a transaction it needs a savepoint for that. The guard cannot retry by itself, because HikariCP
+   * closes a connection that reports this error.
+   */
+  <T> T withRetryOfOutdatedPlan(SqlCall<T> call) throws SQLException {
+    if (driver().getAutosave() != AutoSave.NEVER) {
+      return call.run();
+    }
+    driver().setAutosave(AutoSave.CONSERVATIVE);
+    try {
+      return call.run();
+    } catch (SQLException e) {
+      // The driver also repeats some statements for which it has set no savepoint.
+      boolean isOfRetry = Errors.hasState(e, Errors.IN_FAILED_TRANSACTION);
+      throw isOfRetry && e.getCause() instanceof SQLException first ? first : e;
+    } finally {
+      driver().setAutosave(AutoSave.NEVER);
+    }
+  }
+
+  /** Whether the open transaction keeps its first snapshot. */
+  boolean hasFixedSnapshot() throws SQLException {
+    return List.of("repeatable read", "serializable").contains(value("show transaction_isolation"));
+  }
+
+  /** Throws if the server has ended the session. It needs no privilege, and takes no snapshot. */
+  void ping() throws SQLException {
+    value("show transaction_isolation");
+  }
+
+  /** Whether the open transaction has changed a table. A row lock gives it an id, too. */
+  boolean hasWritten() throws SQLException {
+    return value(HAS_WRITTEN) != null;
   }
 
   /** Returns the id of the open transaction, or null if it has written nothing. */
   String transactionId() throws SQLException {
-    try (var statement = connection.prepareStatement("select pg_current_xact_id_if_assigned()");
+    return value("select pg_current_xact_id_if_assigned()");
+  }
+
+  private String value(String sql) throws SQLException {
+    try (var statement = connection.prepareStatement(sql);
         ResultSet row = statement.executeQuery()) {
       return row.next() ? row.getString(1) : null;
     }

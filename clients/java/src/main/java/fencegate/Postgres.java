@@ -65,16 +65,32 @@ final class Postgres implements LeaseService {
 
   /** Resumes the grant of one of these fences, if a transaction of this thread keeps it. */
   Optional<Grant> resume(List<String> fences) {
-    return fences.stream()
-        .map(held::get)
-        .filter(grant -> grant != null && grant.isKeptByThisThread() && grant.resume())
-        .findFirst();
+    return fences.stream().flatMap(fence -> kept(fence).stream()).filter(Grant::resume).findFirst();
+  }
+
+  /** The same for a fence together with its external lock, which has to be held still. */
+  Optional<Grant> resume(String fence, Predicate<OutsideLock> isWanted) {
+    Grant grant = kept(fence).orElse(null);
+    if (grant != null
+        && grant.externalLock() instanceof External external
+        && isWanted.test(external.lock())) {
+      if (external.renew() && grant.resume()) {
+        startRenewing(grant);
+        return Optional.of(grant);
+      }
+      // The caller requests that lock next, and must not wait for itself.
+      grant.abandon(external);
+    }
+    return Optional.empty();
   }
 
   /** Whether the fence's lease is closed, and only a transaction of this thread keeps it. */
   boolean isKeptByThisThread(String fence) {
-    Grant grant = held.get(fence);
-    return grant != null && !grant.mayBeLost() && grant.isKeptByThisThread();
+    return kept(fence).filter(grant -> !grant.mayBeLost()).isPresent();
+  }
+
+  private Optional<Grant> kept(String fence) {
+    return Optional.ofNullable(held.get(fence)).filter(Grant::isKeptByThisThread);
   }
 
   /** Replaces the fence's token for the holder of an external lock. The number may be null. */

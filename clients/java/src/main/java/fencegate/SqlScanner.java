@@ -16,14 +16,46 @@ final class SqlScanner {
     this.lastSemicolon = text.lastIndexOf(';');
   }
 
-  /** Returns the next word in lower case, "" for other tokens, and null at the command's end. */
+  /**
+   * Returns the next word in lower case, the first character of another token, or null at a
+   * semicolon and at the end.
+   */
   String nextWord() {
     skipBlanks();
     if (position >= text.length() || at(position) == ';') {
       return null;
     }
     int start = position;
-    return skipToken() ? text.substring(start, position).toLowerCase(Locale.ROOT) : "";
+    return skipToken()
+        ? text.substring(start, position).toLowerCase(Locale.ROOT)
+        : String.valueOf(at(start));
+  }
+
+  int position() {
+    return position;
+  }
+
+  /**
+   * Skips the rest of a {@code create function} or {@code create procedure}. A body in standard SQL
+   * has semicolons. Its {@code end} stands where a command could, unlike that of {@code case}.
+   */
+  void skipRoutine() {
+    int depth = 0;
+    String previous = "";
+    for (String word; (word = nextWord()) != null; previous = word) {
+      depth += word.equals("(") ? 1 : word.equals(")") ? -1 : 0;
+      if (depth == 0 && previous.equals("begin") && word.equals("atomic")) {
+        skipRoutineBody();
+      }
+    }
+  }
+
+  private void skipRoutineBody() {
+    while (!"end".equals(nextWord())) {
+      if (!skipToNextCommand()) {
+        return;
+      }
+    }
   }
 
   /** Returns false if no further command can follow. */

@@ -73,9 +73,19 @@ final class StatementText {
     do {
       String first = scanner.nextWord();
       if (first != null) {
-        commands.add(classify(first, scanner.nextWord()));
+        String second = scanner.nextWord();
+        commands.add(classify(first, second));
+        if (first.equals("create") && createsRoutine(second, scanner)) {
+          scanner.skipRoutine();
+        }
       }
     } while (scanner.skipToNextCommand());
+  }
+
+  private static boolean createsRoutine(String second, SqlScanner rest) {
+    String object =
+        "or".equals(second) && "replace".equals(rest.nextWord()) ? rest.nextWord() : second;
+    return "function".equals(object) || "procedure".equals(object);
   }
 
   private static Command classify(String first, String second) {

@@ -16,6 +16,8 @@ import org.apache.curator.retry.RetryNTimes;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class CuratorTest {
   private final CuratorFramework curator = connect();
@@ -109,6 +111,50 @@ class CuratorTest {
     }
     assertFalse(mutex.isAcquiredInThisProcess());
     assertEquals(List.of(1), paid(table));
+  }
+
+  @Test
+  void anotherMutexGetsThePathThatOnlyTheTransactionKeeps() throws Exception {
+    var second = new FencedMutex(LOCKS, curator, path, fence);
+    try (Connection connection = LOCKS.guard(pool).getConnection()) {
+      connection.setAutoCommit(false);
+      mutex.acquire();
+      assertFalse(second.acquire(0, TimeUnit.SECONDS));
+      pay(connection, table, 1);
+      mutex.release();
+      assertTrue(second.acquire(0, TimeUnit.SECONDS));
+      assertTrue(second.isOwnedByCurrentThread() && second.isAcquiredInThisProcess());
+      assertFalse(mutex.isOwnedByCurrentThread());
+      connection.commit();
+    }
+    assertFalse(new InterProcessMutex(curator, path).acquire(0, TimeUnit.SECONDS));
+    write(2);
+    second.release();
+    assertEquals(List.of(), curator.getChildren().forPath(path));
+    assertEquals(List.of(1, 2), paid(table));
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void keptMutexThatWasLostIsAcquiredAnew(boolean hasLostItsNode) throws Exception {
+    try (Connection connection = LOCKS.guard(pool).getConnection()) {
+      connection.setAutoCommit(false);
+      mutex.acquire();
+      mutex.release();
+      String node = path + "/" + curator.getChildren().forPath(path).get(0);
+      if (hasLostItsNode) {
+        curator.delete().forPath(node);
+      } else {
+        sql("select fencegate.force_release('%s')", fence);
+      }
+      assertTrue(mutex.acquire(0, TimeUnit.SECONDS));
+      assertNull(curator.checkExists().forPath(node));
+      connection.rollback();
+    }
+    assertEquals(1, curator.getChildren().forPath(path).size());
+    write(1);
+    mutex.release();
+    assertEquals(List.of(), curator.getChildren().forPath(path));
   }
 
   @Test

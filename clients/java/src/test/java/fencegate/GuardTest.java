@@ -10,6 +10,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Savepoint;
 import java.sql.Statement;
+import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.ExecutionException;
@@ -21,6 +22,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.postgresql.PGConnection;
+import org.postgresql.PGStatement;
 import org.postgresql.jdbc.PgConnection;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
@@ -279,6 +281,77 @@ class GuardTest {
       assertEquals(List.of(1), paid(table));
     }
     assertFalse(isHeld(fence));
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void timeoutAndCancelEndAScriptThatWaitsForATable(boolean hasTimeout) throws Exception {
+    try (var lease = LOCKS.lock(fence);
+        Connection blocker = pool.getConnection()) {
+      blocker.setAutoCommit(false);
+      execute(blocker, "lock " + table);
+      connection.setAutoCommit(false);
+      Statement script = connection.createStatement();
+      script.setQueryTimeout(hasTimeout ? 1 : 0);
+      var write =
+          inThread(lease.wrap(() -> script.execute("lock %s; delete from %1$s".formatted(table))));
+      if (!hasTimeout) {
+        eventually(
+            () ->
+                sql("select 1 from pg_locks where relation = '%s'::regclass and not granted", table)
+                    != null);
+        script.cancel();
+      }
+      assertTrue(Errors.hasState(assertThrows(ExecutionException.class, write::get), "57014"));
+      connection.rollback();
+    }
+  }
+
+  @Test
+  void roleThatIsSetAfterEnterNeedsNoGrantForALateCommit() throws Exception {
+    sql("create role %s; grant all on %s to %1$s", fence, table);
+    try (var lease = LOCKS.lock(fence)) {
+      connection.setAutoCommit(false);
+      execute(connection, "set local role %s; update %s set paid = id = 1".formatted(fence, table));
+      eventually(Deadline.after(Duration.ofMillis(500))::hasPassed);
+      connection.commit();
+    }
+    assertEquals(List.of(1), paid(table));
+  }
+
+  @Test
+  void poolKeepsItsConnectionAfterANewColumn() throws Exception {
+    try (var lease = LOCKS.lock(fence);
+        var query = connection.prepareStatement("select * from " + table)) {
+      query.unwrap(PGStatement.class).setPrepareThreshold(1);
+      query.execute();
+      sql("alter table %s add added int", table);
+      assertEquals(3, query.executeQuery().getMetaData().getColumnCount());
+    }
+  }
+
+  @Test
+  void snapshotThatIsOlderThanTheLeaseDoesNotEndTheLease() throws Exception {
+    connection.setAutoCommit(false);
+    execute(connection, "set transaction isolation level repeatable read read only; select 1");
+    try (var lease = LOCKS.lock(fence)) {
+      assertThrows(LeaseLostException.class, () -> execute(connection, "select 1"));
+      assertFalse(lease.isLost());
+      connection.rollback();
+      pay(connection, table, 2);
+      connection.commit();
+    }
+    assertEquals(List.of(2), paid(table));
+  }
+
+  @Test
+  void sessionOfAScriptOutlastsTheRelease() throws Exception {
+    try (var lease = LOCKS.lock(fence)) {
+      execute(connection, "begin read only; select 1");
+      execute(connection, "commit");
+      execute(connection, "discard all");
+    }
+    pay(connection, table, 1);
   }
 
   @Test

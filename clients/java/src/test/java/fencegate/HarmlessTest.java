@@ -61,9 +61,11 @@ class HarmlessTest {
             "do $$ begin raise warning 'careful'; insert into harmless values (3); end $$",
             "do $$ begin insert into harmless values (3); commit; perform 1 / 0; end $$",
             "savepoint a",
+            "deallocate missing",
             "commit",
             "commit prepared 'none'",
             "set transaction isolation level serializable",
+            "begin; lock table harmless; insert into harmless values (3); commit",
             "prepare p as delete from harmless; execute p; deallocate p",
             "create index concurrently on harmless (other)",
             MANY)
@@ -111,6 +113,37 @@ class HarmlessTest {
           } catch (SQLException e) {
             return "failed";
           }
+        });
+    PROGRAMS.put(
+        "a prepared write after a new column",
+        c -> {
+          var update = c.prepareStatement("update harmless set id = id + 10 returning *");
+          for (int i = 0; i < 6; i++) {
+            update.execute(); // From the fifth time on, the server keeps the statement.
+          }
+          if (!c.getAutoCommit()) {
+            c.commit();
+          }
+          sql("alter table harmless add added int");
+          return update.executeQuery().getMetaData().getColumnCount();
+        });
+    PROGRAMS.put(
+        "a batch with a bad value",
+        c -> {
+          var insert = c.prepareStatement("insert into harmless values (?::text::int)");
+          for (String id : List.of("3", "4", "\0")) {
+            insert.setString(1, id);
+            insert.addBatch();
+          }
+          return insert.executeBatch().length;
+        });
+    PROGRAMS.put(
+        "a script that sets its isolation level",
+        c -> {
+          c.setAutoCommit(false);
+          return results(
+              c.createStatement(),
+              "set transaction isolation level serializable; delete from harmless");
         });
     PROGRAMS.put("a copy", c -> copy(c, "3\n4\n"));
     PROGRAMS.put("a copy that fails", c -> copy(c, "3\n1\n"));

@@ -15,6 +15,7 @@ import java.util.function.IntConsumer;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -104,6 +105,28 @@ class JobsTest {
           }
         });
     assertEquals(2, terms.get());
+  }
+
+  @Test
+  void leaderCampaignsAgainIfOnlyItsReleaseFindsTheLoss() throws Exception {
+    var terms = new AtomicInteger();
+    LOCKS.lead(
+        fence,
+        lease -> {
+          if (terms.incrementAndGet() == 1) {
+            sql("select fencegate.force_release('%s')", fence);
+            throw new ArithmeticException();
+          }
+        });
+    assertEquals(2, terms.get());
+  }
+
+  @Test
+  @Timeout(20)
+  void leaderEndsIfTheDriverCannotLogIn() {
+    try (var locks = new Fencegate(URL + "&sslmode=require")) {
+      assertThrows(FencegateException.class, () -> locks.lead(fence, lease -> {}));
+    }
   }
 
   @Test

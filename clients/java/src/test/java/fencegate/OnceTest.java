@@ -22,6 +22,8 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.postgresql.PGConnection;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 
 /** What {@code onceFor} and {@code oncePer} do beyond the behaviour table. */
 class OnceTest {
@@ -42,6 +44,15 @@ class OnceTest {
           return connector.connect();
         },
         null);
+  }
+
+  /** A client whose caller is interrupted during the first request. */
+  private static Fencegate clientThatIsInterrupted() {
+    return clientWithOutage(
+        () -> {
+          Thread.currentThread().interrupt();
+          return false;
+        });
   }
 
   @Test
@@ -109,7 +120,13 @@ class OnceTest {
     try (var locks = clientWithOutage(() -> attempts.incrementAndGet() > 0)) {
       assertThrows(
           NoAnswerException.class, () -> locks.once(fence, Duration.ofMillis(100), NOTHING));
-      Thread.currentThread().interrupt();
+    }
+    BooleanSupplier interruptedOutage =
+        () -> {
+          Thread.currentThread().interrupt();
+          return attempts.incrementAndGet() > 0;
+        };
+    try (var locks = clientWithOutage(interruptedOutage)) {
       assertThrows(NoAnswerException.class, () -> locks.onceFor(fence, DAY, NOTHING));
       assertTrue(Thread.interrupted());
     }
@@ -227,9 +244,81 @@ class OnceTest {
     var options = LockOptions.defaults().withWaitForRun(PERIOD);
     assertThrows(
         IllegalArgumentException.class, () -> LOCKS.oncePer(fence, PERIOD, options, NOTHING));
-    Thread.currentThread().interrupt();
-    assertThrows(LockHeldException.class, () -> LOCKS.onceFor(fence, DAY, options, NOTHING));
-    assertTrue(Thread.interrupted());
+    try (var locks = clientThatIsInterrupted()) {
+      assertThrows(LockHeldException.class, () -> locks.onceFor(fence, DAY, options, NOTHING));
+      assertTrue(Thread.interrupted());
+    }
+  }
+
+  @Test
+  void interruptedThreadBeginsNoRunAndUsesNoPeriod() throws Exception {
+    Job<RuntimeException> job = lease -> fail("the job has begun");
+    try (var locks = clientThatIsInterrupted()) {
+      assertThrows(FencegateException.class, () -> locks.oncePer(fence, PERIOD, job));
+      assertThrows(FencegateException.class, () -> locks.onceFor(fence, DAY, job));
+    } finally {
+      assertTrue(Thread.interrupted());
+    }
+    assertEquals(RAN, LOCKS.oncePer(fence, PERIOD, NOTHING));
+    assertEquals(List.of("released"), history(fence));
+  }
+
+  /** Autocommit is off before the job, as in many pools, so the transaction may be the caller's. */
+  @ParameterizedTest
+  @CsvSource({"true, true", "true, false", "false, true", "false, false"})
+  void openWriteThatTheServerHasRolledBackFailsTheJob(boolean isScheduled, boolean isInJob)
+      throws Exception {
+    String table = invoices();
+    try (Connection connection = LOCKS.guard(new DriverManagerDataSource(URL)).getConnection()) {
+      connection.setAutoCommit(false);
+      Job<SQLException> job =
+          lease -> {
+            pay(connection, table, 1);
+            if (isInJob) {
+              terminate(connection);
+            }
+          };
+      JobResult result =
+          isScheduled ? LOCKS.onceFor(fence, DAY, job) : LOCKS.oncePer(fence, PERIOD, job);
+      assertEquals(isInJob ? RAN_AND_FAILED : RAN, result);
+      if (!isInJob) {
+        terminate(connection);
+        assertThrows(SQLException.class, () -> pay(connection, table, 2));
+      }
+    }
+    assertEquals(List.of("failed"), history(fence));
+  }
+
+  @Test
+  void openWriteThatTheServerRollsBackDuringTheVerdictFailsTheJob() throws Exception {
+    String table = invoices();
+    try (Connection connection = LOCKS.guard(new DriverManagerDataSource(URL)).getConnection()) {
+      Job<SQLException> job =
+          lease -> {
+            connection.setAutoCommit(false);
+            pay(connection, table, 1);
+            execute(connection, "set idle_in_transaction_session_timeout = '250ms'");
+          };
+      assertEquals(RAN_AND_FAILED, LOCKS.onceFor(fence, DAY, job));
+    }
+    assertEquals(RAN, LOCKS.onceFor(fence, DAY, NOTHING));
+  }
+
+  @Test
+  void connectionThatBreaksInAutocommitDoesNotFailTheJob() throws Exception {
+    try (Connection connection = LOCKS.guard(new DriverManagerDataSource(URL)).getConnection()) {
+      String fatal = "select pg_terminate_backend(pg_backend_pid())";
+      Job<RuntimeException> job =
+          lease -> assertThrows(SQLException.class, () -> execute(connection, fatal));
+      assertEquals(RAN, LOCKS.onceFor(fence, DAY, job));
+    }
+    assertEquals(List.of("released"), history(fence));
+  }
+
+  private static void terminate(Connection connection) throws SQLException {
+    sql(
+        "select pg_terminate_backend(%d, 60000)",
+        connection.unwrap(PGConnection.class).getBackendPID());
   }
 
   /** As after a failover, the first request of the release finds its connection closed. */

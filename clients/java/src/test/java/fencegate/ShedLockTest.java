@@ -7,10 +7,13 @@ import com.zaxxer.hikari.HikariDataSource;
 import fencegate.shedlock.FencedLockProvider;
 import fencegate.shedlock.FencedTaskExecutor;
 import java.io.IOException;
+import java.time.Clock;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
 import net.javacrumbs.shedlock.core.ClockProvider;
@@ -20,11 +23,13 @@ import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.LockingTaskExecutor.Task;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.provider.jdbctemplate.JdbcTemplateLockProvider;
+import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -39,8 +44,11 @@ class ShedLockTest {
 
   private final HikariDataSource pool = pool(URL, 2);
   private final DataSource source = LOCKS.guard(pool);
-  private final LockProvider plain = new JdbcTemplateLockProvider(source);
+  private final JdbcTemplateLockProvider plain = new JdbcTemplateLockProvider(source);
   private final LockProvider fenced = new FencedLockProvider(LOCKS, plain);
+  private final ScheduledExecutorService extender = Executors.newSingleThreadScheduledExecutor();
+  private final LockProvider keptAlive =
+      new FencedLockProvider(LOCKS, new KeepAliveLockProvider(plain, extender));
   private final String name = name();
 
   @BeforeAll
@@ -50,6 +58,8 @@ class ShedLockTest {
 
   @AfterEach
   void disconnect() {
+    ClockProvider.setClock(Clock.systemUTC());
+    extender.shutdownNow();
     pool.close();
     assertEquals(List.of(), Context.replace(Context.EMPTY).leases());
   }
@@ -119,6 +129,37 @@ class ShedLockTest {
     eventually(Deadline.after(SHORT)::hasPassed);
     lock.unlock();
     assertTrue(lock(plain, LONG, Duration.ZERO).isPresent());
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void runBeyondLockAtMostForWritesAfterARestartOnlyIfItIsKeptAlive(boolean isKeptAlive)
+      throws Exception {
+    String table = invoices();
+    SimpleLock lock = lock(isKeptAlive ? keptAlive : fenced, LONG, Duration.ZERO).orElseThrow();
+    ClockProvider.setClock(Clock.offset(Clock.systemUTC(), LONG));
+    // As a restart leaves it.
+    sql("update fencegate.current_token set server_run = 'earlier' where name = '%s'", name);
+    try (var connection = source.getConnection()) {
+      pay(connection, table, 1);
+    } catch (LeaseLostException e) {
+      assertFalse(isKeptAlive, e.toString());
+    } finally {
+      lock.unlock();
+    }
+    assertEquals(isKeptAlive ? List.of(1) : List.of(), paid(table));
+  }
+
+  @Test
+  void nextRunInATransactionDoesNotTakeTheFenceFromASuccessor() throws Exception {
+    try (var connection = source.getConnection()) {
+      connection.setAutoCommit(false);
+      lock(keptAlive, LONG, Duration.ZERO).orElseThrow().unlock();
+      sql("update shedlock set locked_by = 'successor' where name = '%s'", name);
+      Object token = sql("select fencegate.take('%s')", name);
+      lock(keptAlive, LONG, Duration.ZERO).ifPresent(SimpleLock::unlock);
+      assertEquals(true, sql("select fencegate.renew('%s', '%s')", name, token));
+    }
   }
 
   @Test

@@ -3,14 +3,11 @@ package fencegate.shedlock;
 import fencegate.Fencegate;
 import fencegate.Lease;
 import fencegate.LeaseLostException;
-import fencegate.OutsideLock;
 import java.time.Duration;
-import java.time.Instant;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
-import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
@@ -29,7 +26,7 @@ public final class FencedLockProvider implements ExtensibleLockProvider {
   /** The name that the thread is locking. Of nested providers, only the outermost one fences it. */
   private static final ThreadLocal<String> LOCKING = new ThreadLocal<>();
 
-  /** The last lock that the thread has got for each fence. */
+  /** The last lock that the thread has got for each fence. It may have left that one to expire. */
   private static final ThreadLocal<Map<Fence, Holding>> HOLDINGS =
       ThreadLocal.withInitial(HashMap::new);
 
@@ -68,21 +65,62 @@ public final class FencedLockProvider implements ExtensibleLockProvider {
     }
     var fence = new Fence(locks, (prefix + configuration.getName()).replace("/", "%2F"));
     Map<Fence, Holding> holdings = HOLDINGS.get();
-    holdings.values().removeIf(earlier -> earlier.lock == null && earlier.isUnlocked);
-    var holding = new Holding(configuration, holdings.get(fence));
+    holdings.values().removeIf(earlier -> earlier.isUnlocked && earlier.lock.isGone());
+    Holding earlier = holdings.get(fence);
+    Optional<Holding> next =
+        locks
+            .resume(
+                fence.name,
+                kept ->
+                    earlier != null && kept == earlier.lock && earlier.lock.reuseFor(configuration))
+            .map(lease -> new Holding(earlier.lock, lease))
+            .or(() -> take(fence, configuration));
+    next.ifPresent(
+        holding -> {
+          holding.lease.markPending();
+          holdings.put(fence, holding);
+          STARTING.set(holding);
+        });
+    return next.map(FencedLock::new);
+  }
+
+  private Optional<Holding> take(Fence fence, LockConfiguration configuration) {
+    var lock = new ProviderLock(configuration, () -> request(fence, configuration));
     try {
-      holding.lease = locks.take(fence.name, holding);
+      Lease lease = locks.take(fence.name, lock);
+      if (provider instanceof KeepAliveLockProvider) {
+        lock.markKeptAlive();
+      }
+      return Optional.of(new Holding(lock, lease));
     } catch (LeaseLostException e) {
-      holding.release();
+      lock.release();
       return Optional.empty();
     } catch (RuntimeException e) {
-      holding.release();
-      throw holding.failure == null ? e : holding.failure;
+      lock.release();
+      throw lock.failure().orElse(e);
     }
-    holding.lease.markPending();
-    holdings.put(fence, holding);
-    STARTING.set(holding);
-    return Optional.of(new FencedLock(holding));
+  }
+
+  private Optional<SimpleLock> request(Fence fence, LockConfiguration configuration) {
+    Optional<SimpleLock> lock;
+    LOCKING.set(configuration.getName());
+    try {
+      lock = provider.lock(configuration);
+    } finally {
+      LOCKING.remove();
+    }
+    Holding earlier = HOLDINGS.get().get(fence);
+    if (lock.isPresent() && earlier != null) {
+      // Its time is over. Its lease must not guard the thread any longer, nor unlock this run.
+      earlier.lock.forget();
+      try {
+        earlier.lease.release();
+      } catch (RuntimeException e) {
+        lock.get().unlock();
+        throw e;
+      }
+    }
+    return lock;
   }
 
   /**
@@ -109,123 +147,17 @@ public final class FencedLockProvider implements ExtensibleLockProvider {
     }
   }
 
-  /** One run's lock of the other provider. */
-  private final class Holding implements OutsideLock {
-    private final LockConfiguration configuration;
-
-    /** The thread's last run of the same job. Null after the first request. */
-    private Holding earlier;
-
-    /** Null before it is acquired, and after it is lost, released or passed to a later run. */
-    private volatile SimpleLock lock;
-
-    /** Null before the first request. */
-    private volatile Instant end;
-
-    private volatile Instant atLeastUntil;
+  /** One run. Several runs in one transaction share their lock. */
+  private static final class Holding {
+    final ProviderLock lock;
+    final Lease lease;
 
     /** Whether the run has ended. Its open transaction may keep the lock. */
-    private volatile boolean isUnlocked;
+    volatile boolean isUnlocked;
 
-    private volatile Lease lease;
-
-    /** What the provider has thrown, which the caller gets as without fencegate. */
-    private RuntimeException failure;
-
-    Holding(LockConfiguration configuration, Holding earlier) {
-      this.configuration = configuration;
-      this.earlier = earlier;
-    }
-
-    /**
-     * The first call acquires the lock, so the fence's state is older than the lock. Not every
-     * provider can renew one: later calls only tell whether its time is over.
-     */
-    @Override
-    public boolean renew() {
-      if (end != null) {
-        return lock != null && ClockProvider.now().isBefore(end);
-      }
-      end = configuration.getLockAtMostUntil();
-      atLeastUntil = configuration.getLockAtLeastUntil();
-      try {
-        acquire();
-      } catch (RuntimeException e) {
-        failure = e;
-        throw e;
-      } finally {
-        earlier = null;
-      }
-      return lock != null;
-    }
-
-    private void acquire() {
-      if (earlier != null && earlier.isUnlocked && earlier.lock != null && continueEarlier()) {
-        return;
-      }
-      LOCKING.set(configuration.getName());
-      try {
-        lock = provider.lock(configuration).orElse(null);
-      } finally {
-        LOCKING.remove();
-      }
-      if (lock != null && earlier != null) {
-        // Its time is over. Its lease must not guard the thread any longer, nor unlock this run.
-        earlier.lock = null;
-        earlier.lease.release();
-      }
-    }
-
-    /** Takes over a lock that only the thread's transaction keeps. Without it, it would be free. */
-    private boolean continueEarlier() {
-      Instant now = ClockProvider.now();
-      if (now.isBefore(earlier.atLeastUntil)) {
-        return false;
-      }
-      try {
-        earlier.extend(configuration.getLockAtMostFor(), configuration.getLockAtLeastFor());
-      } catch (UnsupportedOperationException e) {
-        if (!now.isBefore(earlier.end) && !isKeptAlive()) {
-          return false;
-        }
-      }
-      lock = earlier.lock;
-      earlier.lock = null;
-      if (lock != null) {
-        end = earlier.end;
-      }
-      return lock != null;
-    }
-
-    boolean extend(Duration atMostFor, Duration atLeastFor) {
-      Instant sent = ClockProvider.now();
-      lock = Fencegate.unguarded(() -> lock.extend(atMostFor, atLeastFor)).orElse(null);
-      end = sent.plus(atMostFor);
-      atLeastUntil = sent.plus(atLeastFor);
-      return lock != null;
-    }
-
-    @Override
-    public void release() {
-      SimpleLock held = lock;
-      lock = null;
-      if (held != null) {
-        Fencegate.unguarded(held::unlock);
-      }
-    }
-
-    /** Providers tell holders apart by their host at best, so this could unlock the successor. */
-    @Override
-    public void releaseAfterTakeover() {
-      if (ClockProvider.now().isBefore(end) || isKeptAlive()) {
-        release();
-      }
-      lock = null;
-    }
-
-    /** Whether the provider extends the lock until it is unlocked. */
-    private boolean isKeptAlive() {
-      return provider instanceof KeepAliveLockProvider;
+    Holding(ProviderLock lock, Lease lease) {
+      this.lock = lock;
+      this.lease = lease;
     }
   }
 
@@ -252,7 +184,7 @@ public final class FencedLockProvider implements ExtensibleLockProvider {
     @Override
     public Optional<SimpleLock> extend(Duration atMostFor, Duration atLeastFor) {
       require(!isExtended && !holding.isUnlocked);
-      isExtended = holding.lock != null && holding.extend(atMostFor, atLeastFor);
+      isExtended = holding.lock.extend(atMostFor, atLeastFor);
       return isExtended ? Optional.of(new FencedLock(holding)) : Optional.empty();
     }
 
@@ -260,7 +192,7 @@ public final class FencedLockProvider implements ExtensibleLockProvider {
       if (!isValid) {
         throw new IllegalStateException(
             "the lock \"%s\" was unlocked, or extend has returned its replacement"
-                .formatted(holding.configuration.getName()));
+                .formatted(holding.lock.name));
       }
     }
   }

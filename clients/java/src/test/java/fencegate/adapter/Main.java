@@ -38,12 +38,14 @@ import org.postgresql.ds.PGSimpleDataSource;
 /** The Java client for clients/behaviour/run.py. It needs no library but the driver. */
 public final class Main {
   private static final String URL = System.getenv("DATABASE_URL");
+  private static final String GUARDED_URL = System.getenv().getOrDefault("GUARDED_URL", URL);
 
   private final Fencegate locks = new Fencegate(URL);
-  private final DataSource database = locks.guard(source());
+  private final DataSource database = locks.guard(source(URL));
   private volatile Lease lease;
   private volatile boolean isWorking;
-  private volatile boolean hasLeadEnded;
+  private Thread leader;
+  private Connection guarded;
   private Connection transaction;
 
   /** The latest error, or the reason for the latest skip. */
@@ -72,7 +74,7 @@ public final class Main {
     } catch (UnsupportedOperationException e) {
       return "failed";
     } catch (Exception e) {
-      return "error " + why;
+      return Thread.interrupted() ? "interrupted" : "error " + why;
     }
   }
 
@@ -92,6 +94,7 @@ public final class Main {
       case "why" -> why;
       case "begin" -> begin(words);
       case "commit" -> commit();
+      case "guarded" -> guarded(words.get(1), String.join(" ", words.subList(2, words.size())));
       case "take" -> take(words.get(3), words.get(1), words.contains("renew=hangs"));
       case "signal" -> lease.isLost() ? "lost" : "held";
       case "token" -> lease.headers().get("Fencing-Token");
@@ -109,7 +112,12 @@ public final class Main {
       case "once" -> once(words.get(2), time(words.get(1)), words.get(3));
       case "once_for" -> onceFor(words);
       case "lead" -> lead(words);
-      case "work" -> hasLeadEnded ? "ended" : isWorking ? "running" : "stopped";
+      case "resign" -> {
+        leader.interrupt();
+        leader.join();
+        yield "ended";
+      }
+      case "work" -> !leader.isAlive() ? "ended" : isWorking ? "running" : "stopped";
       default -> throw new IllegalArgumentException("unknown command");
     };
   }
@@ -200,6 +208,39 @@ public final class Main {
     return "committed";
   }
 
+  private String guarded(String mode, String calls) throws SQLException {
+    if (mode.equals("enter")) {
+      try (Connection plain = source(GUARDED_URL).getConnection();
+          var enter = plain.prepareStatement("select fencegate.enter(?, ?)")) {
+        plain.setAutoCommit(false);
+        enter.setString(1, lease.name());
+        enter.setString(2, lease.token());
+        enter.execute();
+        return execute(plain, calls);
+      }
+    }
+    if (guarded == null || guarded.isClosed()) {
+      guarded = locks.guard(source(GUARDED_URL)).getConnection();
+    }
+    guarded.setAutoCommit(mode.equals("autocommit"));
+    return execute(guarded, calls);
+  }
+
+  private static String execute(Connection connection, String calls) throws SQLException {
+    try (var statement = connection.createStatement()) {
+      for (String sql : calls.split(" \\| ")) {
+        statement.execute(sql);
+      }
+    } catch (SQLException | LeaseLostException e) {
+      if (!connection.isClosed() && !connection.getAutoCommit()) {
+        connection.rollback();
+      }
+      throw e;
+    }
+    connection.setAutoCommit(true); // Commits.
+    return "done";
+  }
+
   private String once(String name, Duration period, String value) throws SQLException {
     return describe(
         locks.oncePer(
@@ -223,6 +264,10 @@ public final class Main {
             case "wait" -> options.withWaitForRun(time(pair[1]));
             case "backfill" -> options.withBackfill();
             case "exactly_once" -> options.withExactlyOnce();
+            case "cancelled" -> {
+              Thread.currentThread().interrupt();
+              yield options;
+            }
             default -> throw new IllegalArgumentException("unknown option " + word);
           };
     }
@@ -261,9 +306,12 @@ public final class Main {
       }
       case "hold", "complete-hold" -> {
         System.out.println(write(own, value));
-        while (!Files.exists(Path.of(System.getenv("GO_FILE")))) {
-          Thread.sleep(20);
-        }
+        awaitGoFile();
+      }
+      case "forget-hold" -> {
+        begin(List.of("begin", value));
+        System.out.println("written");
+        awaitGoFile();
       }
       case "read" -> {
         write(own, value);
@@ -285,6 +333,12 @@ public final class Main {
       }
       case "forget" -> begin(List.of("begin", value));
       default -> write(own, value);
+    }
+  }
+
+  private static void awaitGoFile() throws InterruptedException {
+    while (!Files.exists(Path.of(System.getenv("GO_FILE")))) {
+      Thread.sleep(20);
     }
   }
 
@@ -335,19 +389,15 @@ public final class Main {
   private String lead(List<String> words) {
     var options = LockOptions.defaults().withTtl(time(words.get(1)));
     String kind = words.size() > 3 ? words.get(3) : "";
-    var thread =
+    leader =
         new Thread(
             new FutureTask<>(
                 () -> {
-                  try {
-                    locks.lead(words.get(2), options, own -> work(own, kind));
-                  } finally {
-                    hasLeadEnded = true;
-                  }
+                  locks.lead(words.get(2), options, own -> work(own, kind));
                   return null;
                 }));
-    thread.setDaemon(true);
-    thread.start();
+    leader.setDaemon(true);
+    leader.start();
     return "started";
   }
 
@@ -355,13 +405,18 @@ public final class Main {
     lease = own;
     isWorking = true;
     try {
-      while (!kind.equals("fails")) {
-        if (kind.equals("writes")) {
-          write(own, "1");
+      switch (kind) {
+        case "fails" -> throw new ConnectException("Connection refused");
+        case "returns" -> awaitGoFile();
+        case "writes", "wraps" -> {
+          for (; ; Thread.sleep(100)) {
+            write(own, "1");
+          }
         }
-        Thread.sleep(100);
+        default -> Thread.sleep(Long.MAX_VALUE);
       }
-      throw new ConnectException("Connection refused");
+    } catch (Exception e) {
+      throw kind.equals("wraps") ? new UnsupportedOperationException() : e;
     } finally {
       isWorking = false;
     }
@@ -371,9 +426,9 @@ public final class Main {
     return Duration.ofMillis(Long.parseLong(milliseconds));
   }
 
-  static DataSource source() {
+  static DataSource source(String url) {
     var source = new PGSimpleDataSource();
-    source.setUrl(JdbcUrl.of(URL));
+    source.setUrl(JdbcUrl.of(url));
     source.setPrepareThreshold(0);
     return source;
   }

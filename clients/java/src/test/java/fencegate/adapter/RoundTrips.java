@@ -16,9 +16,10 @@ public final class RoundTrips {
   private RoundTrips() {}
 
   public static void main(String[] arguments) throws Exception {
+    String url = System.getenv("DATABASE_URL");
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
-    try (var locks = new Fencegate(System.getenv("DATABASE_URL"));
-        Connection connection = locks.guard(Main.source()).getConnection()) {
+    try (var locks = new Fencegate(url);
+        Connection connection = locks.guard(Main.source(url)).getConnection()) {
       if (System.getenv("POOLED") == null) {
         connection.unwrap(PGConnection.class).setPrepareThreshold(5);
       }
