@@ -162,7 +162,7 @@
   </dependencies>
 
   <profiles>
-    <!-- Boot 3 configures Flyway without this module, and has no such module. -->
+    <!-- Boot 3 has no module for Flyway, and would start Liquibase and Batch in every test. -->
     <profile>
       <id>boot-4</id>
       <activation>
@@ -174,6 +174,16 @@
         <dependency>
           <groupId>org.springframework.boot</groupId>
           <artifactId>spring-boot-flyway</artifactId>
+          <scope>test</scope>
+        </dependency>
+        <dependency>
+          <groupId>org.liquibase</groupId>
+          <artifactId>liquibase-core</artifactId>
+          <scope>test</scope>
+        </dependency>
+        <dependency>
+          <groupId>org.springframework.batch</groupId>
+          <artifactId>spring-batch-core</artifactId>
           <scope>test</scope>
         </dependency>
       </dependencies>
@@ -274,6 +284,9 @@
         <version>3.6.1</version>
         <configuration>
           <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+          <systemPropertyVariables>
+            <liquibase.analytics.enabled>false</liquibase.analytics.enabled>
+          </systemPropertyVariables>
         </configuration>
       </plugin>
       <plugin>
