@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 48;
+    revision constant int := 49;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -134,6 +134,7 @@ as $$
         ('is_brief', 't'),
         ('is_completed', 't'),
         ('is_connected', 's'),
+        ('is_current_lock', 'key'),
         ('is_far_ahead', 'scheduled_for'),
         ('is_fence_column', 'relation,name'),
         ('is_fence_name', 'name'),
@@ -1027,7 +1028,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 48$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 49$$;
 
 
 -- sql/leases/lease_end.sql
@@ -3664,7 +3665,11 @@ begin
     if not found then
         return true;
     end if;
-    return not exists (select from fencegate.registered_sessions(lock_key));
+    if exists (select from fencegate.registered_sessions(lock_key)) then
+        return false;
+    end if;
+    perform fencegate.prune_sessions();
+    return true;
 end;
 $$;
 $file$;
@@ -4616,10 +4621,25 @@ end;
 $$;
 $file$;
 
+-- sql/sessions/is_current_lock.sql
+execute $file$
+-- Returns whether this is the key of a current token's lock. The key is the beginning of the token's hash.
+create or replace function fencegate.is_current_lock(key bigint) returns boolean
+    language plpgsql stable set enable_seqscan = off
+as $$
+begin
+    return exists (
+        select from fencegate.current_token t
+         where t.holder between int8send(key) and int8send(key) || decode(repeat('ff', 24), 'hex'));
+end;
+$$;
+$file$;
+
 -- sql/sessions/prune_sessions.sql
 execute $file$
--- Deletes the rows of sessions that have disconnected or left. It waits for no other transaction, and does
--- nothing above read committed, where two such deletes would conflict.
+-- Deletes the rows of sessions that have disconnected or left, and this session's rows for tokens that were
+-- replaced. It waits for no other transaction. It does nothing above read committed, where two such deletes
+-- would conflict: those rows are left to the next handover.
 create or replace function fencegate.prune_sessions() returns void
     language plpgsql volatile set enable_seqscan = on
 as $$
@@ -4628,7 +4648,9 @@ begin
         perform pg_stat_clear_snapshot();
         delete from fencegate.fenced_session where ctid = any (array(
             select s.ctid from fencegate.fenced_session s
-             where s.xmax <> 0 or not fencegate.is_connected(s) for update skip locked));
+             where s.xmax <> 0 or not fencegate.is_connected(s)
+                or s.pid = pg_backend_pid() and not fencegate.is_current_lock(s.key)
+               for update skip locked));
     end if;
 end;
 $$;

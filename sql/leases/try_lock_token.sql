@@ -14,6 +14,10 @@ begin
     if not found then
         return true;
     end if;
-    return not exists (select from fencegate.registered_sessions(lock_key));
+    if exists (select from fencegate.registered_sessions(lock_key)) then
+        return false;
+    end if;
+    perform fencegate.prune_sessions();
+    return true;
 end;
 $$;

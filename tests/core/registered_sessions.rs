@@ -113,6 +113,33 @@ async fn rows_of_disconnected_sessions_are_deleted() {
     assert_eq!(pids, second.pid.to_string());
 }
 
+#[tokio::test]
+async fn rows_of_replaced_tokens_do_not_pile_up() {
+    const ROWS: &str = "select from fencegate.fenced_session";
+    let backend = Backend::postgres().await;
+    let mut holder = backend.session().await;
+    for _ in 0..3 {
+        let token = holder.take("f").await;
+        let mut worker = backend.session().await;
+        worker
+            .must("set default_transaction_isolation = serializable")
+            .await;
+        worker.call("enter_session", "f", &token).await.unwrap();
+    }
+    assert_eq!(holder.must(ROWS).await, 1, "of closed sessions");
+
+    let kept = holder.take("g").await;
+    holder.call("enter_session", "g", &kept).await.unwrap();
+    for _ in 0..3 {
+        let token = holder.take("f").await;
+        holder.call("enter_session", "f", &token).await.unwrap();
+        holder.must("select pg_advisory_unlock_all()").await;
+    }
+    assert_eq!(holder.must(ROWS).await, 2, "of a session that never leaves");
+    backend.session().await.take("g").await;
+    holder.assert_terminated().await;
+}
+
 /// The owner of the schema may neither terminate the sessions of `app`, nor see when they began.
 #[tokio::test]
 async fn ordinary_role_terminates_its_reset_session_and_others_learn_the_grant() {
