@@ -7,7 +7,10 @@ use fencegate::{
     AcquireOptions, CallerToken, Error, GuardedPool, GuardedTransaction, Lease, LeaseGroup, Locks, Outcome,
     Run, RunOptions, connect, wait_for_releases,
 };
-use sqlx::{PgExecutor, PgPool, postgres::PgConnectOptions};
+use sqlx::{
+    AssertSqlSafe, Executor, PgExecutor, PgPool,
+    postgres::{PgConnectOptions, PgPoolOptions},
+};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::{mpsc, watch},
@@ -40,6 +43,8 @@ impl Drop for Working {
 struct Adapter {
     url: String,
     locks: Locks,
+    /// The one connection of the command `guarded`.
+    connection: PgPool,
     holding: Holding,
     leaders: JoinSet<Result<(), Failure>>,
     transaction: Option<GuardedTransaction>,
@@ -51,7 +56,11 @@ async fn main() -> Result<(), Failure> {
     // Before version 1.21, PgBouncer mixes up the prepared statements of its clients.
     let url = env::var("DATABASE_URL")? + "?statement-cache-capacity=0";
     let mut interruptions = signal(SignalKind::user_defined2())?;
+    let guarded_url = env::var("GUARDED_URL").unwrap_or_else(|_| url.clone());
     let mut adapter = Adapter {
+        connection: PgPoolOptions::new()
+            .max_connections(1)
+            .connect_lazy(&guarded_url)?,
         locks: connect(&url, None).await?,
         url,
         holding: Holding::Nothing,
@@ -146,10 +155,16 @@ impl Adapter {
                 update(&db, fences, value).await?;
                 Ok("written".into())
             }
+            ["guarded", mode, ref sql @ ..] => self.run_guarded(mode, &sql.join(" ")).await,
             ["release", ref how @ ..] => self.release(how == ["failed"]).await,
             ["once", period, fence, value] => self.once(period, fence, value).await,
             ["once_for", ttl, time, fence, ref job @ ..] => self.once_for(ttl, time, fence, job).await,
             ["lead", ttl, fence, ref work @ ..] => self.lead(ttl, fence, &work.concat()),
+            ["resign"] => {
+                self.leaders.shutdown().await;
+                wait_for_releases().await;
+                Ok("ended".into())
+            }
             ["work"] if self.leaders.try_join_next().is_some() => Ok("ended".into()),
             ["work"] => match &self.holding {
                 Holding::Leader(_, work) if work.borrow().1 => Ok("running".into()),
@@ -228,6 +243,34 @@ impl Adapter {
         Ok("begun".into())
     }
 
+    async fn run_guarded(&self, mode: &str, sql: &str) -> Answer {
+        let lease = *self.leases().first().ok_or("no lease")?;
+        let db = lease.guard(&self.connection);
+        let statements = sql.split(" | ").map(AssertSqlSafe);
+        match mode {
+            "autocommit" => {
+                for statement in statements {
+                    db.execute(statement).await?;
+                }
+            }
+            "transaction" => {
+                let mut transaction = db.begin().await?;
+                for statement in statements {
+                    transaction.execute(statement).await?;
+                }
+                transaction.commit().await?;
+            }
+            _ => {
+                let mut transaction = lease.begin(&self.connection).await?;
+                for statement in statements {
+                    transaction.execute(statement).await?;
+                }
+                transaction.commit().await?;
+            }
+        }
+        Ok("done".into())
+    }
+
     async fn release(&mut self, has_failed: bool) -> Answer {
         match std::mem::replace(&mut self.holding, Holding::Nothing) {
             Holding::One(lease) if has_failed => lease.finish(Outcome::FAILED).await?,
@@ -289,10 +332,12 @@ impl Adapter {
                         update(&db, fences, value).await?;
                     }
                     println!("written");
-                    while !std::fs::exists(env::var("GO_FILE")?)? {
-                        tokio::time::sleep(Duration::from_millis(20)).await;
-                    }
-                    Ok(())
+                    wait_for_go_file().await
+                }
+                "forget-hold" => {
+                    update(&mut **left_open.insert(db.begin().await?), fences, value).await?;
+                    println!("written");
+                    wait_for_go_file().await
                 }
                 "swallow" => {
                     while update(&db, fences.clone(), &format!("-{value}")).await.is_ok() {
@@ -328,7 +373,12 @@ impl Adapter {
             .wait(milliseconds(given.get("wait").unwrap_or(&"0"))?)
             .exactly_once(given.get("exactly_once") == Some(&"true"))
             .backfill(given.get("backfill") == Some(&"true"));
-        let Run::Skipped(skip) = locks.once_for_with(fence, time, options, work).await? else {
+        let run = locks.once_for_with(fence, time, options, work);
+        if given.contains_key("cancelled") {
+            drop(run);
+            return Ok("interrupted".into());
+        }
+        let Run::Skipped(skip) = run.await? else {
             return Ok("ran".into());
         };
         self.last_error = skip.reason().to_string();
@@ -345,8 +395,10 @@ impl Adapter {
             sender.send_replace((lease.token().expose(), true));
             match kind.as_str() {
                 "fails" => Err(io::Error::from(io::ErrorKind::ConnectionRefused).into()),
-                "writes" => loop {
-                    update(&lease.guard(&database), vec![lease.fence().to_string()], "1").await?;
+                "returns" => wait_for_go_file().await,
+                "writes" | "wraps" => loop {
+                    let written = update(&lease.guard(&database), vec![lease.fence().to_string()], "1").await;
+                    written.map_err(|cause| if kind == "wraps" { "failed".into() } else { cause })?;
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 },
                 _ => pending().await,
@@ -356,6 +408,13 @@ impl Adapter {
             .spawn(async move { locks.lead(fence.as_str(), ttl, job).await });
         Ok("started".into())
     }
+}
+
+async fn wait_for_go_file() -> Result<(), Failure> {
+    while !std::fs::exists(env::var("GO_FILE")?)? {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
 }
 
 /// Guards a pool as a route of axum does.

@@ -5,6 +5,8 @@ use std::{fmt, sync::Arc};
 use async_trait::async_trait;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+#[cfg(feature = "postgres-base")]
+use super::postgres::open_transactions::OpenTransactions;
 use crate::{
     database::DatabaseError,
     error::{Error, Refusal, RefusalReason},
@@ -56,6 +58,11 @@ pub(crate) trait Claim: fmt::Debug + Send + Sync {
 
     /// Puts off the release of the lease until the result is dropped.
     fn delay_release(&self) -> Option<TaskTrackerToken> {
+        None
+    }
+
+    #[cfg(feature = "postgres-base")]
+    fn open_transactions(&self) -> Option<&OpenTransactions> {
         None
     }
 }
@@ -162,8 +169,13 @@ impl Claims {
         self.0.iter().filter_map(|claim| claim.delay_release()).collect()
     }
 
-    pub(crate) fn open_transaction(&self) -> OpenTransaction {
-        OpenTransaction {
+    #[cfg(feature = "postgres-base")]
+    pub(crate) fn open_transactions(&self) -> impl Iterator<Item = &OpenTransactions> {
+        self.0.iter().filter_map(|claim| claim.open_transactions())
+    }
+
+    pub(crate) fn pending_commit(&self) -> PendingCommit {
+        PendingCommit {
             claims: self.clone(),
             is_committed: false,
             _delays: self.delay_releases(),
@@ -172,19 +184,19 @@ impl Claims {
 }
 
 /// Puts off the release of a transaction's leases, and tells them if it ends without a commit.
-pub(crate) struct OpenTransaction {
+pub(crate) struct PendingCommit {
     claims: Claims,
     is_committed: bool,
     _delays: Vec<TaskTrackerToken>,
 }
 
-impl OpenTransaction {
+impl PendingCommit {
     pub(crate) fn committed(mut self) {
         self.is_committed = true;
     }
 }
 
-impl Drop for OpenTransaction {
+impl Drop for PendingCommit {
     fn drop(&mut self) {
         if !self.is_committed {
             self.claims.0.iter().for_each(|claim| claim.note_rollback());

@@ -1,6 +1,7 @@
 //! Fences in Postgres: calls of the functions in `sql/`.
 
 pub(super) mod older_schema;
+pub(crate) mod open_transactions;
 pub(crate) mod pool;
 pub(crate) mod schedule;
 pub(crate) mod session;
@@ -566,7 +567,7 @@ pub(crate) fn refusal(fence: &FenceName, token: &TokenDigest, row: &PgRow) -> Re
 }
 
 /// Returns the refusal of a token that was not admitted.
-async fn refusal_of(
+pub(crate) async fn refusal_of(
     connection: &mut PgConnection,
     fence: &FenceName,
     token: &TokenDigest,

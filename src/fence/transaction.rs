@@ -6,6 +6,8 @@ use std::{
 };
 
 use super::claim::Claims;
+#[cfg(feature = "postgres-base")]
+use super::postgres::open_transactions::TransactionServer;
 use crate::{error::Error, name::FenceName, token::Token};
 
 /// Isolation level of a transaction.
@@ -57,7 +59,7 @@ pub struct FencedTransaction<T> {
     pub(super) transaction: T,
     pub(super) claims: Claims,
     #[cfg(feature = "postgres-base")]
-    pub(super) server: Option<std::sync::Arc<sqlx::postgres::PgConnectOptions>>,
+    pub(super) server: Option<TransactionServer>,
 }
 
 impl<T> FencedTransaction<T> {
@@ -99,9 +101,11 @@ impl<T> FencedTransaction<T> {
             .await;
         Ok(Self {
             transaction: begun.inspect_err(|error| claims.report(error))?,
-            claims,
             #[cfg(feature = "postgres-base")]
-            server: database.postgres_server(),
+            server: database
+                .postgres_server()
+                .map(|options| TransactionServer::register(&claims, options)),
+            claims,
         })
     }
 

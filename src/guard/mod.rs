@@ -4,11 +4,13 @@
 //! | --- | --- |
 //! | is sent to the pool | begins a transaction for it, enters the fences, and commits: `autocommit.rs` |
 //! | is a query, and a lease is lost | runs it in a read-only transaction |
+//! | runs on a standby | checks no token, because its transaction cannot write: `enter.rs` |
 //! | may span transactions, or allows none | lets the session enter the fences: `session.rs` |
 //! | is part of a transaction | refuses it if it would end the transaction: `transaction.rs` |
 
 mod autocommit;
 mod completion;
+mod enter;
 mod query;
 mod session;
 mod statement;

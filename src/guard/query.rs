@@ -11,7 +11,7 @@ use super::statement::Commands;
 #[derive(Clone)]
 pub(super) struct GuardedQuery {
     pub(super) commands: Commands,
-    sql: SqlStr,
+    pub(super) sql: SqlStr,
     prepared: Option<PgStatement>,
     arguments: Option<PgArguments>,
     is_persistent: bool,

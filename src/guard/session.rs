@@ -17,6 +17,8 @@ use crate::{
 const BEHIND_POOLER: &str = "behind a connection pooler, fencegate cannot guard a statement that commits by \
     itself or cannot run in a transaction: use GuardedPool::begin, or connect to Postgres itself";
 
+const IS_STANDBY: &str = "select pg_catalog.pg_is_in_recovery()";
+
 const IS_IN_TRANSACTION: &str = "select transaction_timestamp() <> statement_timestamp()";
 
 /// A connection that may have entered fences. It is closed when this is dropped, unless it was taken out: the
@@ -51,7 +53,7 @@ impl GuardedPool {
     /// Runs a statement that needs a session of its own.
     pub(super) fn run_in_session(self, query: GuardedQuery) -> Steps<'static> {
         Box::pin(try_stream! {
-            let session = self.enter_session().await?;
+            let session = self.enter_session(false).await?;
             let session = session.ok_or_else(|| sqlx::Error::InvalidArgument(BEHIND_POOLER.into()))?;
             for await step in self.run_on(session, query) {
                 yield step?;
@@ -60,10 +62,10 @@ impl GuardedPool {
     }
 
     /// Runs a procedure, which may commit. Trying it in a transaction first would run its beginning twice, so
-    /// that is done only behind a pooler, where there is no second attempt.
+    /// that is done only behind a pooler and on a standby, where there is no second attempt.
     pub(super) fn run_procedure(self, query: GuardedQuery) -> Steps<'static> {
         Box::pin(try_stream! {
-            let steps = match self.enter_session().await? {
+            let steps = match self.enter_session(true).await? {
                 Some(session) => self.run_on(session, query),
                 None => self.run_in_transaction(query),
             };
@@ -73,12 +75,22 @@ impl GuardedPool {
         })
     }
 
-    /// Returns a session that has entered the fences, or `None` behind a pooler.
-    async fn enter_session(&self) -> sqlx::Result<Option<FencedSession>> {
+    /// Returns a session that has entered the fences, or `None` behind a pooler. On a standby it fails, or
+    /// returns `None` if the caller `can_use_transaction`: a session that is let in could outlast a promotion.
+    async fn enter_session(&self, can_use_transaction: bool) -> sqlx::Result<Option<FencedSession>> {
         let enter = || async {
             let delays = self.claims.delay_releases();
             let mut connection = self.pool.acquire().await.map_err(Error::Sql)?;
             if !is_direct(&mut connection, &self.pool).await.map_err(Error::Sql)? {
+                return Ok(None);
+            }
+            if can_use_transaction
+                && connection
+                    .fetch_one(IS_STANDBY)
+                    .await
+                    .map_err(Error::Sql)?
+                    .try_get(0)?
+            {
                 return Ok(None);
             }
             let connection = Some(connection);

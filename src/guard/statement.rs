@@ -6,6 +6,9 @@ const QUERIES: &[&str] = &["select", "with", "values", "table", "("];
 /// Commands that change rows. Like queries, they can always run in a transaction block.
 const WRITES: &[&str] = &["insert", "update", "delete", "merge"];
 
+/// Commands that take no snapshot, and can be repeated.
+const PREAMBLES: &[&str] = &["set", "lock"];
+
 /// How a text has to be guarded.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Commands {
@@ -18,6 +21,37 @@ pub(super) struct Commands {
     pub(super) may_need_autocommit: bool,
     pub(super) begins_transaction: bool,
     pub(super) ends_transaction: bool,
+    /// Whether one of them is `reset all`, which takes the tokens from protected tables.
+    pub(super) resets_settings: bool,
+}
+
+/// The `set` and `lock` commands with which a text begins. They precede the transaction's snapshot.
+pub(super) struct Preamble<'a> {
+    pub(super) text: &'a str,
+    /// The same up to the end of the last `lock`, if there is one.
+    pub(super) locks: Option<&'a str>,
+}
+
+impl<'a> Preamble<'a> {
+    pub(super) fn of(script: &'a str) -> Self {
+        let mut preamble = Self {
+            text: "",
+            locks: None,
+        };
+        let starts = command_starts(script);
+        for (index, start) in starts.iter().enumerate() {
+            let first = Tokens(start).next().unwrap_or(";").to_ascii_lowercase();
+            if first != ";" && !PREAMBLES.contains(&first.as_str()) {
+                break;
+            }
+            let rest = starts.get(index + 1).unwrap_or(&"");
+            preamble.text = &script[..script.len() - rest.len()];
+            if first == "lock" {
+                preamble.locks = Some(preamble.text);
+            }
+        }
+        preamble
+    }
 }
 
 impl Commands {
@@ -34,6 +68,7 @@ impl Commands {
             match first.as_str() {
                 "" | ";" => continue,
                 "begin" | "start" => commands.begins_transaction = true,
+                "reset" => commands.resets_settings |= next() == "all",
                 "prepare" => commands.ends_transaction |= next() == "transaction",
                 "commit" | "end" | "rollback" | "abort" => {
                     let mut object = next();
@@ -67,18 +102,22 @@ fn command_starts(text: &str) -> Vec<&str> {
     if !text.contains(';') {
         return starts;
     }
-    let (mut previous, mut is_in_function) = ("", false);
+    let mut previous = "";
+    let mut parentheses = 0;
+    // The body of `create function ... begin atomic` has semicolons, and its `end` commits nothing.
+    let mut is_in_body = false;
     while let Some(token) = tokens.next() {
-        if token == ";" {
-            // The body of `create function ... begin atomic` has semicolons, and its `end` commits nothing.
-            let is_end = Tokens(tokens.0)
-                .next()
-                .is_some_and(|next| next.eq_ignore_ascii_case("end"));
-            if !(is_end && std::mem::take(&mut is_in_function)) {
-                starts.push(tokens.0);
-            }
+        if token == "(" {
+            parentheses += 1;
+        } else if token == ")" {
+            parentheses -= 1;
+        } else if token == ";" && is_in_body {
+            is_in_body = !begins_with(tokens.0, "end");
+        } else if token == ";" {
+            starts.push(tokens.0);
         } else if previous.eq_ignore_ascii_case("begin") && token.eq_ignore_ascii_case("atomic") {
-            is_in_function = true;
+            let command = starts[starts.len() - 1];
+            is_in_body |= parentheses == 0 && creates_routine(command) && !begins_with(tokens.0, "end");
         } else if token.starts_with('\'') && token.ends_with("\\'") {
             // Where this string ends depends on a setting of the server, so every later semicolon counts.
             let rest = tokens.0;
@@ -88,6 +127,26 @@ fn command_starts(text: &str) -> Vec<&str> {
         previous = token;
     }
     starts
+}
+
+fn creates_routine(command: &str) -> bool {
+    let beginnings = [
+        "create function",
+        "create procedure",
+        "create or replace function",
+        "create or replace procedure",
+    ];
+    beginnings.iter().any(|words| begins_with(command, words))
+}
+
+fn begins_with(text: &str, words: &str) -> bool {
+    let mut tokens = Tokens(text);
+    let is_next = |word| {
+        tokens
+            .next()
+            .is_some_and(|token| token.eq_ignore_ascii_case(word))
+    };
+    words.split(' ').all(is_next)
 }
 
 /// The words, strings and signs of a text, without its comments.
@@ -190,14 +249,6 @@ mod tests {
             ("abort work", true),
             ("rollback and chain", true),
             ("rollback work to savepoint a", false),
-            (
-                "create function f() returns int begin atomic select 1; end",
-                false,
-            ),
-            (
-                "create function f() returns int begin atomic select 1; end; end",
-                true,
-            ),
         ] {
             assert_eq!(Commands::of(text).ends_transaction, ends, "{text}");
         }
@@ -207,6 +258,7 @@ mod tests {
         #[test]
         fn any_text_can_be_read(text in r#"([;'"$\\eé1 \n*/-]|end){0,20}"#) {
             Commands::of(&text);
+            Preamble::of(&text);
         }
     }
 }

@@ -3,23 +3,26 @@
 use std::{
     fmt,
     ops::{Deref, DerefMut},
-    sync::Arc,
 };
 
 use async_stream::try_stream;
 use futures::{FutureExt, TryStreamExt, future::BoxFuture};
 use sqlx::{
-    Acquire, Describe, Execute, Executor, PgConnection, PgPool, PgTransaction, Postgres, SqlStr,
-    postgres::{PgConnectOptions, PgRow, PgStatement, PgTypeInfo},
+    Acquire, AssertSqlSafe, Describe, Execute, Executor, PgConnection, PgPool, PgTransaction, Postgres, Row,
+    SqlStr,
+    postgres::{PgRow, PgStatement, PgTypeInfo},
 };
 
-use super::{GuardedQuery, Steps, failed, first_row};
+use super::{GuardedQuery, Steps, enter::enter, failed, first_row, statement::Preamble};
 use crate::{
     database::postgres as database,
     error::{Error, before_commit},
     fence::{
-        claim::{Claims, LeaseState, OpenTransaction},
-        postgres::transaction::{blocking_commits, commit, enter_all, explain, require_open},
+        claim::{Claims, LeaseState, PendingCommit},
+        postgres::{
+            open_transactions::TransactionServer,
+            transaction::{ABORT, BLOCK_COMMITS, blocking_commits, commit, explain, require_open},
+        },
     },
 };
 
@@ -38,30 +41,33 @@ pub struct GuardedTransaction(GuardedConnection);
 pub struct GuardedConnection {
     transaction: PgTransaction<'static>,
     claims: Claims,
-    server: Arc<PgConnectOptions>,
-    open: OpenTransaction,
-    /// Whether the application has had sqlx's own connection, on which it may have ended the transaction.
-    was_lent: bool,
+    server: TransactionServer,
+    pending: PendingCommit,
+    /// Whether the fenced transaction may be over, for example because the application has had sqlx's own
+    /// connection.
+    may_be_over: bool,
+    /// The application's statements so far, as long as none of them has taken a snapshot.
+    preamble: Option<String>,
 }
 
 impl GuardedTransaction {
     /// Errors of the pool stay as they are, in [`Error::Sql`].
     pub(super) async fn begin(pool: &PgPool, claims: &Claims, statement: &str) -> Result<Self, Error> {
-        let (open, tokens) = (claims.open_transaction(), claims.tokens());
-        let enter = || async {
+        let pending = claims.pending_commit();
+        let begin = || async {
             let connection = pool.acquire().await.map_err(Error::Sql)?;
-            let begun =
-                database::begin_on(connection, sqlx::AssertSqlSafe(blocking_commits(statement))).await;
+            let begun = database::begin_on(connection, AssertSqlSafe(blocking_commits(statement))).await;
             let mut transaction = begun.map_err(Error::Sql)?;
-            enter_all(&mut transaction, &tokens).await?;
+            enter(&mut transaction, claims).await?;
             Ok(transaction)
         };
         Ok(Self(GuardedConnection {
-            transaction: claims.admit(enter).await?,
+            transaction: claims.admit(begin).await?,
             claims: claims.clone(),
-            server: pool.connect_options(),
-            open,
-            was_lent: false,
+            server: TransactionServer::register(claims, pool.connect_options()),
+            pending,
+            may_be_over: false,
+            preamble: Some(String::new()),
         }))
     }
 
@@ -79,8 +85,13 @@ impl GuardedTransaction {
         if connection.claims.any_is(LeaseState::Lost) {
             return Err(Error::LeaseLost.into_sqlx());
         }
-        commit(connection.transaction, &connection.claims, &connection.server).await?;
-        connection.open.committed();
+        commit(
+            connection.transaction,
+            &connection.claims,
+            connection.server.options(),
+        )
+        .await?;
+        connection.pending.committed();
         Ok(())
     }
 
@@ -98,16 +109,17 @@ impl GuardedTransaction {
 
 impl GuardedConnection {
     fn lend(&mut self) -> &mut PgTransaction<'static> {
-        self.was_lent = true;
+        self.may_be_over = true;
+        self.preamble = None;
         &mut self.transaction
     }
 
     /// Fails if a helper that had sqlx's own connection has ended the transaction.
     async fn require_open(&mut self) -> sqlx::Result<()> {
-        if self.was_lent {
+        if self.may_be_over {
             match require_open(&mut self.transaction).await {
-                Ok(is_certain) => self.was_lent = !is_certain,
-                Err(error) => return Err(explain(error, &self.claims, &self.server).await),
+                Ok(is_certain) => self.may_be_over = !is_certain,
+                Err(error) => return Err(explain(error, &self.claims, self.server.options()).await),
             }
         }
         Ok(())
@@ -116,15 +128,61 @@ impl GuardedConnection {
     pub(super) fn run(&mut self, query: GuardedQuery) -> Steps<'_> {
         Box::pin(try_stream! {
             self.require_open().await?;
+            if let Err(error) = self.lock_before_snapshot(query.sql.as_str()).await {
+                Err(explain(error, &self.claims, self.server.options()).await)?;
+            }
+            let resets_settings = query.commands.resets_settings;
             let mut steps = self.transaction.fetch_many(query);
             loop {
                 match steps.try_next().await {
                     Ok(Some(step)) => yield step,
                     Ok(None) => break,
-                    Err(error) => Err(explain(error, &self.claims, &self.server).await)?,
+                    Err(error) => Err(explain(error, &self.claims, self.server.options()).await)?,
                 }
             }
+            drop(steps);
+            if resets_settings {
+                self.enter_again().await?;
+            }
         })
+    }
+
+    /// Entering the fences has taken the transaction's snapshot. An application that begins with `lock table`
+    /// relies on a snapshot from after that lock, so the transaction starts over, with the lock first.
+    async fn lock_before_snapshot(&mut self, statement: &str) -> sqlx::Result<()> {
+        let Some(earlier) = self.preamble.take() else {
+            return Ok(());
+        };
+        let preamble = Preamble::of(statement);
+        if let Some(locks) = preamble.locks
+            && self.keeps_its_snapshot().await?
+        {
+            // Until the last step, the transaction counts as over, in case this future is dropped.
+            self.may_be_over = true;
+            let start_over = format!("rollback and chain; {earlier}{locks}");
+            self.transaction.execute(AssertSqlSafe(start_over)).await?;
+            self.enter_again().await?;
+            self.transaction.execute(BLOCK_COMMITS).await?;
+            self.may_be_over = false;
+        }
+        // The line break ends a comment.
+        self.preamble = (preamble.text == statement).then(|| format!("{earlier}{statement}\n;"));
+        Ok(())
+    }
+
+    async fn keeps_its_snapshot(&mut self) -> sqlx::Result<bool> {
+        let level = self.transaction.fetch_one("show transaction_isolation").await?;
+        Ok(matches!(level.try_get(0)?, "repeatable read" | "serializable"))
+    }
+
+    /// A refusal aborts the transaction.
+    async fn enter_again(&mut self) -> sqlx::Result<()> {
+        let Err(error) = enter(&mut self.transaction, &self.claims).await else {
+            return Ok(());
+        };
+        self.claims.report(&error);
+        let _ = self.transaction.execute(ABORT).await;
+        Err(error.into_sqlx())
     }
 }
 

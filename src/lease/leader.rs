@@ -56,8 +56,12 @@ impl Locks {
         loop {
             let lease = despite_outages(&fence, UNLIMITED_WAIT, || self.acquire(&fence, ttl)).await?;
             lease.renewed.abandons_statements.store(true, Ordering::Relaxed);
-            match lease.run_unbroken(work(&lease)).await {
+            let term = work(&lease);
+            #[cfg(feature = "postgres-base")]
+            let term = lease.watch_pools(term);
+            match lease.run_unbroken(term).await {
                 Ok(Err(_)) if lease.is_cut_off().await => lease.set_outcome(Outcome::FAILED),
+                Ok(Ok(_)) if lease.renew().await.is_err_and(|error| error.needs_new_lease()) => {}
                 Ok(result) => {
                     if let Err(error) = lease.finish(outcome_of(&result)).await {
                         warn_of_failed_release(&fence, &error);
@@ -84,11 +88,6 @@ impl Lease {
     /// Returns whether an outage or the loss of the lease may be why the work has failed. A write may be
     /// refused before a renewal has noticed the loss.
     async fn is_cut_off(&self) -> bool {
-        let is_cut_off = self.renewed.has_seen_outage.load(Ordering::Relaxed) || self.renew().await.is_err();
-        #[cfg(feature = "postgres-base")]
-        if !is_cut_off {
-            return self.has_lost_pool_connection().await;
-        }
-        is_cut_off
+        self.renewed.has_seen_outage.load(Ordering::Relaxed) || self.renew().await.is_err()
     }
 }

@@ -1,8 +1,12 @@
 //! The fenced pools of a lease. They are closed when it ends, and its release waits for that.
 
-use std::sync::{Arc, Weak};
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, Weak},
+};
 
-use futures::future::select_all;
+use futures::future::{join_all, select_all};
 use sqlx::PgPool;
 
 use super::{Lease, LeaseGroup, LeaseProvider, RenewedLease};
@@ -10,7 +14,7 @@ use crate::{
     error::Error,
     fence::{
         claim::{Claims, LeaseState},
-        postgres::pool::FencedPool,
+        postgres::{open_transactions::TransactionServer, pool::FencedPool},
     },
 };
 
@@ -52,14 +56,29 @@ impl<P: LeaseProvider> Lease<P> {
         }
     }
 
-    /// Returns whether a connection of a fenced pool has just broken, or its server cannot be reached.
-    pub(super) async fn has_lost_pool_connection(&self) -> bool {
-        for pool in self.renewed.fenced_pools() {
-            if Box::pin(pool.has_lost_connection()).await {
-                return true;
+    /// Runs a leader's work. If that fails while a fenced pool has an outage, the lease notes the outage.
+    pub(super) async fn watch_pools<T, E>(&self, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let mut work = pin!(work);
+        let steps = poll_fn(|context| {
+            self.renewed
+                .fenced_pools()
+                .iter()
+                .for_each(|pool| pool.note_progress());
+            work.as_mut().poll(context)
+        });
+        let result = steps.await;
+        if result.is_err() {
+            let outages = join_all(
+                self.renewed
+                    .fenced_pools()
+                    .into_iter()
+                    .map(FencedPool::find_outage),
+            );
+            if outages.await.contains(&true) {
+                self.claims().note_outage();
             }
         }
-        false
+        result
     }
 }
 
@@ -98,17 +117,16 @@ async fn fenced_pool<P: LeaseProvider>(leases: &[Lease<P>], source: &PgPool) -> 
     let ends = leases.iter().map(|lease| lease.renewed.lost.clone());
     let first_end = select_all(ends.map(|end| Box::pin(end.cancelled_owned())));
     let (pool, mut delays) = (fenced.pool.clone(), claims.delay_releases());
+    // A connection that the application has not returned may have an open transaction.
+    let server = TransactionServer::register(&claims, source.connect_options());
     // This task owns the fenced pool, which refers to the leases. So they hold only weak references to it.
     leases[0].renewed.runtime.spawn(async move {
-        tokio::select! {
-            _ = first_end => {}
-            () = fenced.watch() => {}
-        }
+        first_end.await;
         if claims.any_is(LeaseState::Lost) {
             delays.clear();
         }
         fenced.close().await;
-        drop(delays);
+        drop((server, delays));
     });
     Ok(pool)
 }

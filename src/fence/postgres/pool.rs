@@ -15,7 +15,6 @@ use sqlx::{Connection, Executor, PgConnection, PgPool};
 use self::{disconnects::Disconnects, login::FencedLogin};
 use super::{older_schema, session, transaction::find_loss};
 use crate::{
-    database::DatabaseError,
     error::{Error, LEASE_IS_OVER_PARAMETER},
     fence::claim::Claims,
 };
@@ -35,14 +34,13 @@ impl FencedPool {
     /// Creates a pool with the settings of `source`. Fails if no session can enter the fences.
     pub(crate) async fn open(source: &PgPool, claims: Claims) -> Result<Arc<Self>, Error> {
         let (login, mut first) = FencedLogin::first(source, claims).await?;
-        let disconnects = Disconnects::new(&mut first).await.map_err(DatabaseError::from)?;
         // Or its row would stay, and name a process id that another session may get.
         let _ = session::leave(&mut first, &login.claims).await;
         let _ = first.close().await;
         Ok(Arc::new_cyclic(|this| Self {
             pool: pool_with_hooks(&login, this.clone()),
             login,
-            disconnects,
+            disconnects: Disconnects::default(),
         }))
     }
 
@@ -61,14 +59,19 @@ impl FencedPool {
         }
     }
 
-    /// Keeps the counts for [`FencedPool::has_lost_connection`]. Never returns.
-    pub(crate) async fn watch(&self) {
-        self.disconnects.watch(&self.pool).await;
+    /// Notes that the work goes on, so the connections that have left the pool so far have not stopped it.
+    pub(crate) fn note_progress(&self) {
+        self.disconnects.count(&self.pool);
     }
 
-    /// Returns whether one of the connections has just broken, or the server cannot be reached.
-    pub(crate) async fn has_lost_connection(&self) -> bool {
-        self.disconnects.has_broken(&self.pool, &self.login).await
+    /// Call it as soon as the work has ended. The future returns whether a connection has broken in the work's
+    /// last step, or the server has restarted or cannot be reached.
+    pub(crate) fn find_outage(self: Arc<Self>) -> impl Future<Output = bool> {
+        let before = self.disconnects.counted();
+        async move {
+            let has_shrunk = self.disconnects.count_after_returns(&self.pool).await > before;
+            has_shrunk && !self.pool.is_closed() || !self.login.is_server_undisturbed().await
+        }
     }
 
     /// Closes the pool, and waits until the application has returned its connections.
@@ -98,7 +101,7 @@ impl FencedPool {
             error.into_sqlx()
         })?;
         let _ = std::mem::replace(connection, session).close().await;
-        self.disconnects.note_opened();
+        self.disconnects.note_opened(&self.pool);
         Ok(())
     }
 }

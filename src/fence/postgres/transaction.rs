@@ -30,11 +30,13 @@ use crate::{
 /// Makes every `commit` fail that does not close this cursor first, because Postgres runs the query of a held
 /// cursor at the commit. Otherwise the rest of a script with its own `commit` would write without a token.
 /// Unlike a setting or a lock of the session, the cursor leaves nothing behind for other clients of a pooler.
-const BLOCK_COMMITS: &str = "declare fencegate_commit cursor with hold for select pg_catalog.current_setting(\
+pub(crate) const BLOCK_COMMITS: &str = "\
+    declare fencegate_commit cursor with hold for select pg_catalog.current_setting(\
     'fencegate: a statement cannot commit a fenced transaction, call its method commit')";
 
 /// Fails, and so aborts the transaction.
-const ABORT: &str = "do $$ begin raise 'fencegate: the token was refused' using errcode = 'ZF001'; end $$";
+pub(crate) const ABORT: &str =
+    "do $$ begin raise 'fencegate: the token was refused' using errcode = 'ZF001'; end $$";
 
 /// How long the server has to tell why it ended a session. It answers when the successor has committed.
 const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,17 +88,6 @@ pub(super) async fn try_enter(
     }
 }
 
-/// Enters these fences in a transaction.
-pub(crate) async fn enter_all(
-    connection: &mut PgConnection,
-    fences: &[(&FenceName, &Token)],
-) -> Result<(), Error> {
-    for (fence, token) in fences {
-        try_enter(connection, fence, token, true).await?;
-    }
-    Ok(())
-}
-
 /// Completes a `begin` statement, so that only [`commit`] can commit its transaction.
 pub(crate) fn blocking_commits(begin: &str) -> String {
     format!("{begin}; {BLOCK_COMMITS}")
@@ -118,7 +109,9 @@ async fn begin(
     statement: &str,
 ) -> Result<PgTransaction<'static>, Error> {
     let mut transaction = database::begin_with(pool, statement).await?;
-    enter_all(&mut transaction, fences).await?;
+    for (fence, token) in fences {
+        try_enter(&mut transaction, fence, token, true).await?;
+    }
     Ok(transaction)
 }
 
@@ -264,7 +257,7 @@ impl FencedTransaction<PgTransaction<'static>> {
     pub async fn commit(self) -> Result<(), Error> {
         let (claims, server) = (self.claims.clone(), self.server.clone());
         match server {
-            Some(server) => Ok(commit(self.into_live()?, &claims, &server).await?),
+            Some(server) => Ok(commit(self.into_live()?, &claims, server.options()).await?),
             // A `Database` of the program's own has begun it.
             None => Ok(database::commit(self.into_live()?).await?),
         }

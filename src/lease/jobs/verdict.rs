@@ -91,21 +91,33 @@ impl<P: LeaseProvider> Lease<P> {
         if self.end() == LeaseState::Released {
             let _ = timeout(OPEN_TRANSACTION_TIMEOUT, self.renewed.transactions.wait()).await;
         }
-        // A failure, if one of those transactions was rolled back.
-        let reported = self.renewed.outcome.lock().unwrap_or(Outcome::FAILED);
-        let verdict = Box::pin(self.request_verdict(reported, max_outage)).await?;
+        let verdict = Box::pin(self.request_verdict(max_outage)).await?;
         self.released.store(true, Ordering::Relaxed);
         Ok(match verdict {
             Verdict::WorkFailed if needs_completion => Verdict::NotCompleted,
-            Verdict::WorkFailed if reported != outcome => Verdict::OpenTransaction,
+            Verdict::WorkFailed if outcome == Outcome::Succeeded => Verdict::OpenTransaction,
             verdict => verdict,
         })
     }
 
+    /// Returns the work's outcome, or a failure if a transaction that it has left open may have written.
+    async fn outcome_to_report(&self) -> Outcome {
+        let outcome = || self.renewed.outcome.lock().unwrap_or(Outcome::FAILED);
+        #[cfg(feature = "postgres-base")]
+        if outcome() == Outcome::Succeeded
+            && !self.renewed.open_transactions.have_only_read(self.token()).await
+        {
+            self.renewed.revoke_success();
+        }
+        outcome()
+    }
+
     /// Retries after any error, because a repeated request gets the same verdict.
-    async fn request_verdict(&self, outcome: Outcome, max_outage: Duration) -> Result<Verdict, Error> {
+    async fn request_verdict(&self, max_outage: Duration) -> Result<Verdict, Error> {
         let cause = Mutex::new("no response".to_owned());
         let request = || async {
+            // For each attempt, because an earlier one may have terminated such a transaction.
+            let outcome = self.outcome_to_report().await;
             let lease = self.renewed.clone();
             let request = async move {
                 lease

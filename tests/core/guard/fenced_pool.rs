@@ -405,6 +405,67 @@ async fn leader_campaigns_again_after_a_takeover_and_after_an_outage() {
 }
 
 #[tokio::test]
+async fn leader_returns_its_error_after_an_idle_connection_was_retired_and_a_stranger_has_died() {
+    let (backend, _, _lease) = holder().await;
+    let options = PgPoolOptions::new().idle_timeout(std::time::Duration::from_millis(50));
+    let pool = options.connect(&backend.url).await.unwrap();
+    let mut terms = 0;
+    let work = async |lease: &Lease| {
+        terms += 1;
+        assert_eq!(terms, 1, "the work was started again");
+        let db = lease.pool(&pool).await?;
+        db.execute("select").await?;
+        assert_eq!(backend.session().await.run(KILL).await, Err("57P01".into()));
+        while db.size() > 0 {
+            backend.session().await.must("select pg_sleep(0.05)").await;
+        }
+        Err::<(), _>(Error::Option("the work's own".into()))
+    };
+    let error = backend.locks.lead("leader", LONG_TTL, work).await.unwrap_err();
+    assert!(matches!(error, Error::Option(_)), "{error}");
+}
+
+#[tokio::test]
+async fn job_fails_if_the_server_has_rolled_back_its_open_write() {
+    let (backend, pool, _lease) = holder().await;
+    let terminate = async || {
+        let open = "pg_stat_activity where state = 'idle in transaction' and datname = current_database()";
+        let terminate = format!("select pg_terminate_backend(pid, 60000) from {open}");
+        assert_eq!(backend.session().await.must(&terminate).await, 1);
+    };
+    let in_fenced_pool = async |lease: &Lease| {
+        let mut transaction = lease.pool(&pool).await?.begin().await?;
+        transaction.execute(INSERT).await?;
+        terminate().await;
+        Ok::<_, Error>(transaction)
+    };
+    let run = backend.locks.once_for("job", "2026-12-26", in_fenced_pool).await;
+    assert!(matches!(run, Err(Error::TransactionLeftOpen { .. })), "{run:?}");
+
+    let in_fenced_transaction = async |lease: &Lease| {
+        let mut transaction = lease.begin(&pool).await?;
+        transaction.execute(INSERT).await?;
+        terminate().await;
+        Ok::<_, Error>(transaction)
+    };
+    let run = backend
+        .locks
+        .once_for("job", "2026-12-26", in_fenced_transaction)
+        .await;
+    assert!(matches!(run, Err(Error::TransactionLeftOpen { .. })), "{run:?}");
+}
+
+#[tokio::test]
+async fn pool_is_refused_on_a_standby() {
+    let (backend, _, lease) = holder().await;
+    let standby = backend.postgres.as_ref().unwrap().start_standby().await;
+    let replica = PgPool::connect(&standby.url()).await.unwrap();
+    let error = lease.pool(&replica).await.unwrap_err();
+    assert!(error.to_string().contains("this server is a standby"), "{error}");
+    assert!(!lease.is_lost());
+}
+
+#[tokio::test]
 async fn leader_that_stops_during_a_slow_statement_hands_over() {
     const SLOW: &str = "select add_entry(1), pg_sleep(3600)";
     let (backend, pool, _lease) = holder().await;

@@ -371,3 +371,30 @@ async fn refused_enter_leaves_a_transaction_that_cannot_commit() {
     transaction.commit().await.unwrap();
     assert_eq!(rows(&mut backend.session().await).await, "");
 }
+
+/// Above read committed, the transaction is outside the fence while it waits for the table.
+#[tokio::test]
+async fn transaction_writes_nothing_after_a_loss_during_its_lock_table() {
+    for is_cancelled in [false, true] {
+        let (backend, pool, lease) = holder().await;
+        let mut blocker = backend.session().await;
+        blocker.must("begin; lock table entry").await;
+        let db = lease.guard(&pool);
+        let mut transaction = db.begin_with(fencegate::Isolation::RepeatableRead).await.unwrap();
+        let mut locking = transaction.execute("lock table entry");
+        tokio::select! {
+            result = &mut locking => panic!("{result:?}"),
+            () = blocker.until("select count(*) = 1 from pg_locks where not granted") => {}
+        }
+        backend.session().await.take("f").await;
+        blocker.must("commit").await;
+        if is_cancelled {
+            drop(locking);
+        } else {
+            assert_loss(locking.await.unwrap_err());
+        }
+        let _ = transaction.execute("insert into entry values (1)").await;
+        let _ = transaction.commit().await;
+        assert_eq!(rows(&mut blocker).await, "", "cancelled: {is_cancelled}");
+    }
+}

@@ -1,9 +1,11 @@
 //! Opens the sessions of a fenced pool: logs in, proves that the session is direct, and enters the fences.
 
-use sqlx::{Connection, Executor, PgConnection, PgPool, Row};
+use std::time::Duration;
+
+use sqlx::{ConnectOptions, Connection, Executor, PgConnection, PgPool, Row};
 
 use crate::{
-    database::{DatabaseError, postgres::direct_session},
+    database::{DatabaseError, SqlState, postgres::direct_session},
     error::Error,
     fence::{
         claim::Claims,
@@ -24,7 +26,7 @@ const COMMIT_SYNCHRONOUSLY: &str = "
 
 /// `remedy` is null if the owner of the schema may terminate this session.
 const DESCRIBE_SESSION: &str = "
-    select pg_catalog.current_setting('fencegate.token') as tokens,
+    select pg_catalog.current_setting('fencegate.token') as tokens, fencegate.server_run(),
            pg_catalog.current_setting('synchronous_commit') as synchronous_commit,
            pg_catalog.to_regclass('fencegate.fenced_session') is null as has_older_schema,
            case when me.rolsuper and not owner.rolsuper then 'connect as a role that is not a superuser'
@@ -37,11 +39,18 @@ const BEHIND_POOLER: &str = "a fenced pool needs a direct connection, and there 
     between. fencegate cannot tell a pooler's mode, so that includes session mode: connect to Postgres \
     itself, or use `guard` in place of `pool`";
 
+const ON_STANDBY: &str = "a fenced pool needs the primary, and this server is a standby: use `guard` in \
+    place of `pool`, or read through your own pool";
+
+const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) struct FencedLogin {
     /// The application's pool, whose settings the sessions have.
     pub(super) source: PgPool,
     pub(super) claims: Claims,
     pub(super) has_older_schema: bool,
+    /// The server run of the first session.
+    server_run: String,
     /// What entering sets, as startup settings. So `reset all` does not take the tokens from protected tables.
     defaults: Vec<(&'static str, String)>,
 }
@@ -54,6 +63,7 @@ impl FencedLogin {
             source: source.clone(),
             claims,
             has_older_schema: false,
+            server_run: String::new(),
             defaults: Vec::new(),
         };
         let mut connection = login.open().await?;
@@ -64,6 +74,7 @@ impl FencedLogin {
             ("synchronous_commit", session.try_get("synchronous_commit")?),
         ];
         login.has_older_schema = session.try_get("has_older_schema")?;
+        login.server_run = session.try_get("server_run")?;
         if let Some::<&str>(remedy) = session.try_get("remedy")? {
             tracing::warn!(
                 "fenced pool blocks takeovers by other roles and forced releases, because fencegate may not \
@@ -83,6 +94,24 @@ impl FencedLogin {
         };
         let opened = Box::pin(self.claims.admit(open)).await;
         opened.inspect_err(|error| self.claims.report(error))
+    }
+
+    /// Returns whether the server responds, and has not restarted since the first session.
+    pub(super) async fn is_server_undisturbed(&self) -> bool {
+        let server_run = async {
+            let mut connection = self.source.connect_options().connect().await?;
+            let row = connection.fetch_one("select fencegate.server_run()").await?;
+            connection.close().await?;
+            row.try_get::<String, _>(0)
+        };
+        match tokio::time::timeout(SERVER_TIMEOUT, server_run).await {
+            Ok(Ok(server_run)) => server_run == self.server_run,
+            Ok(Err(error)) => {
+                direct_session::is_out_of_connections(&error)
+                    || !DatabaseError::classify(&error).is_retryable()
+            }
+            Err(_) => false,
+        }
     }
 
     /// Connects as the application's pool would. Returns `None` without proof of a direct session.
@@ -105,7 +134,12 @@ impl FencedLogin {
     async fn enter(&self, connection: &mut PgConnection) -> Result<(), Error> {
         let set = connection.execute(COMMIT_SYNCHRONOUSLY).await;
         set.map_err(DatabaseError::from)?;
-        let mut transaction = connection.begin_with(BEGIN).await.map_err(DatabaseError::from)?;
+        let mut transaction = match connection.begin_with(BEGIN).await {
+            Err(error) if SqlState::FeatureNotSupported.matches(&error) => {
+                return Err(Error::Option(ON_STANDBY.into()));
+            }
+            begun => begun.map_err(DatabaseError::from)?,
+        };
         // A refusal by `enter_session` would abort the transaction, which could then not query the reason.
         for (fence, token) in self.claims.tokens() {
             try_enter(&mut transaction, fence, token, false).await?;

@@ -1,0 +1,38 @@
+//! How a transaction of a guarded pool enters its fences.
+
+use sqlx::{PgConnection, Row};
+
+use crate::{
+    database::DatabaseError,
+    error::Error,
+    fence::{claim::Claims, postgres::refusal_of},
+};
+
+/// A transaction on a standby needs no token. It is read-only, and stays so if the server is promoted.
+const ENTER: &str =
+    "select case when pg_catalog.pg_is_in_recovery() then true else fencegate.try_enter($1, $2) end";
+
+/// Enters the fences in the open transaction, unless the server is a standby.
+pub(super) async fn enter(connection: &mut PgConnection, claims: &Claims) -> Result<(), Error> {
+    for (fence, token) in claims.tokens() {
+        let query = sqlx::query(ENTER).bind(fence.as_str()).bind(token.expose());
+        let row = query
+            .fetch_one(&mut *connection)
+            .await
+            .map_err(with_missing_grant)?;
+        if !row.try_get::<bool, _>(0)? {
+            return Err(refusal_of(connection, fence, &token.digest()).await?);
+        }
+    }
+    Ok(())
+}
+
+fn with_missing_grant(error: sqlx::Error) -> DatabaseError {
+    match error.into() {
+        DatabaseError::NotPermitted(cause) => DatabaseError::NotPermitted(format!(
+            "{cause}. The guard checks the token as the session's current role, also after `set role`: \
+             run `grant usage on schema fencegate to ROLE`"
+        )),
+        error => error,
+    }
+}
