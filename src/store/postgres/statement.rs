@@ -113,10 +113,12 @@ pub(super) enum RequestRejection {
     RepeatedKey,
     /// A row of an upsert is new, and has a value for an identity column. The subject is the column.
     IdentityOfNewRow,
+    /// A new row lacks a column from which its fence is generated. The subject is that column.
+    MissingFenceInput,
 }
 
 impl RequestRejection {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Token,
         Self::AlteredTable,
         Self::Skipped,
@@ -130,6 +132,7 @@ impl RequestRejection {
         Self::Unmet,
         Self::RepeatedKey,
         Self::IdentityOfNewRow,
+        Self::MissingFenceInput,
     ];
 
     fn sqlstate(self) -> String {

@@ -5,6 +5,7 @@ use super::{ServedTables, on_both_paths};
 on_both_paths! {
     no_sql_sees_a_value_that_names_another_fence
     generated_fence_is_checked_before_the_write
+    row_needs_the_inputs_of_its_generated_fence
     key_that_a_migration_has_just_widened_changes_no_row
     failed_condition_commits_nothing_that_a_policy_has_done
 }
@@ -85,6 +86,37 @@ async fn generated_fence_is_checked_before_the_write(triggers: &str) {
     "#;
     served.client.exchange([], requests).await;
     assert_eq!(served.rows("job").await, "(B,1,b) (Other,1,other) (b,1,b)");
+    assert_no_strays(&mut served).await;
+}
+
+async fn row_needs_the_inputs_of_its_generated_fence(triggers: &str) {
+    let create = "
+        create table job (id int primary key, queue text default 'other', suffix text default '', n int,
+                          fence text generated always as (queue || suffix) stored);
+        insert into job values (1, 'other'), (2, 'b');
+        create trigger watch before insert or update on job for each row execute function watch_row('queue')";
+    let mut served = ServedTables::start(&[WATCH, create, triggers], &["job:fence-column=fence"]).await;
+    let requests = r#"
+        POST b/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
+        POST b/tables/job | token: $t | prefer: resolution=(ignore|merge)-duplicates
+            | [{"id": 3, "queue": "b", "suffix": ""}, {"id": (1|4)}]
+        -> 422 row-invalid | {"line": 2, "column": "queue"}
+        POST b/tables/job | token: $t | prefer: resolution=(ignore|merge)-duplicates | [{"id": (1|4)}]
+        POST b/tables/job | token: $t | ({"id": 1}|[{"id": 1}])
+        PUT b/tables/job/(1|2|4) | token: $t | {} -> 422 row-invalid | {"column": "queue"}
+        POST b/tables/job | token: $t | prefer: resolution=merge-duplicates | [{"id": 2, "queue": "other"}]
+        PATCH b/tables/job/2 | token: $t | {"queue": "other"} -> 422 row-invalid | {"column": "suffix"}
+
+        PATCH b/tables/job/2 | token: $t | {"n": 1} -> 200
+        POST b/tables/job | token: $t | prefer: resolution=merge-duplicates | [{"id": 2, "n": 2}] -> 200
+        POST b/tables/job | token: $t | prefer: resolution=merge-duplicates
+            | [{"id": 2, "n": 3}, {"id": 5, "queue": "b", "suffix": ""}] -> 201
+    "#;
+    served.client.exchange([], requests).await;
+    assert_eq!(
+        served.rows("job").await,
+        r#"(1,other,"",,other) (2,b,"",3,b) (5,b,"",,b)"#
+    );
     assert_no_strays(&mut served).await;
 }
 

@@ -93,36 +93,62 @@ impl FenceField<'_> {
     }
 }
 
-/// The values from which a table generates its fence column, for each row that has them all. The other rows are
-/// only checked once they are written.
+/// The values from which a table generates its fence column.
+///
+/// A row must have them all, because a default or a trigger could supply those of another fence. The exception is
+/// an update that changes none of them.
 pub(super) struct FenceInputs<'a> {
     scope: Scope<'a>,
-    columns: Vec<&'a str>,
+    pub columns: &'a [String],
     rows: BTreeSet<Vec<Option<String>>>,
 }
 
 impl<'a> FenceInputs<'a> {
     pub(super) fn new(scope: Scope<'a>) -> Self {
-        let table = scope.table;
-        let columns = table.fence_column().into_iter();
-        let columns = columns.flat_map(|name| &table.columns[name].generated_from);
+        let column = scope.table.fence_column().map(|name| &scope.table.columns[name]);
         Self {
             scope,
-            columns: columns.map(String::as_str).collect(),
+            columns: column.map_or(&[], |column| &column.generated_from),
             rows: BTreeSet::new(),
         }
     }
 
-    pub(super) fn add_row<'v>(&mut self, values: impl Iterator<Item = &'v ColumnValue<'v>> + Clone) {
+    /// Adds a row that is inserted or replaced.
+    pub(super) fn add_row<'v>(
+        &mut self,
+        values: impl Iterator<Item = &'v ColumnValue<'v>> + Clone,
+    ) -> Result<(), RowError> {
         if self.columns.is_empty() {
-            return;
+            return Ok(());
         }
         let texts = self.columns.iter().map(|name| {
-            let value = values.clone().find(|value| value.name == *name)?;
-            Some(value.text.as_deref().map(str::to_owned))
+            let value = values.clone().find(|value| value.name == name);
+            let text = value.map(|value| value.text.as_deref().map(str::to_owned));
+            text.ok_or_else(|| missing_input(name))
         });
-        self.rows.extend(texts.collect::<Option<Vec<_>>>());
+        self.rows.insert(texts.collect::<Result<_, _>>()?);
+        Ok(())
     }
+
+    /// Adds a row that keeps its key, and the columns that it omits.
+    pub(super) fn add_update<'v>(
+        &mut self,
+        values: impl Iterator<Item = &'v ColumnValue<'v>> + Clone,
+    ) -> Result<(), RowError> {
+        let is_changed = |name: &String| {
+            !self.scope.table.is_in_key(name) && values.clone().any(|value| value.name == name)
+        };
+        let keeps_fence = !self.columns.iter().any(is_changed);
+        match self.add_row(values) {
+            Err(_) if keeps_fence => Ok(()),
+            added => added,
+        }
+    }
+}
+
+pub(super) fn missing_input(column: &str) -> RowError {
+    let reason = "is missing, and the row's fence is generated from it: add it to the request";
+    RowError::Invalid(Violation::of_column(column, reason))
 }
 
 impl RowWriter<'_> {

@@ -86,8 +86,11 @@ impl<'a> RowWriter<'a> {
             self.enter().await?;
         }
         let mut inputs = FenceInputs::new(scope);
-        if !matches!(change, RowChange::Delete(_)) {
-            inputs.add_row(request.values.iter().chain(&request.key));
+        let values = request.values.iter().chain(&request.key);
+        match change {
+            RowChange::Insert(_) | RowChange::Put(..) => inputs.add_row(values)?,
+            RowChange::Patch(..) => inputs.add_update(values)?,
+            RowChange::Delete(_) => {}
         }
         if let Err(error) = self.check_generated_fence(&inputs).await {
             return Err(Box::pin(self.explain_row(&request, error)).await);

@@ -59,6 +59,9 @@ impl<'a> RowSource<'a> {
                 let value = scope.value(name, json);
                 values.push(value.map_err(|error| in_row(index, error.into()))?);
             }
+            // Only the statement knows which rows are new, and requires all inputs of those.
+            let added = source.fence_inputs.add_update(values.iter());
+            added.map_err(|error| in_row(index, error.into()))?;
             source.add_row(&values);
         }
         source.json.push(b']');
@@ -70,7 +73,6 @@ impl<'a> RowSource<'a> {
 
     fn add_row(&mut self, values: &[ColumnValue<'a>]) {
         let table = self.scope.table;
-        self.fence_inputs.add_row(values.iter());
         self.members += if self.members.is_empty() { "," } else { ";," };
         separate(&mut self.json);
         self.json.push(b'{');

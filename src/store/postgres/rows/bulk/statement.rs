@@ -171,10 +171,20 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         )
     }
 
+    /// Returns conditions that reject a new row whose generated fence could not be checked.
+    fn require_fence_inputs(&mut self) -> Vec<String> {
+        let inputs = self.source.fence_inputs.columns.iter();
+        let conditions = inputs.filter(|name| !self.source.is_complete(name)).map(|name| {
+            let has = self.source.has(name, MEMBERS_OF_SOURCE);
+            RequestRejection::MissingFenceInput.unless(&has, &self.sql.text(Some(name)))
+        });
+        conditions.collect()
+    }
+
     fn insert(&mut self, rows: &str, defaults: &HashMap<String, String>) -> String {
         let mut names = Vec::new();
         let mut values = Vec::new();
-        let mut conditions = Vec::new();
+        let mut conditions = self.require_fence_inputs();
         for (&name, column) in &self.source.columns {
             let number = &column.number;
             let has = self.source.has(name, MEMBERS_OF_SOURCE);
