@@ -89,7 +89,7 @@ pub(super) fn literal(text: Option<&str>) -> String {
 pub(super) enum RequestRejection {
     /// A token may not write.
     Token,
-    /// A column has another type than the cached definition says.
+    /// The table differs from its cached definition.
     AlteredTable,
     /// A trigger or a policy has skipped the write, or another writer has just changed the row.
     Skipped,

@@ -1,11 +1,13 @@
 //! A request is checked before the user's SQL sees it, and a refused one has changed nothing.
 
 use super::{ServedTables, on_both_paths};
+use crate::support::gateway::Program;
 
 on_both_paths! {
     no_sql_sees_a_value_that_names_another_fence
     generated_fence_is_checked_before_the_write
     row_needs_the_inputs_of_its_generated_fence
+    partition_that_was_just_attached_has_one_fence
     key_that_a_migration_has_just_widened_changes_no_row
     failed_condition_commits_nothing_that_a_policy_has_done
 }
@@ -118,6 +120,53 @@ async fn row_needs_the_inputs_of_its_generated_fence(triggers: &str) {
         r#"(1,other,"",,other) (2,b,"",3,b) (5,b,"",,b)"#
     );
     assert_no_strays(&mut served).await;
+}
+
+async fn partition_that_was_just_attached_has_one_fence(triggers: &str) {
+    let create = "
+        create table event (id int primary key, n int) partition by range (id);
+        create table archive (like event including all) partition by range (id);
+        create table old_event (like event including all); insert into old_event values (1, 0)";
+    let tables = "--table=event:fence=other,old_event:fence=billing";
+    let mut served = ServedTables::start(&[create, triggers], &[]).await;
+    let program = Program::new();
+    let url = &served.backend.url;
+    let command = program.command(&["serve", "--listen=127.0.0.1:0", "--store", url, tables]);
+    let (_process, client) = program.serve(command).await;
+    let token = client.acquire("billing").await;
+    let write = async |request: &str, n: &str, response: &str| {
+        let request = format!("{} -> {response}", request.replace("$n", n));
+        client.exchange([("t", &token)], &request).await;
+    };
+    for partition in ["old_event", "archive"] {
+        if partition == "archive" {
+            served
+                .sql
+                .must("alter table archive attach partition old_event default")
+                .await;
+        }
+        for request in [
+            r#"PATCH billing/tables/old_event/1 | token: $t | {"n": $n}"#,
+            r#"POST billing/tables/old_event | token: $t | prefer: resolution=merge-duplicates
+                | [{"id": 1, "n": $n}]"#,
+        ] {
+            // After five executions, Postgres keeps the plan.
+            for _ in 0..7 {
+                write(request, "1", "200").await;
+            }
+            served
+                .sql
+                .must(&format!("alter table event attach partition {partition} default"))
+                .await;
+            write(request, "2", "503 not-ready").await;
+            assert_eq!(served.rows("event").await, "(1,1)");
+            served
+                .sql
+                .must(&format!("alter table event detach partition {partition}"))
+                .await;
+            write(request, "0", "200").await;
+        }
+    }
 }
 
 async fn key_that_a_migration_has_just_widened_changes_no_row(triggers: &str) {

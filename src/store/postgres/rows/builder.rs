@@ -339,6 +339,18 @@ impl<'a> StatementBuilder<'a> {
         RequestRejection::AlteredTable.unless(&all_of(conditions), "")
     }
 
+    /// Returns a condition that rejects the request if the table has just become a partition. Its new parent may
+    /// be served under another fence. Postgres evaluates the condition only when it plans the statement, and
+    /// plans again after `attach partition`.
+    pub(super) fn require_cached_root(&self) -> String {
+        let table = constant(&self.scope.table.identifier);
+        let is_same = match self.scope.table.partition_root {
+            Some(oid) => format!("pg_catalog.pg_partition_root({table}) = '{oid}'::regclass"),
+            None => format!("pg_catalog.pg_partition_root({table}) is null"),
+        };
+        RequestRejection::AlteredTable.unless(&is_same, "")
+    }
+
     /// Returns the texts of the key of `t`, separated by commas.
     pub(super) fn key_texts(&self) -> String {
         let texts = self.scope.table.key.iter();

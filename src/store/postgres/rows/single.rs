@@ -226,11 +226,12 @@ impl<'a> RowWriter<'a> {
             self.enter_condition(&mut sql.parameters),
             sql.require_cached_types(),
         );
+        let root = sql.require_cached_root();
         sql.finish(format!(
             "with written as ({statement})
              select coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end from written t),
                              case when not ({otherwise}) then array[]::text[] end)
-              where {enter} and {types} and {respelled}"
+              where {enter} and {types} and {root} and {respelled}"
         ))
     }
 

@@ -67,7 +67,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         } else {
             format!("written as ({})", self.insert("source", defaults))
         };
-        let mut checks = vec![self.sql.require_cached_types()];
+        let mut checks = vec![self.sql.require_cached_types(), self.sql.require_cached_root()];
         if self.bulk.operation.resolution != Some(Resolution::Ignore) {
             let count = self.sql.parameters.text(self.source.count.to_string());
             checks.push(RequestRejection::Incomplete.unless(&format!("count(*) = {count}::int8"), ""));

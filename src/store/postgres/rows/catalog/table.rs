@@ -19,6 +19,7 @@ pub(super) struct RelationDescription {
     kind: char,
     is_internal: bool,
     shares_rows_with: Option<String>,
+    partition_root: Option<u32>,
     fence: Option<String>,
     fence_column: Option<String>,
     may_select: bool,
@@ -47,6 +48,8 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     pub has_late_effects: bool,
     /// Whether other tables inherit from it. Its unique indexes do not cover their rows.
     pub has_children: bool,
+    /// The OID of the top of its partition tree, if it is in one.
+    pub partition_root: Option<u32>,
     /// Those on columns, including the primary key.
     pub unique_indexes: Vec<UniqueIndex>,
     pub has_citus: bool,
@@ -160,6 +163,7 @@ impl TableDefinition {
             is_writable: table.key.is_none(),
             has_late_effects: relation.has_late_effects,
             has_children: relation.has_children,
+            partition_root: relation.partition_root,
             unique_indexes: relation.unique_indexes,
             has_citus: relation.has_citus,
             has_row_security: relation.has_row_security,
