@@ -182,7 +182,13 @@ impl Locks {
                 poll: place.poll(),
                 ..LockRequest::new(fence.clone(), secret.owner(), options.ttl)
             };
-            let lock = match service.acquire(&request).await {
+            let acquired = tokio::select! {
+                biased;
+                acquired = service.acquire(&request) => acquired,
+                Ok(Some(grant)) = self.lease_of_earlier_run(service, &request, options),
+                    if options.nonce.is_some() => return Ok(grant),
+            };
+            let lock = match acquired {
                 Err(held @ Error::Held { .. }) => return Err(self.unless_obstacle(fence, held).await),
                 lock => lock?,
             };

@@ -13,13 +13,16 @@ use crate::{
     clock::Moment,
     database::DatabaseError,
     error::Error,
-    lock::{LockService, Poll, Term},
+    lock::{LockRequest, LockService, Poll, Term},
     name::FenceName,
     token::{Secret, Token},
 };
 
 /// How long the holder of a lock may take to get its token. A takeover waits up to four seconds for writers.
 const MAX_EXCHANGE_TIME: Duration = Duration::from_secs(5);
+
+/// A request that gets its lock within this time does not query the database for an earlier lease.
+const EARLIER_RUN_DELAY: Duration = Duration::from_millis(250);
 
 /// What kept a request from its lock.
 enum Blocker {
@@ -50,14 +53,38 @@ impl Locks {
         fence: &FenceName,
         options: &AcquireOptions,
     ) -> Result<bool, Error> {
+        if self.repeated_token(fence, options, None).await?.is_some() {
+            return Ok(true);
+        }
         let (Some(service), Some(nonce)) = (&self.service, &options.nonce) else {
-            return Ok(self.repeated_token(fence, options, None).await?.is_some());
+            return Ok(false);
         };
+        // The lock may have no token yet. It can get one only in the server run of its request.
         let state = self.states.get(&*self.fences, fence).await?;
         let owner = Secret::new(nonce, &state.server_run).owner();
         match service.renew(fence, &owner).await {
             Err(Error::LeaseLost) => Ok(false),
             renewed => renewed.map(|_| true),
+        }
+    }
+
+    /// Returns the lease from before a restart of the database, if this request would wait for its lock.
+    pub(super) async fn lease_of_earlier_run(
+        &self,
+        service: &Arc<dyn LockService>,
+        request: &LockRequest,
+        options: &AcquireOptions,
+    ) -> Result<Option<LeaseGrant>, Error> {
+        tokio::time::sleep(EARLIER_RUN_DELAY).await;
+        let sent = Moment::now();
+        match self
+            .repeated_token(&request.fence, options, Some(options.ttl))
+            .await?
+        {
+            Some(token) if token.secret.owner() != request.owner => {
+                renew_lock(service, &request.fence, token, sent).await
+            }
+            _ => Ok(None),
         }
     }
 
@@ -125,19 +152,33 @@ impl Locks {
         match self.repeated_token(fence, options, Some(options.ttl)).await? {
             None if is_in_use => return Ok(Blocker::OtherClient),
             None => {}
-            Some(token) => match service.renew(fence, &token.secret.owner()).await {
-                Err(Error::LeaseLost) => {}
-                renewed => {
-                    let term = Term::new(sent, renewed?.ttl);
-                    let fence = fence.clone();
-                    return Ok(Blocker::OwnLease(LeaseGrant { fence, token, term }));
+            Some(token) => {
+                if let Some(grant) = renew_lock(service, fence, token, sent).await? {
+                    return Ok(Blocker::OwnLease(grant));
                 }
-            },
+            }
         }
         // All attempts have the same label.
         Ok(match service.status(fence).await?.holder {
             Some(holder) if holder.is_external || holder.label != options.label => Blocker::OtherClient,
             _ => Blocker::Unknown,
         })
+    }
+}
+
+/// Renews the lock of a token that the database has confirmed since `sent`. Returns `None` if the lock is over.
+async fn renew_lock(
+    service: &Arc<dyn LockService>,
+    fence: &FenceName,
+    token: Token,
+    sent: Moment,
+) -> Result<Option<LeaseGrant>, Error> {
+    match service.renew(fence, &token.secret.owner()).await {
+        Err(Error::LeaseLost) => Ok(None),
+        renewed => Ok(Some(LeaseGrant {
+            fence: fence.clone(),
+            token,
+            term: Term::new(sent, renewed?.ttl),
+        })),
     }
 }

@@ -179,6 +179,7 @@ async fn retry_is_not_refused_for_its_own_place_in_the_local_queue() {
 #[cfg(feature = "etcd")]
 mod etcd {
     use fencegate::{DatabaseError, Error, internal::lock::LockRequest};
+    use tokio::time::timeout;
 
     use super::*;
     use crate::support::backend::etcd_url;
@@ -188,6 +189,37 @@ mod etcd {
         let backend = Backend::postgres_and_etcd().await;
         let url = etcd_url(backend.etcd.as_ref().unwrap());
         assert_retries_get_their_leases(backend, Some(&url)).await;
+    }
+
+    #[tokio::test]
+    async fn retry_does_not_wait_for_its_own_lease_after_a_restart() {
+        let mut backend = Backend::postgres_and_etcd().await;
+        let url = etcd_url(backend.etcd.as_ref().unwrap());
+        let fence = name("f");
+        let waiting = || AcquireOptions {
+            wait: HOUR,
+            ..options()
+        };
+        let own = waiting();
+        let first = backend.locks.acquire_grant(&fence, own.clone()).await.unwrap();
+        restart(&mut backend).await;
+        let other = fencegate::internal::connect::open(&backend.url, Some(&url));
+        let (other, _) = other.await.unwrap();
+        let retry = async || {
+            let grant = timeout(CONDITION_TIMEOUT, other.acquire_grant(&fence, own.clone()));
+            assert_eq!(grant.await.unwrap().unwrap().token, first.token);
+        };
+        retry().await;
+        // This time, a rival is first in the local queue.
+        let mut rival = Box::pin(other.acquire_grant(&fence, waiting()));
+        tokio::select! {
+            biased;
+            granted = &mut rival => panic!("{granted:?}"),
+            () = retry() => {}
+        }
+        other.renew(&fence, &first.token).await.unwrap();
+        other.release(&fence, &first.token).await.unwrap();
+        timeout(CONDITION_TIMEOUT, rival).await.unwrap().unwrap();
     }
 
     /// The database crashed before the lock got its token. The lock's owner is of the earlier server run.
