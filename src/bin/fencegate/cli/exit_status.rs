@@ -88,6 +88,7 @@ impl ExitStatus {
                 (Some(Error::LockServiceUnavailable { .. }), _) => Self::Unavailable,
                 (Some(Error::Refused(_)), _) | (_, Some(StoreError::Refused(_))) => Self::Refused,
                 (_, Some(StoreError::Condition { .. })) => Self::ConditionFailed,
+                (_, Some(error)) if error.is_outcome_unknown() => Self::OutcomeUnknown,
                 (_, Some(StoreError::KeyInFlight)) => Self::Unavailable,
                 _ => return None,
             },
@@ -163,7 +164,11 @@ mod tests {
             gateway: "http://a".into(),
             detail: "x".into(),
         };
-        let cases: [(anyhow::Error, ExitStatus); 6] = [
+        let cases: [(anyhow::Error, ExitStatus); 7] = [
+            (
+                StoreError::Unconfirmed("x".into()).into(),
+                ExitStatus::OutcomeUnknown,
+            ),
             (ClientError::LeaseLost.into(), ExitStatus::LeaseLost),
             (Error::LeaseLost.into(), ExitStatus::LeaseLost),
             (Error::from(unavailable()).into(), ExitStatus::Unavailable),
