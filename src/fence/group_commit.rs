@@ -1,20 +1,24 @@
-//! Group commit of leases: tokens that are replaced at the same time share a transaction.
+//! Group commit of leases: those that are replaced or renewed at the same time share a transaction.
 //!
-//! `sql/leases/replace_tokens.sql` waits for nothing. It leaves a fence alone whose last writers have to end first, and the caller then replaces that token
-//! by itself. So no fence waits for another one.
+//! A batch waits for nothing, so no fence waits for another one. It skips a fence whose row is locked, or whose
+//! last writers have to end first. If the batch skips a fence or fails, the caller sends a statement of its own.
 
 use std::{sync::Arc, time::Duration};
 
-use sqlx::Row;
+use sqlx::{Row, postgres::PgRow};
 use tokio::sync::Mutex;
 use uuid::Uuid;
 
 use crate::{
     batches::Batches,
-    database::postgres::{POOL_MAX_IDLE_WITHOUT_PING, PgSession, PrimaryPool, column, whole_microseconds},
+    database::postgres::{
+        POOL_MAX_IDLE_WITHOUT_PING, PgSession, PrimaryPool, column, run_alone, whole_microseconds,
+    },
+    name::FenceName,
+    token::Token,
 };
 
-/// After this time the callers replace their tokens by themselves, perhaps on connections that answer.
+/// After this time the callers send their own statements, perhaps on connections that answer.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A token that is to be released, or replaced by the next one. Repeating it has no further effect, even when it arrives late.
@@ -32,21 +36,22 @@ pub(super) struct Replacement {
     pub(super) ttl: Option<Duration>,
 }
 
-/// Replaces tokens in batches. Clones share them.
+/// Replaces tokens and renews leases in batches. Clones share them.
 #[derive(Clone)]
-pub(super) struct TokenBatches {
-    /// Each replacement is answered with whether the token was replaced.
-    batches: Batches<Replacement, bool>,
-    /// The connection that batches keep would be missing in a pool of one.
-    is_used: bool,
+pub(super) struct LeaseBatches {
+    pool: PrimaryPool,
+    replacements: Batches<Replacement, bool>,
+    renewals: Batches<(FenceName, Token), bool>,
+    /// Only for replacements, so that they never delay a renewal.
     connection: Arc<Mutex<PgSession>>,
 }
 
-impl TokenBatches {
+impl LeaseBatches {
     pub(super) fn new(pool: PrimaryPool) -> Self {
         Self {
-            batches: Batches::new(1),
-            is_used: pool.options().get_max_connections() > 1,
+            pool: pool.clone(),
+            replacements: Batches::new(1),
+            renewals: Batches::new(1),
             // On a dead connection nothing is lost: the callers replace their tokens by themselves.
             connection: Arc::new(Mutex::new(PgSession::new(pool, POOL_MAX_IDLE_WITHOUT_PING))),
         }
@@ -57,41 +62,63 @@ impl TokenBatches {
     /// # Cancel safety
     /// The token may or may not be replaced.
     pub(super) async fn replace(&self, replacement: Replacement) -> bool {
-        if !self.is_used {
+        // The connection that these batches keep would be missing in a pool of one.
+        if self.pool.options().get_max_connections() == 1 {
             return false;
         }
         let (fence, connection) = (replacement.fence.clone(), self.connection.clone());
-        let replaced = self.batches.send(&fence, replacement, move |replacements| {
-            let connection = connection.clone();
-            async move {
-                let mut connection = connection.lock().await;
-                let replaced = replace_tokens(&mut connection, &replacements);
-                let replaced = tokio::time::timeout(BATCH_TIMEOUT, replaced)
-                    .await
-                    .unwrap_or_default();
-                let places = (1..).take(replacements.len());
-                places.map(|place| replaced.contains(&place)).collect()
-            }
+        let replaced = self.replacements.send(&fence, replacement, move |batch| {
+            successes(batch.len(), replace_tokens(connection.clone(), batch))
         });
         replaced.await.unwrap_or(false)
     }
+
+    /// Renews a lease of another lock service with the next batch. `false` does not mean that the lease is over.
+    ///
+    /// # Cancel safety
+    /// The lease may or may not be renewed.
+    pub(super) async fn renew(&self, fence: &FenceName, token: &Token) -> bool {
+        let pool = self.pool.clone();
+        let lease = (fence.clone(), token.clone());
+        let renewed = self.renewals.send(fence.as_str(), lease, move |batch| {
+            successes(batch.len(), renew_many(pool.clone(), batch))
+        });
+        renewed.await.unwrap_or(false)
+    }
 }
 
-/// Returns the places, from 1, of the tokens that were replaced. After an error there are none: the callers meet the same error, or succeed.
-async fn replace_tokens(connection: &mut PgSession, replacements: &[Replacement]) -> Vec<i32> {
+/// Returns whether each item of a batch has succeeded. The statement selects their 1-based indexes.
+async fn successes(count: usize, statement: impl Future<Output = Option<PgRow>>) -> Vec<bool> {
+    let row = tokio::time::timeout(BATCH_TIMEOUT, statement)
+        .await
+        .ok()
+        .flatten();
+    let indexes: Vec<i32> = row.and_then(|row| row.try_get(0).ok()).unwrap_or_default();
+    (1..).take(count).map(|index| indexes.contains(&index)).collect()
+}
+
+async fn replace_tokens(connection: Arc<Mutex<PgSession>>, batch: Vec<Replacement>) -> Option<PgRow> {
+    let mut connection = connection.lock().await;
     let replaced = connection.run(|| {
         sqlx::query("select fencegate.replace_tokens($1, $2, $3, $4, $5, $6, $7, $8, $9)")
-            .bind(column(replacements, |next| next.fence.as_str()))
-            .bind(column(replacements, |next| next.released.as_deref()))
-            .bind(column(replacements, |next| next.number))
-            .bind(column(replacements, |next| next.server_run.as_deref()))
-            .bind(column(replacements, |next| next.generation))
-            .bind(column(replacements, |next| next.service))
-            .bind(column(replacements, |next| next.label.as_deref()))
-            .bind(column(replacements, |next| next.nonce))
-            .bind(column(replacements, |next| next.ttl.map(whole_microseconds)))
+            .bind(column(&batch, |next| next.fence.as_str()))
+            .bind(column(&batch, |next| next.released.as_deref()))
+            .bind(column(&batch, |next| next.number))
+            .bind(column(&batch, |next| next.server_run.as_deref()))
+            .bind(column(&batch, |next| next.generation))
+            .bind(column(&batch, |next| next.service))
+            .bind(column(&batch, |next| next.label.as_deref()))
+            .bind(column(&batch, |next| next.nonce))
+            .bind(column(&batch, |next| next.ttl.map(whole_microseconds)))
     });
-    let rows = replaced.await.unwrap_or_default();
-    let places = rows.first().and_then(|row| row.try_get(0).ok());
-    places.unwrap_or_default()
+    replaced.await.ok()?.pop()
+}
+
+async fn renew_many(pool: PrimaryPool, batch: Vec<(FenceName, Token)>) -> Option<PgRow> {
+    let renewed = run_alone(&pool, || {
+        sqlx::query("select fencegate.renew_many($1, $2)")
+            .bind(column(&batch, |(fence, _)| fence.as_str()))
+            .bind(column(&batch, |(_, token)| token.expose()))
+    });
+    renewed.await.ok()
 }

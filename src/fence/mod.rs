@@ -14,8 +14,6 @@ mod notifications;
 pub mod postgres;
 pub mod recent_times;
 pub mod rejections;
-#[cfg(feature = "postgres-base")]
-mod renewal_batches;
 mod run;
 mod scheduled_time;
 #[cfg(feature = "sqlite-base")]

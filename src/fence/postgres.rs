@@ -24,10 +24,9 @@ use super::{
     AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding, Outcome,
     ProtectedTable, Refusal, RefusalReason, Release, RunEnd, RunRequest, RunState, ScheduledTime,
     TakeCondition, TakeRequest, TroubledFence,
-    group_commit::{Replacement, TokenBatches},
+    group_commit::{LeaseBatches, Replacement},
     notifications::Notifications,
     rejections::{Rejection, StoredRejection},
-    renewal_batches::RenewalBatches,
 };
 use crate::{
     database::{
@@ -49,8 +48,7 @@ const END_OWN_WRITERS: &str = "
 #[derive(Clone)]
 pub struct PostgresFences {
     pool: database::PrimaryPool,
-    batches: TokenBatches,
-    renewals: RenewalBatches,
+    batches: LeaseBatches,
     notifications: Notifications,
     id: OnceCell<DatabaseId>,
 }
@@ -60,8 +58,7 @@ impl PostgresFences {
     pub fn new(pool: impl Into<database::PrimaryPool>) -> Self {
         let pool = pool.into();
         Self {
-            batches: TokenBatches::new(pool.clone()),
-            renewals: RenewalBatches::new(pool.clone()),
+            batches: LeaseBatches::new(pool.clone()),
             notifications: Notifications::new(pool.clone()),
             id: OnceCell::new(),
             pool,
@@ -308,7 +305,7 @@ impl Fences for PostgresFences {
 
     /// The row has the TTL from [`Fences::take`].
     async fn extend(&self, fence: &FenceName, token: &Token, _: Duration) -> Result<(), Error> {
-        match self.renewals.renew(fence, token).await {
+        match self.batches.renew(fence, token).await {
             true => Ok(()),
             false => self.renew(fence, token).await.map(drop),
         }
