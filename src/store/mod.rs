@@ -12,14 +12,14 @@ pub mod sqlite;
 pub mod stats;
 pub mod transaction;
 
-use std::{fmt, sync::Arc};
+use std::fmt;
 
 pub use idempotency::{IdempotencyKey, TransactionOutcome};
 pub use merge_patch::{MergeError, MergePatch};
 pub use rows::{
     BulkOperation, Columns, FindingEffect, Function, FunctionCall, FunctionFence, JsonRow, Limits,
-    Resolution, ResultMemory, RowBatch, RowChange, RowError, RowKey, RowOperation, RowPage, RowQuery, Served,
-    ServedFinding, SessionSettings, Table, TableFence, Violation, WrittenRows,
+    Resolution, ResultMemory, RowBatch, RowChange, RowError, RowKey, RowOperation, RowPage, RowQuery,
+    RowStore, Served, ServedFinding, SessionSettings, Table, TableFence, Violation, WrittenRows,
 };
 pub use stats::{BatchObserver, BatchStats, StoreLoad};
 pub use transaction::{Operation, RecordOperation, Transaction};
@@ -323,7 +323,7 @@ impl From<sqlx::Error> for StoreError {
 
 /// Stores records.
 #[async_trait]
-pub trait Store: fmt::Debug + Send + Sync {
+pub trait Store: RowStore + fmt::Debug {
     /// Describes the database and its address, without credentials.
     fn describe(&self) -> String;
 
@@ -344,48 +344,6 @@ pub trait Store: fmt::Debug + Send + Sync {
 
     /// Returns a record.
     async fn read(&self, fence: &FenceName, key: &RecordKey) -> Result<Option<Record>, StoreError>;
-
-    /// Sets what the sessions for rows and functions begin with. Only the first call counts.
-    fn set_session_settings(&self, _settings: SessionSettings) {}
-
-    /// Checks whether these tables and functions can be served, and returns the findings about all of them.
-    ///
-    /// # Errors
-    /// [`StoreError::Database`] if the database cannot tell.
-    async fn check_served(
-        &self,
-        _tables: &[Arc<Table>],
-        _functions: &[Arc<Function>],
-    ) -> Result<Vec<ServedFinding>, StoreError> {
-        Ok(Vec::new())
-    }
-
-    /// Returns the name of the schema that has this table or function.
-    async fn schema(&self, _served: Served<'_>) -> Result<String, StoreError> {
-        Ok(String::new())
-    }
-
-    /// Returns a row of the fence.
-    async fn read_row(
-        &self,
-        table: &Table,
-        _fence: &FenceName,
-        _key: &RowKey,
-        _limits: Limits,
-    ) -> Result<Option<JsonRow>, StoreError> {
-        Err(table.needs_postgres().into())
-    }
-
-    /// Returns a page of the fence's rows. It ends early where it would pass [`Limits::max_length`].
-    async fn list_rows(
-        &self,
-        table: &Table,
-        _fence: &FenceName,
-        _query: &RowQuery,
-        _limits: Limits,
-    ) -> Result<RowPage, StoreError> {
-        Err(table.needs_postgres().into())
-    }
 
     /// Writes a record, if the token is the current one and the condition is met: a transaction of one operation.
     async fn write(&self, write: Write) -> Result<WriteResult, StoreError> {

@@ -10,8 +10,8 @@ use sqlx::{Row, sqlite::SqliteRow};
 use time::OffsetDateTime;
 
 use super::{
-    IdempotencyKey, Record, RecordInfo, Store, StoreError, StoreLoad, Transaction, TransactionOutcome, Value,
-    Version, transaction::prefix_end,
+    IdempotencyKey, Record, RecordInfo, RowStore, Store, StoreError, StoreLoad, Transaction,
+    TransactionOutcome, Value, Version, transaction::prefix_end,
 };
 use crate::{
     database::{DatabaseError, sqlite::SqliteFile},
@@ -39,6 +39,8 @@ impl fmt::Debug for SqliteStore {
         f.write_str(&self.describe())
     }
 }
+
+impl RowStore for SqliteStore {}
 
 #[async_trait]
 impl Store for SqliteStore {

@@ -34,7 +34,7 @@ use self::{
 };
 use super::{
     BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Record, RecordInfo, RowKey, RowPage, RowQuery,
-    Served, ServedFinding, SessionSettings, Store, StoreError, StoreLoad, Table, Transaction,
+    RowStore, Served, ServedFinding, SessionSettings, Store, StoreError, StoreLoad, Table, Transaction,
     TransactionOutcome, Value, Version, transaction::prefix_end,
 };
 use crate::{
@@ -197,6 +197,39 @@ impl Store for PostgresStore {
         .transpose()
     }
 
+    async fn transact(
+        &self,
+        transaction: &Transaction,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<TransactionOutcome, StoreError> {
+        let result = self.execute(transaction, key).await;
+        citus::explain(&self.pool, result).await
+    }
+
+    async fn delete_expired_keys(&self) -> Result<u64, StoreError> {
+        idempotency::delete_expired(&self.pool).await
+    }
+
+    fn has_group_commit(&self) -> bool {
+        true
+    }
+
+    fn load(&self) -> StoreLoad {
+        let (open, idle) = (self.pool.size() as usize, self.pool.num_idle());
+        StoreLoad {
+            queued_writes: self.group_commit.queued_writes(),
+            busy_connections: open.saturating_sub(idle),
+            idle_connections: idle,
+        }
+    }
+
+    fn observe_batches(&self, observer: BatchObserver) {
+        self.group_commit.observe(observer);
+    }
+}
+
+#[async_trait]
+impl RowStore for PostgresStore {
     fn set_session_settings(&self, settings: SessionSettings) {
         self.runner.catalog().set_session_settings(settings);
     }
@@ -245,36 +278,6 @@ impl Store for PostgresStore {
         };
         let result = self.runner.run(&request, limits.timeout).await;
         citus::explain(&self.pool, result).await
-    }
-
-    async fn transact(
-        &self,
-        transaction: &Transaction,
-        key: Option<&IdempotencyKey>,
-    ) -> Result<TransactionOutcome, StoreError> {
-        let result = self.execute(transaction, key).await;
-        citus::explain(&self.pool, result).await
-    }
-
-    async fn delete_expired_keys(&self) -> Result<u64, StoreError> {
-        idempotency::delete_expired(&self.pool).await
-    }
-
-    fn has_group_commit(&self) -> bool {
-        true
-    }
-
-    fn load(&self) -> StoreLoad {
-        let (open, idle) = (self.pool.size() as usize, self.pool.num_idle());
-        StoreLoad {
-            queued_writes: self.group_commit.queued_writes(),
-            busy_connections: open.saturating_sub(idle),
-            idle_connections: idle,
-        }
-    }
-
-    fn observe_batches(&self, observer: BatchObserver) {
-        self.group_commit.observe(observer);
     }
 }
 

@@ -7,6 +7,7 @@ mod function;
 mod key;
 mod query;
 mod result_memory;
+mod row_store;
 mod table;
 
 use std::{sync::Arc, time::Duration};
@@ -21,6 +22,7 @@ pub use self::{
     key::RowKey,
     query::{Filter, Predicate, RowPage, RowQuery, SortColumn},
     result_memory::ResultMemory,
+    row_store::RowStore,
     table::{Table, TableFence},
 };
 use super::{Condition, Version, WriteResult};

@@ -1,0 +1,59 @@
+//! What a store does for the tables and functions that a gateway serves.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::{
+    Function, JsonRow, Limits, RowKey, RowPage, RowQuery, Served, ServedFinding, SessionSettings, Table,
+};
+use crate::{name::FenceName, store::StoreError};
+
+/// Checks and reads the user's tables. The default methods are those of a store that cannot serve any.
+///
+/// [`Store::transact`](crate::store::Store::transact) writes rows, because they can share a transaction with
+/// records.
+#[async_trait]
+pub trait RowStore: Send + Sync {
+    /// Sets what the sessions for rows and functions begin with. Only the first call counts.
+    fn set_session_settings(&self, _settings: SessionSettings) {}
+
+    /// Checks whether these tables and functions can be served, and returns the findings about all of them.
+    ///
+    /// # Errors
+    /// [`StoreError::Database`] if the database cannot tell.
+    async fn check_served(
+        &self,
+        _tables: &[Arc<Table>],
+        _functions: &[Arc<Function>],
+    ) -> Result<Vec<ServedFinding>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the name of the schema that has this table or function.
+    async fn schema(&self, _served: Served<'_>) -> Result<String, StoreError> {
+        Ok(String::new())
+    }
+
+    /// Returns a row of the fence.
+    async fn read_row(
+        &self,
+        table: &Table,
+        _fence: &FenceName,
+        _key: &RowKey,
+        _limits: Limits,
+    ) -> Result<Option<JsonRow>, StoreError> {
+        Err(table.needs_postgres().into())
+    }
+
+    /// Returns a page of the fence's rows. It ends early where it would pass [`Limits::max_length`].
+    async fn list_rows(
+        &self,
+        table: &Table,
+        _fence: &FenceName,
+        _query: &RowQuery,
+        _limits: Limits,
+    ) -> Result<RowPage, StoreError> {
+        Err(table.needs_postgres().into())
+    }
+}
