@@ -11,6 +11,8 @@ use comfy_table::Table;
 use fencegate::{client::HolderInfo, internal::text::for_terminal};
 use serde::Serialize;
 
+use super::args::values::format_duration;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OutputFormat {
     /// For people
@@ -146,6 +148,18 @@ pub fn describe_holder(holder: &HolderInfo) -> String {
 
 /// Formats whole seconds, or milliseconds below one second.
 pub fn format_milliseconds(ms: u64) -> String {
-    let ms = if ms < 1000 { ms } else { ms / 1000 * 1000 };
-    humantime::format_duration(Duration::from_millis(ms)).to_string()
+    format_truncated(Duration::from_millis(ms), Duration::from_secs(1))
+}
+
+/// Formats a measured time, whose milliseconds matter for the first ten seconds.
+pub fn format_span(span: Duration) -> String {
+    format_truncated(span, Duration::from_secs(10))
+}
+
+fn format_truncated(duration: Duration, whole_seconds_from: Duration) -> String {
+    let mut truncated = Duration::from_secs(duration.as_secs());
+    if duration < whole_seconds_from {
+        truncated += Duration::from_millis(duration.subsec_millis().into());
+    }
+    format_duration(truncated)
 }

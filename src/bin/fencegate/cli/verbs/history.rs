@@ -14,7 +14,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use crate::cli::{
     args::{BackendArgs, values},
     backend::Backend,
-    output::{OutputArgs, format_time, note, print_line, table_without_empty, write_stdout},
+    output::{OutputArgs, format_span, format_time, note, print_line, table_without_empty, write_stdout},
 };
 
 #[derive(Args)]
@@ -183,14 +183,4 @@ fn held_for(entry: &HistoryEntry) -> Option<Duration> {
     (parse_time(entry.ended_at.as_deref())? - parse_time(entry.granted_at.as_deref())?)
         .try_into()
         .ok()
-}
-
-/// Milliseconds matter for the first seconds only.
-fn format_span(span: Duration) -> String {
-    let milliseconds = if span.as_secs() < 10 {
-        span.subsec_millis()
-    } else {
-        0
-    };
-    values::format_duration(Duration::new(span.as_secs(), milliseconds * 1_000_000))
 }

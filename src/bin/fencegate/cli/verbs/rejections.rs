@@ -7,7 +7,7 @@ use fencegate::{FenceName, client::RejectionInfo};
 
 use crate::cli::{
     args::BackendArgs,
-    output::{OutputArgs, format_time, note, table_without_empty},
+    output::{OutputArgs, format_span, format_time, note, table_without_empty},
 };
 
 /// A protected table raises an error, which undoes all that the transaction has stored.
@@ -52,11 +52,7 @@ pub fn format_rejections(rejections: &[RejectionInfo]) -> String {
 }
 
 fn row(rejection: &RejectionInfo) -> [String; 10] {
-    let late = rejection.late_ms.map(|late| {
-        // Milliseconds matter for the first seconds only.
-        let late = Duration::from_millis(if late < 10_000 { late } else { late / 1000 * 1000 });
-        humantime::format_duration(late).to_string()
-    });
+    let late = rejection.late_ms.map(Duration::from_millis).map(format_span);
     let is_released = rejection.reason == "stale" && rejection.presented == rejection.current;
     [
         format_time(rejection.at.as_deref()),
