@@ -1,6 +1,9 @@
 //! `fencegate write` and `read`, and where they find the token.
 
-use crate::terminal::{Terminal, json};
+use crate::{
+    support::Backend,
+    terminal::{Terminal, json},
+};
 
 #[tokio::test]
 async fn records_are_written_and_read() {
@@ -65,4 +68,19 @@ fn token_comes_from_flag_file_input_or_environment_and_is_never_shown() {
             "{error}"
         );
     }
+}
+
+#[tokio::test]
+async fn refused_write_is_recorded_in_postgres() {
+    let backend = Backend::postgres().await;
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &backend.url);
+    let token = backend.grant("a").await.expose();
+    let mut session = backend.session().await;
+    session.must("select fencegate.force_release('a')").await;
+    terminal.fail(77, &format!("fencegate write a k v --token {token}"));
+    assert_eq!(
+        session.text("select count(*) from fencegate.rejections").await,
+        "1"
+    );
 }

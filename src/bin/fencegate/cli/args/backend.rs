@@ -9,6 +9,12 @@ use crate::cli::{
     exit_status::{ExitStatus, Failure},
 };
 
+/// A process that holds one fence may run beside hundreds of others.
+const CONNECTIONS: u32 = 1;
+
+/// A write keeps its connection. The second one is only opened to cancel it, or to explain or record its failure.
+const WRITE_CONNECTIONS: u32 = 2;
+
 /// `--gateway` or FENCEGATE_GATEWAY, else `--store` or FENCEGATE_STORE, else DATABASE_URL, else an SQLite
 /// file of this user. `settings` lets a `--store` on the command line beat a FENCEGATE_GATEWAY.
 #[derive(Args)]
@@ -24,7 +30,7 @@ impl BackendArgs {
     pub async fn connect_existing_store(mut self, url: connect::UrlSource) -> anyhow::Result<Backend> {
         self.servers.set_store(url);
         self.require_sqlite_file()?;
-        self.connect_servers().await
+        self.connect_servers(CONNECTIONS).await
     }
 
     /// Returns whether neither arguments nor environment say where the locks are.
@@ -42,22 +48,31 @@ impl BackendArgs {
         if let Some(client) = self.gateway.client()? {
             return Ok(Backend::Gateway(client));
         }
-        self.connect_servers().await
+        self.connect_servers(CONNECTIONS).await
     }
 
-    async fn connect_servers(&self) -> anyhow::Result<Backend> {
-        // A process that holds one fence may run beside hundreds of others.
-        let (locks, store) = self.servers.open(1).await?;
+    async fn connect_servers(&self, connections: u32) -> anyhow::Result<Backend> {
+        let (locks, store) = self.servers.open(connections).await?;
         Ok(Backend::Servers { locks, store })
     }
 
     /// Connects, for a verb that needs a fence which was acquired before. Creates no file: its name may
     /// be a typo.
     pub async fn connect_existing(&self) -> anyhow::Result<Backend> {
-        if self.gateway.client()?.is_none() {
-            self.require_sqlite_file()?;
+        self.connect_existing_with(CONNECTIONS).await
+    }
+
+    /// Like [`Self::connect_existing`], to write a record.
+    pub async fn connect_to_write(&self) -> anyhow::Result<Backend> {
+        self.connect_existing_with(WRITE_CONNECTIONS).await
+    }
+
+    async fn connect_existing_with(&self, connections: u32) -> anyhow::Result<Backend> {
+        if let Some(client) = self.gateway.client()? {
+            return Ok(Backend::Gateway(client));
         }
-        self.connect().await
+        self.require_sqlite_file()?;
+        self.connect_servers(connections).await
     }
 
     /// Fails if the database is an SQLite file that does not exist.

@@ -6,7 +6,7 @@ use anyhow::Context;
 use clap::Args;
 use fencegate::{
     FenceName, Nonce, RecordKey,
-    client::{ClientError, WriteOptions},
+    client::WriteOptions,
     internal::store::{Change, Condition, MergePatch, Value, Version},
 };
 use serde_json::json;
@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cli::{
     args::{BackendArgs, TokenArgs},
     error_messages::describe,
-    exit_status::{ExitStatus, Failure},
+    exit_status::{ExitStatus, Failure, is_outcome_unknown},
     input,
     output::OutputArgs,
     usage_error,
@@ -67,7 +67,7 @@ impl WriteCommand {
     pub async fn run(self) -> anyhow::Result<()> {
         let (fence, key, token) = (&self.fence, &self.key, self.token.read()?);
         let change = self.change()?;
-        let backend = self.backend.connect_existing().await?;
+        let backend = self.backend.connect_to_write().await?;
         let idempotency_key = self
             .idempotency_key
             .clone()
@@ -122,13 +122,6 @@ impl WriteCommand {
         }
         input::read(file, input::MAX_VALUE_MIB).with_context(|| format!("reading {}", input::describe(file)))
     }
-}
-
-/// Returns whether a write may have happened or not.
-fn is_outcome_unknown(error: &anyhow::Error) -> bool {
-    let client_error = error.downcast_ref::<ClientError>();
-    client_error.is_some_and(ClientError::is_outcome_unknown)
-        || ExitStatus::of(error) == ExitStatus::OutcomeUnknown
 }
 
 fn content_type(text: &str) -> Result<String, String> {
