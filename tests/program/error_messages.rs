@@ -1,7 +1,7 @@
 //! Messages and exit statuses after a mistake, or when a server is away.
 
 use crate::{
-    support::gateway::Authority,
+    support::{Backend, gateway::Authority},
     terminal::{Terminal, side_by_side},
 };
 
@@ -181,4 +181,28 @@ fn error_names_the_cause_and_the_setting() {
     assert!(!error.contains("DATABASE_URL"), "{error}");
     let error = terminal.fail(1, "fencegate migrate --store sqlite:none/store.db");
     assert!(error.contains("check that its folder exists"), "{error}");
+}
+
+#[tokio::test]
+async fn error_names_the_missing_privilege() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    let url = backend.url.replace("postgres@", "app@");
+    for (change, command, advice) in [
+        ("create role app login", "status", "grant usage on schema"),
+        (
+            "drop schema fencegate cascade",
+            "migrate",
+            "the owner of the database",
+        ),
+        (
+            "revoke connect on database postgres from public",
+            "status --store",
+            "the owner of the database",
+        ),
+    ] {
+        session.must(change).await;
+        let error = Terminal::new().fail(1, &format!("fencegate {command} '{url}'"));
+        assert!(error.contains(advice), "{error}");
+    }
 }

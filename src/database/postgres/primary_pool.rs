@@ -311,6 +311,20 @@ impl PrimaryPool {
         servers.map(|server| address(&server.options)).collect()
     }
 
+    /// Returns whether any server of the URL is a standby now.
+    #[doc(hidden)]
+    pub async fn names_standby(&self) -> bool {
+        let options = match self.several_servers() {
+            Some(servers) => servers.list.all(),
+            None => vec![PgConnectOptions::clone(&self.pool.connect_options())],
+        };
+        let checks = options
+            .iter()
+            .map(|options| within(PING_TIMEOUT, check_writable(options)));
+        let mut errors = join_all(checks).await.into_iter().filter_map(Result::err);
+        errors.any(|error| session_setup::is_standby(&error))
+    }
+
     /// Returns the address of each server that accepts no connection now, and why, if the URL names several.
     pub async fn unreachable_servers(&self) -> Vec<(String, DatabaseError)> {
         let options = self

@@ -70,7 +70,7 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFact
     check_engine(row.try_get("version")?)?;
     // The standby may lack the last commits.
     if row.try_get("is_standby")? {
-        return Err(std::io::Error::other("this server is a standby").into());
+        return Err(std::io::Error::other(Standby).into());
     }
     if row.try_get("has_standby")? {
         replication_warning::expect_standby();
@@ -88,6 +88,15 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<SessionFact
         pooler,
         waits_for_standby: row.try_get("waits_for_standby")?,
     })
+}
+
+/// The error with which [`prepare`] rejects a standby.
+#[derive(Debug, thiserror::Error)]
+#[error("this server is a standby")]
+struct Standby;
+
+pub(super) fn is_standby(error: &sqlx::Error) -> bool {
+    matches!(error, sqlx::Error::Io(error) if error.get_ref().is_some_and(|cause| cause.is::<Standby>()))
 }
 
 fn check_engine(version: &str) -> Result<(), sqlx::Error> {

@@ -171,7 +171,7 @@ impl RunAcquisition<'_> {
                 return Err(error);
             }
             if !has_told && outage >= silent_outage {
-                let error = explain(&error, self.settings);
+                let error = explain(&error, self.settings).await;
                 note(&format!("still waiting for {}: {error}", self.fence));
                 has_told = true;
             }

@@ -31,7 +31,7 @@ pub fn is_not_permitted(error: &anyhow::Error) -> bool {
 }
 
 /// Returns an error's message, and in parentheses the setting that names the database and the next step, if there are any.
-pub fn explain(error: &anyhow::Error, settings: &Settings) -> String {
+pub async fn explain(error: &anyhow::Error, settings: &Settings) -> String {
     let connect_error = error.chain().find_map(|cause| cause.downcast_ref());
     let concerns_database = match connect_error {
         Some(
@@ -45,14 +45,15 @@ pub fn explain(error: &anyhow::Error, settings: &Settings) -> String {
     };
     let source = settings.database_source().filter(|_| concerns_database);
     let source = source.map(|source| format!("{source} names this database"));
-    let advice: Vec<_> = source.into_iter().chain(next_step(error, settings)).collect();
+    let next_step = next_step(error, settings).await;
+    let advice: Vec<_> = source.into_iter().chain(next_step).collect();
     match advice.is_empty() {
         true => describe(error),
         false => format!("{} ({})", describe(error), advice.join("; ")),
     }
 }
 
-fn next_step(error: &anyhow::Error, settings: &Settings) -> Option<String> {
+async fn next_step(error: &anyhow::Error, settings: &Settings) -> Option<String> {
     let client_error: Option<&ClientError> = error.chain().find_map(|cause| cause.downcast_ref());
     if let Some(advice) = client_error.and_then(gateway_advice) {
         return Some(advice);
@@ -61,16 +62,9 @@ fn next_step(error: &anyhow::Error, settings: &Settings) -> Option<String> {
     if problem.is_some_and(|problem| problem.name() == "unauthenticated") {
         return Some("set FENCEGATE_API_KEY, or name a file with --api-key-file".into());
     }
+    #[cfg(feature = "postgres")]
     if is_not_permitted(error) {
-        let text = describe(error);
-        return Some(if text.contains("denied for schema fencegate") {
-            "as the role that ran `fencegate migrate`, run: grant usage on schema fencegate to <this role>"
-                .into()
-        } else if text.contains("denied for database") {
-            "connect as the owner of the database".into()
-        } else {
-            "connect as the role that ran `fencegate migrate`, or as a member of it".into()
-        });
+        return Some(privilege_advice(&settings.database_url()?).await.into());
     }
     match ExitStatus::of(error) {
         // Gateways give this advice themselves.
@@ -80,7 +74,28 @@ fn next_step(error: &anyhow::Error, settings: &Settings) -> Option<String> {
     }
 }
 
-/// Returns the next step if a gateway does not answer.
+/// Asks Postgres which privilege the role lacks, because all of them have the same error code.
+#[cfg(feature = "postgres")]
+async fn privilege_advice(url: &str) -> &'static str {
+    use fencegate::internal::database::postgres::{PoolSize, begin_to_read, connect};
+
+    let may_use_schema = async {
+        let pool = connect(url, &PoolSize::default())?;
+        let query = sqlx::query_scalar("select has_schema_privilege(to_regnamespace('fencegate'), 'usage')");
+        Ok(query.fetch_one(&mut *begin_to_read(&pool).await?).await?)
+    };
+    match may_use_schema.await {
+        Ok(Some(false)) => {
+            "as the role that ran `fencegate migrate`, run: grant usage on schema fencegate to <this role>"
+        }
+        // It may not create the schema, or not connect.
+        Ok(None) | Err(DatabaseError::NotPermitted(_)) => "connect as the owner of the database",
+        _ => "connect as the role that ran `fencegate migrate`, or as a member of it",
+    }
+}
+
+/// Returns the next step if a gateway does not answer. These variants are public, and have their cause only as
+/// text.
 pub fn gateway_advice(error: &ClientError) -> Option<String> {
     let (ClientError::Unreachable { gateway, detail } | ClientError::NoAnswer { gateway, detail }) = error
     else {

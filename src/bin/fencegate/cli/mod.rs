@@ -141,10 +141,13 @@ pub async fn run() -> ExitCode {
     }
     let cli = Cli::from_arg_matches(&settings.matches).unwrap_or_else(|error| error.exit());
     let _traces = logging::start(cli.verb.log_filter());
-    cli.verb.run(&settings).await.unwrap_or_else(|error| {
-        output::note(&error_messages::explain(&error, &settings));
-        ExitStatus::of(&error).into()
-    })
+    match cli.verb.run(&settings).await {
+        Ok(status) => status,
+        Err(error) => {
+            output::note(&error_messages::explain(&error, &settings).await);
+            ExitStatus::of(&error).into()
+        }
+    }
 }
 
 /// Ends the program as an invalid command line does. The message says what to write.

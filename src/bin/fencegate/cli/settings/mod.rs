@@ -94,14 +94,31 @@ impl Settings {
 
     /// Returns the variable or the file that names the database, if the command line does not.
     pub fn database_source(&self) -> Option<String> {
-        // `migrate URL` and `status URL`.
-        let (_, matches) = innermost(&self.command, &self.matches);
-        let argument = |id| matches.try_get_one::<String>(id).ok().flatten();
-        if argument("database").is_some() || argument("subject").is_some_and(|word| word.contains('/')) {
+        if self.database_argument().is_some() {
             return None;
         }
         let store = self.find("store").filter(|setting| !setting.is_empty())?;
         Some(store.source).filter(|source| !source.starts_with("--"))
+    }
+
+    /// Returns the URL of the verb's database.
+    #[cfg(feature = "postgres")]
+    pub fn database_url(&self) -> Option<String> {
+        let store = || {
+            self.find("store")
+                .filter(|setting| !setting.is_empty())?
+                .values?
+                .pop()
+        };
+        let given = self.database_argument().cloned().or_else(store)?;
+        Some(super::args::values::url_source(&given).ok()?.url().to_owned())
+    }
+
+    /// Returns the argument of `migrate URL` or `status URL`.
+    fn database_argument(&self) -> Option<&String> {
+        let (_, matches) = innermost(&self.command, &self.matches);
+        let argument = |id| matches.try_get_one::<String>(id).ok().flatten();
+        argument("database").or(argument("subject").filter(|word| word.contains('/')))
     }
 
     /// Returns the command that checks the servers of this verb.

@@ -102,7 +102,7 @@ pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::
     if let Some(error) = pool.problem().await {
         let remedy = match &error {
             DatabaseError::Url(_) => "name another server in --store, or change its URL".into(),
-            DatabaseError::Unavailable(reason) if reason.contains("is a standby") => {
+            DatabaseError::Unavailable(_) if pool.names_standby().await => {
                 "name the primary in --store".into()
             }
             _ => format!("pg_isready -h {host} -p {port}; then check user, password and pg_hba.conf"),
@@ -225,9 +225,9 @@ async fn check_encryption(report: &mut Report, options: &PgConnectOptions) {
 
 /// Checks whether a program under `fencegate run` reaches Postgres with its token. PgBouncer refuses PGOPTIONS, or drops them.
 async fn check_connection_options(report: &mut Report, options: &PgConnectOptions) {
-    let options = options.clone().options([("fencegate.token", "doctor")]);
+    let with_token = options.clone().options([("fencegate.token", "doctor")]);
     let connected = async {
-        let mut connection = PgConnection::connect_with(&options).await?;
+        let mut connection = PgConnection::connect_with(&with_token).await?;
         let row = sqlx::raw_sql("select current_setting('fencegate.token', true)")
             .fetch_one(&mut connection)
             .await?;
@@ -236,8 +236,9 @@ async fn check_connection_options(report: &mut Report, options: &PgConnectOption
     let finding = match connected.await {
         Ok(Some(token)) if token == "doctor" => return,
         Ok(_) => "a connection pooler drops PGOPTIONS".to_owned(),
-        Err(error) if error.to_string().contains("unsupported startup parameter") => {
-            "a connection pooler refuses PGOPTIONS: unsupported startup parameter".to_owned()
+        // Poolers have no common error code for it.
+        Err(sqlx::Error::Database(error)) if PgConnection::connect_with(options).await.is_ok() => {
+            format!("a connection pooler refuses PGOPTIONS: {}", error.message())
         }
         // The other checks report it.
         Err(_) => return,
