@@ -22,44 +22,4 @@ mod steady_load;
 mod stored_data;
 mod upgrades;
 
-use std::path::PathBuf;
-
-use crate::support::{Postgres, Session, postgres};
-
-/// The name of a release's folder.
-#[derive(Clone, Copy, Debug, PartialEq)]
-struct Baseline(&'static str);
-
-const FIRST: Baseline = Baseline("20261224");
-const SECOND: Baseline = Baseline("20261225");
-const THIRD: Baseline = Baseline("20261226");
-const FOURTH: Baseline = Baseline("20261227");
-const FIFTH: Baseline = Baseline("20261227-2");
-const SIXTH: Baseline = Baseline("20261228");
-/// The releases 0.1.0 to 0.1.5.
-const BASELINES: [Baseline; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
-
-impl Baseline {
-    fn path(self, file: &str) -> PathBuf {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility");
-        PathBuf::from(folder).join(self.0).join(file)
-    }
-
-    fn read(self, file: &str) -> String {
-        std::fs::read_to_string(self.path(file)).unwrap()
-    }
-
-    /// Starts a server with the dump, whose functions are those of then.
-    async fn restore(self) -> (Postgres, Session) {
-        // Otherwise the doctor finds a server unsafe.
-        let server = Postgres::builder().durable().start().await;
-        let mut session = Session::open(&server.url()).await;
-        session.must("create role app login").await;
-        let dump = std::fs::File::open(self.path("postgres.sql")).unwrap();
-        let mut psql = postgres::command("psql");
-        psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1", &server.url()])
-            .stdin(dump);
-        postgres::run(&mut psql);
-        (server, session)
-    }
-}
+use crate::support::baseline::{BASELINES, Baseline, FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};

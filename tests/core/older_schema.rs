@@ -1,50 +1,63 @@
-//! Leases go on working on a schema that has no noted times, batched renewals and history yet.
+//! Leases work on the schemas of earlier releases, from 0.1.1 on.
 
 use std::time::Duration;
 
-use fencegate::{AcquireOptions, Outcome};
+use fencegate::{AcquireOptions, Error, Lease, Outcome};
 
 use crate::{
     lock_to_token::{TestLocks, nothing},
-    support::{Backend, backend::name},
+    support::{
+        Backend,
+        backend::name,
+        baseline::{BASELINES, FIRST, SECOND},
+    },
 };
 
-/// Leaves these functions as the last release had them.
-const DOWNGRADE: &str = "
-    drop function fencegate.renew_many, fencegate.replace_tokens, fencegate.acquire_slot, fencegate.lease_ttl,
-                  fencegate.repeat_grant;
-    alter function fencegate.take rename to new_take;
-    alter function fencegate.release rename to new_release;
-    create function fencegate.take(text, bigint, bigint, text, uuid, text, text, uuid, interval) returns text
-        return fencegate.new_take($1, $2, $3, $4, $5, $6, $7, $8, $9);
-    create function fencegate.release(fence text, token text, unused boolean) returns boolean
-        return fencegate.new_release(fence, token, unused => unused)";
+const TTL: Duration = Duration::from_secs(30);
+
+#[track_caller]
+fn assert_names_migration(acquired: Result<Lease, Error>) {
+    let error = acquired.unwrap_err();
+    assert!(error.to_string().contains("fencegate migrate"), "{error}");
+}
 
 #[tokio::test]
 async fn released_calls_work_and_new_ones_name_the_migration() {
-    let backend = Backend::postgres().await;
-    backend.session().await.must(DOWNGRADE).await;
-    let locks = TestLocks::new(Some(5), nothing()).with(&backend);
-    let lease = locks.acquire("f", Duration::from_secs(30)).await.unwrap();
-    let token = lease.token().clone();
-    lease.renew().await.unwrap();
-    backend.put("f", &token, "k", "x").await.unwrap();
-    lease.finish(Outcome::Succeeded).await.unwrap();
-    assert!(
-        !backend
-            .locks
-            .fences()
-            .fence(&name("f"))
-            .await
-            .unwrap()
-            .unwrap()
-            .is_held
-    );
+    for baseline in BASELINES {
+        println!("{baseline:?}");
+        let (server, _) = baseline.restore().await;
+        let backend = Backend::open(&server.url(), None, TTL).await;
+        if baseline == FIRST {
+            assert_names_migration(backend.locks.acquire("f", TTL).await);
+            continue;
+        }
+        for locks in [
+            backend.locks.clone(),
+            TestLocks::new(Some(5), nothing()).with(&backend),
+        ] {
+            let lease = locks.acquire("f", TTL).await.unwrap();
+            lease.renew().await.unwrap();
+            lease
+                .begin(&backend.pool())
+                .await
+                .unwrap()
+                .commit()
+                .await
+                .unwrap();
+            backend.put("f", lease.token(), "k", "x").await.unwrap();
+            lease.finish(Outcome::Succeeded).await.unwrap();
+            let fence = locks.fences().fence(&name("f")).await.unwrap();
+            assert!(!fence.unwrap().is_held);
+        }
 
-    let error = backend
-        .locks
-        .acquire_slot("g", 2, AcquireOptions::default())
-        .await
-        .unwrap_err();
-    assert!(error.to_string().contains("fencegate migrate"), "{error}");
+        let slot = backend
+            .locks
+            .acquire_slot("g", 2, AcquireOptions::default())
+            .await;
+        if baseline == SECOND {
+            assert_names_migration(slot);
+        } else {
+            slot.unwrap().release().await.unwrap();
+        }
+    }
 }

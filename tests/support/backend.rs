@@ -89,7 +89,8 @@ impl Backend {
         }
     }
 
-    async fn open(url: &str, locks: Option<&str>, ttl: Duration) -> Self {
+    /// Leaves the schema as it is.
+    pub async fn open(url: &str, locks: Option<&str>, ttl: Duration) -> Self {
         let (locks, store) = connect::open(url, locks).await.unwrap();
         Self {
             locks,

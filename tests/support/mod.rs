@@ -3,6 +3,7 @@
 #![allow(dead_code, unused_imports, reason = "each test binary uses a part of it")]
 
 pub mod backend;
+pub mod baseline;
 pub mod certificates;
 pub mod etcd;
 pub mod eventually;
