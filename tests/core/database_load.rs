@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use crate::support::{Backend, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT};
 
 /// Each attempt and each pause has its own snapshot, so vacuum removes rows that died a moment ago.
@@ -56,17 +58,38 @@ async fn hundred_waiting_clients_ask_as_often_as_one() {
     assert!((0.5..16.0).contains(&rate), "{rate} calls a second");
 }
 
-/// Average time of a fenced transaction.
-async fn enter_time(session: &mut Session, token: &fencegate::Token) -> Duration {
-    session
-        .must(&format!("set test.token = '{}'", token.expose()))
+/// Runs a query, and returns its plan with the measurements.
+async fn analyze(session: &mut Session, query: &str) -> Value {
+    let json = session
+        .text(&format!("explain (analyze, buffers, format json) {query}"))
         .await;
-    let loops = "do $$ begin for i in 1..2000 loop
-                     perform fencegate.try_enter('f', current_setting('test.token')); end loop; end $$";
-    session.must(loops).await;
-    let started = Instant::now();
-    session.must(loops).await;
-    started.elapsed() / 2000
+    serde_json::from_str::<Value>(&json).unwrap()[0]["Plan"].take()
+}
+
+/// Returns the rows that a plan has read from `current_token`.
+fn fences_read(plan: &Value) -> f64 {
+    let number = |name| plan[name].as_f64().unwrap_or_default();
+    let mut rows = plan["Plans"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(fences_read)
+        .sum();
+    if plan["Relation Name"] == "current_token" {
+        rows += (number("Actual Rows") + number("Rows Removed by Filter")) * number("Actual Loops");
+    }
+    rows
+}
+
+/// Returns the pages that `enter` reads, once its statements are planned.
+async fn pages_of_enter(session: &mut Session, token: &fencegate::Token) -> u64 {
+    let enter = format!("select fencegate.try_enter('f', '{}')", token.expose());
+    for _ in 0..7 {
+        session.must(&enter).await;
+    }
+    analyze(session, &enter).await["Shared Hit Blocks"]
+        .as_u64()
+        .unwrap()
 }
 
 /// A backup or a report keeps its snapshot for an hour, while the lease is renewed each second.
@@ -75,7 +98,7 @@ async fn old_snapshot_slows_enter_little() {
     let backend = Backend::postgres().await;
     let mut session = backend.session().await;
     let token = session.acquire("f").await;
-    let before = enter_time(&mut session, &token).await;
+    let before = pages_of_enter(&mut session, &token).await;
     let mut report = backend.session().await;
     report
         .must("begin isolation level repeatable read; select from pg_class")
@@ -83,15 +106,12 @@ async fn old_snapshot_slows_enter_little() {
     for _ in 0..3600 {
         assert_eq!(session.call("renew", "f", &token).await, Ok(true));
     }
-    let after = enter_time(&mut session, &token).await;
-    println!("enter: {before:?} before, {after:?} after 3,600 renewals under one old snapshot");
+    let after = pages_of_enter(&mut session, &token).await;
     // Each of the dead rows is looked at, but many of them are on one page.
-    let lookup =
-        "explain (analyze, buffers, format json) select from fencegate.current_token where name = 'f'";
-    let plan = session.text(lookup).await;
-    let (_, pages) = plan.split_once("\"Shared Hit Blocks\": ").unwrap();
-    let pages: u32 = pages.split(',').next().unwrap().parse().unwrap();
-    assert!(pages < 250, "a lookup reads {pages} pages");
+    assert!(
+        before < after && after < 250,
+        "{before} pages before, and {after} after"
+    );
     report.must("commit").await;
 }
 
@@ -103,7 +123,10 @@ async fn first_page_of_all_fences_reads_no_others() {
         .must("select count(fencegate.take('f' || n)) from generate_series(1, 1000) n")
         .await;
     session.must("vacuum analyze fencegate.current_token").await;
-    let page = "explain (analyze, format json) select * from fencegate.fences order by name limit 10";
-    let plan = session.text(page).await;
-    assert!(!plan.contains("\"Actual Rows\": 1000"), "{plan}");
+    let plan = analyze(
+        &mut session,
+        "select * from fencegate.fences order by name limit 10",
+    )
+    .await;
+    assert_eq!(fences_read(&plan), 10.0, "{plan:#}");
 }

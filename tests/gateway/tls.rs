@@ -1,7 +1,14 @@
 //! TLS and client certificates.
 
+use std::{io::Read, net::TcpStream};
+
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose::ServerAuth, KeyPair};
 use rustix::process::Signal;
+use rustls::{
+    AlertDescription, ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    crypto::ring::default_provider,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+};
 use serde_json::json;
 
 use crate::support::{
@@ -41,6 +48,45 @@ pub async fn status_of(client: &reqwest::Client, url: &str, key: Option<&str>) -
     Ok(request.send().await?.status().as_u16())
 }
 
+/// Asserts that a request has failed for this cause.
+#[track_caller]
+fn assert_fails(status: reqwest::Result<u16>, cause: &str) {
+    let error = format!("{:?}", status.unwrap_err());
+    assert!(error.contains(cause), "{error}");
+}
+
+/// Returns the alert with which the gateway rejects a client certificate. The client sends no request, because
+/// unread bytes would reset the connection, and the alert could be lost.
+fn alert_for(authority: &Authority, identity: Option<&(String, String)>, url: &str) -> AlertDescription {
+    let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(parse(&authority.pem())).unwrap();
+    let config = ClientConfig::builder_with_provider(default_provider().into());
+    let config = config
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots);
+    let config = match identity {
+        Some((certificate, key)) => {
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
+            config
+                .with_client_auth_cert(vec![parse(certificate)], key)
+                .unwrap()
+        }
+        None => config.with_no_client_auth(),
+    };
+    let socket = TcpStream::connect(url.trim_start_matches("https://")).unwrap();
+    socket.set_read_timeout(Some(CONDITION_TIMEOUT)).unwrap();
+    let connection = ClientConnection::new(config.into(), socket.peer_addr().unwrap().ip().into());
+    let error = StreamOwned::new(connection.unwrap(), socket)
+        .read_exact(&mut [0])
+        .unwrap_err();
+    match error.downcast() {
+        Ok(rustls::Error::AlertReceived(alert)) => alert,
+        other => panic!("{other:?}"),
+    }
+}
+
 #[tokio::test]
 async fn certificate_of_the_authority_identifies_a_client() {
     let (authority, other) = (Authority::new(), Authority::new());
@@ -68,35 +114,35 @@ async fn certificate_of_the_authority_identifies_a_client() {
         let request = worker.get(format!("{url}/v1/fences")).header("origin", origin);
         assert_eq!(request.send().await.unwrap().status(), status, "{origin}");
     }
-    for invalid in [
-        other.issue_client("worker 7"),
-        authority.issue("worker 7", ServerAuth),
+    for (invalid, alert) in [
+        (other.issue_client("worker 7"), AlertDescription::DecryptError),
+        (
+            authority.issue("worker 7", ServerAuth),
+            AlertDescription::UnsupportedCertificate,
+        ),
     ] {
-        let client = authority.http_client(Some(&invalid));
-        assert!(status_of(&client, &url, key).await.is_err());
+        assert_eq!(alert_for(&authority, Some(&invalid), &url), alert);
     }
-    assert!(status_of(&other.http_client(None), &url, key).await.is_err());
-    assert!(
-        status_of(&without, &url.replace("https:", "http:"), key)
-            .await
-            .is_err()
+    assert_fails(
+        status_of(&other.http_client(None), &url, key).await,
+        "InvalidCertificate",
     );
+    let plain_url = url.replace("https:", "http:");
+    assert_fails(status_of(&without, &plain_url, key).await, "Parse(Version)");
 }
 
 #[tokio::test]
 async fn certificates_can_be_required() {
     let authority = Authority::new();
-    let (program, clients) = prepare(&authority);
+    let (program, _clients) = prepare(&authority);
     let mut command = program.command(&TLS_ARGUMENTS);
     command.arg("--tls-require-client-certificate");
     let (_process, url) = program.serve_at(command).await;
     let worker = authority.http_client(Some(&authority.issue_client("worker 7")));
     assert_eq!(status_of(&worker, &url, None).await.unwrap(), 200);
-    let without = authority.http_client(None);
-    assert!(
-        status_of(&without, &url, Some(clients.key("keyed")))
-            .await
-            .is_err()
+    assert_eq!(
+        alert_for(&authority, None, &url),
+        AlertDescription::CertificateRequired
     );
 }
 
@@ -136,9 +182,15 @@ async fn sighup_reloads_certificates_and_clients() {
         matches!(status_of(&new.http_client(None), &url, key).await, Ok(401))
     })
     .await;
-    assert!(status_of(&old.http_client(None), &url, key).await.is_err());
-    let former = new.http_client(Some(&old.issue_client("worker 7")));
-    assert!(status_of(&former, &url, None).await.is_err());
+    assert_fails(
+        status_of(&old.http_client(None), &url, key).await,
+        "InvalidCertificate",
+    );
+    let former = old.issue_client("worker 7");
+    assert_eq!(
+        alert_for(&new, Some(&former), &url),
+        AlertDescription::DecryptError
+    );
 }
 
 #[tokio::test]
