@@ -50,8 +50,12 @@ test-others: ## Run the other tests, on real servers (installs those that are mi
 	@tools/install-dependencies test
 	@tools/test others
 
-test-others-light test-others-heavy:
-	@NEXTEST_PROFILE=$(@:test-others-%=%) tools/test others
+# Two parts of test-others: continuous integration runs the first beside other steps.
+test-others-light:
+	@TEST_FILTERSET='default()' tools/test others
+
+test-others-heavy:
+	@TEST_FILTERSET='not default()' tools/test others
 
 # 17.6 leaves more rows out of transition tables than the versions around it.
 POSTGRES_VERSIONS ?= 14 17.6 18

@@ -1,6 +1,7 @@
 //! Memory of a gateway with the default limits: less than the files in `deploy/` allow.
 //!
-//! `cargo nextest run --all-features --no-capture --test gateway memory` prints the peaks: see docs/gateway.md.
+//! `cargo nextest run --all-features --ignore-default-filter --no-capture --test gateway memory` prints the
+//! peaks: see docs/gateway.md.
 
 use axum::http::Request;
 use fencegate::internal::gateway::Config;
