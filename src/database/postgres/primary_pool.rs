@@ -320,7 +320,7 @@ impl PrimaryPool {
         };
         let checks = options
             .iter()
-            .map(|options| within(PING_TIMEOUT, check_writable(options)));
+            .map(|options| within(self.connect_timeout(), check_writable(options)));
         let mut errors = join_all(checks).await.into_iter().filter_map(Result::err);
         errors.any(|error| session_setup::is_standby(&error))
     }
