@@ -1,5 +1,5 @@
--- Writes one record without a condition, for the gateway, at a third of the cost of fencegate.write_records. Call it in a
--- transaction that does nothing else.
+-- Writes one record without a condition, for the gateway, at about 60 % of the cost of
+-- fencegate.write_records. Call it in a transaction that does nothing else.
 create or replace function fencegate.write_record(
     token_fence text, token_number bigint, token_holder bytea, record_key text, content bytea, record_type text,
     out outcome text, out item int, out version bigint, out existed boolean, out current bigint, out fence text, out key text
