@@ -1,7 +1,8 @@
 //! Group commit of leases: those that are replaced or renewed at the same time share a transaction.
 //!
-//! A batch waits for nothing, so no fence waits for another one. It skips a fence whose row is locked, or whose
-//! last writers have to end first. If the batch skips a fence or fails, the caller sends a statement of its own.
+//! A batch waits for nothing, so no fence waits for another one. It skips a fence whose row is locked, or
+//! whose last writers have to end first. If the batch skips a fence or fails, the caller sends a statement of
+//! its own.
 
 use std::{sync::Arc, time::Duration};
 
@@ -73,7 +74,8 @@ impl LeaseBatches {
         replaced.await.unwrap_or(false)
     }
 
-    /// Renews a lease of another lock service with the next batch. `false` does not mean that the lease is over.
+    /// Renews a lease of another lock service with the next batch. `false` does not mean that the lease is
+    /// over.
     ///
     /// # Cancel safety
     /// The lease may or may not be renewed.

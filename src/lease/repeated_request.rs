@@ -166,7 +166,8 @@ impl Locks {
     }
 }
 
-/// Renews the lock of a token that the database has confirmed since `sent`. Returns `None` if the lock is over.
+/// Renews the lock of a token that the database has confirmed since `sent`. Returns `None` if the lock is
+/// over.
 async fn renew_lock(
     service: &Arc<dyn LockService>,
     fence: &FenceName,

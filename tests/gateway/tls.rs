@@ -55,8 +55,8 @@ fn assert_fails(status: reqwest::Result<u16>, cause: &str) {
     assert!(error.contains(cause), "{error}");
 }
 
-/// Returns the alert with which the gateway rejects a client certificate. The client sends no request, because
-/// unread bytes would reset the connection, and the alert could be lost.
+/// Returns the alert with which the gateway rejects a client certificate. The client sends no request,
+/// because unread bytes would reset the connection, and the alert could be lost.
 fn alert_for(authority: &Authority, identity: Option<&(String, String)>, url: &str) -> AlertDescription {
     let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();

@@ -94,8 +94,8 @@ async fn privilege_advice(url: &str) -> &'static str {
     }
 }
 
-/// Returns the next step if a gateway does not answer. These variants are public, and have their cause only as
-/// text.
+/// Returns the next step if a gateway does not answer. These variants are public, and have their cause only
+/// as text.
 pub fn gateway_advice(error: &ClientError) -> Option<String> {
     let (ClientError::Unreachable { gateway, detail } | ClientError::NoAnswer { gateway, detail }) = error
     else {

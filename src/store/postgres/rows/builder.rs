@@ -339,9 +339,9 @@ impl<'a> StatementBuilder<'a> {
         RequestRejection::AlteredTable.unless(&all_of(conditions), "")
     }
 
-    /// Returns a condition that rejects the request if the table has just become a partition. Its new parent may
-    /// be served under another fence. Postgres evaluates the condition only when it plans the statement, and
-    /// plans again after `attach partition`.
+    /// Returns a condition that rejects the request if the table has just become a partition. Its new parent
+    /// may be served under another fence. Postgres evaluates the condition only when it plans the statement,
+    /// and plans again after `attach partition`.
     pub(super) fn require_cached_root(&self) -> String {
         let table = constant(&self.scope.table.identifier);
         let is_same = match self.scope.table.partition_root {

@@ -95,8 +95,8 @@ impl FenceField<'_> {
 
 /// The values from which a table generates its fence column.
 ///
-/// A row must have them all, because a default or a trigger could supply those of another fence. The exception is
-/// an update that changes none of them.
+/// A row must have them all, because a default or a trigger could supply those of another fence. The
+/// exception is an update that changes none of them.
 pub(super) struct FenceInputs<'a> {
     scope: Scope<'a>,
     pub columns: &'a [String],

@@ -12,7 +12,8 @@ use crate::cli::{
 /// A process that holds one fence may run beside hundreds of others.
 const CONNECTIONS: u32 = 1;
 
-/// A write keeps its connection. The second one is only opened to cancel it, or to explain or record its failure.
+/// A write keeps its connection. The second one is only opened to cancel it, or to explain or record its
+/// failure.
 const WRITE_CONNECTIONS: u32 = 2;
 
 /// `--gateway` or FENCEGATE_GATEWAY, else `--store` or FENCEGATE_STORE, else DATABASE_URL, else an SQLite
