@@ -453,6 +453,9 @@ pub struct GatewayHealth {
     /// The lock service; likewise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lock_service: Option<DependencyHealth>,
+    /// Which servers are down; for all clients that have any right.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub servers: Vec<ServerHealth>,
     /// The gateway's clock: the header `Date`.
     #[serde(skip)]
     pub date: Option<String>,
@@ -467,6 +470,25 @@ pub struct DependencyHealth {
     pub name: String,
     /// The problem with it, and how to solve it; null if it can be used.
     pub problem: Option<String>,
+}
+
+/// Whether a server is down, since when, and what still works.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[non_exhaustive]
+pub struct ServerHealth {
+    /// `database` or `lock service`.
+    pub role: String,
+    /// Its kind, such as `postgres` or `etcd`.
+    pub name: String,
+    /// Why it cannot be used; null if it can. Details need the right `admin` on all fences.
+    pub problem: Option<String>,
+    /// Since when this gateway's health checks of it have failed, as RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub down_since: Option<String>,
+    /// What fails without it, and what still works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impact: Option<String>,
 }
 
 impl From<Fence> for FenceInfo {

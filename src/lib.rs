@@ -78,6 +78,8 @@ mod http_api;
 mod lease;
 mod lock;
 mod name;
+#[cfg(any(feature = "client-base", feature = "gateway"))]
+mod overview;
 mod retry;
 mod runtime;
 #[allow(dead_code, unused_imports, reason = "each feature uses a part of it")]
@@ -136,6 +138,7 @@ pub mod internal {
         #[cfg(feature = "gateway")] gateway
         lease
         lock
+        #[cfg(any(feature = "client-base", feature = "gateway"))] overview
         retry
         store
         text

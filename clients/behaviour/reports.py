@@ -79,7 +79,16 @@ EVENTS = r"""
            ) lease (fence, number, label, span, ago, outcome, exit_code);
     select fencegate.release('export.slot-2', fencegate.acquire('export.slot-2'), failed => true);
     select fencegate.release('export', fencegate.acquire('export'), failed => true);
-    select fencegate.acquire('export.slot-1', '2 h 59 min', 'exporter')
+    select fencegate.acquire('export.slot-1', '2 h 59 min', 'exporter');
+
+    insert into fencegate.schedule values ('stopped', now());
+    insert into fencegate.scheduled_run select 'stopped', t, t
+      from generate_series(now() - interval '100 h', now() - interval '52 h', '24 h') t;
+    insert into fencegate.waiter (fence, nonce, expires_at)
+    values ('nameless', gen_random_uuid(), 'infinity');
+    -- Ages of more than a day are shown in whole hours.
+    update fencegate.current_token set granted_at = granted_at - interval '27 h' where holder is not null;
+    update fencegate.ended_lease set granted_at = granted_at - interval '27 h' where fence like 'export%'
 """
 
 
@@ -129,7 +138,10 @@ class Reports(unittest.TestCase):
         text = "\n".join(self.same("status").lines)
         for part in (
             "\ufffd[2J",
-            "(no label)",
+            "(no label), 1 waiting",
+            "1day 3h",
+            "overdue",
+            "[...??]",
             "(reserved)",
             "1day 2h",
             "NOT PROTECTED",
@@ -181,7 +193,9 @@ class Reports(unittest.TestCase):
 
     def test_limit_of_status(self) -> None:
         for program in (CLI, PYTHON, NODE):
-            self.assertRegex(run(program, "status", "--limit", "1").lines[3], r"^\(the first 1: .* has all\)")
+            lines = run(program, "status", "--limit", "1").lines
+            self.assertEqual(lines[3], "(the first 1)")
+            self.assertRegex(lines[8], r"^\(the first 1: .* has all\)")
 
     def test_database_without_the_reports_has_to_be_migrated(self) -> None:
         psql = Psql()

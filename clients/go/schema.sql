@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 49;
+    revision constant int := 50;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -122,6 +122,7 @@ as $$
         ('format_section', 'heading,titles,cells'),
         ('format_table', 'titles,cells'),
         ('format_time', 'at'),
+        ('gap_around', 'fence,moment'),
         ('has_new_partition', 'relation'),
         ('has_parent', 'relation'),
         ('has_succeeded', 'fence,token'),
@@ -153,6 +154,8 @@ as $$
         ('is_token', 'token'),
         ('is_token_list', 'tokens'),
         ('is_ttl', 'ttl'),
+        ('jobs', 'prefixes,names,search'),
+        ('jobs_report', 'fence,max_jobs'),
         ('join_queue', 'queue,nonce,ahead,held_since,slots,number'),
         ('key_text', 'value'),
         ('known_failure', 'fence,hash'),
@@ -193,6 +196,8 @@ as $$
         ('prune_runs', 'fence'),
         ('prune_sessions', ''),
         ('read_fence', 'fence'),
+        ('recent_runs', 'job_name,is_scheduled'),
+        ('recent_times', 'fence'),
         ('record', null),
         ('record_force_release', 'fence,number,forced_by,reason'),
         ('record_late_release', 'fence,hash,outcome,exit_code,job'),
@@ -1028,8 +1033,29 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 49$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 50$$;
 
+
+-- sql/history/gap_around.sql
+execute $file$
+-- Returns the gap between the two successful runs of a job that lie around a moment, or null if it lacks one.
+create or replace function fencegate.gap_around(fence text, moment timestamptz) returns interval
+    language plpgsql stable
+as $$
+begin
+    return coalesce(
+        (select min(s.scheduled_for) from fencegate.scheduled_run s
+          where s.fence = gap_around.fence collate "C" and s.scheduled_for > moment)
+        - (select max(s.scheduled_for) from fencegate.scheduled_run s
+            where s.fence = gap_around.fence collate "C" and s.scheduled_for <= moment),
+        (select min(e.granted_at) filter (where e.granted_at > moment)
+                - max(e.granted_at) filter (where e.granted_at <= moment)
+           from fencegate.ended_lease e
+          where e.fence = gap_around.fence collate "C" and e.outcome = 'released' and e.job is true
+            and e.scheduled_for is null));
+end;
+$$;
+$file$;
 
 -- sql/leases/lease_end.sql
 execute $file$
@@ -1165,6 +1191,67 @@ create or replace function fencegate.is_brief(t fencegate.current_token) returns
     return t.once is null and t.took_over is not true and t.granted_at > clock_timestamp() - interval '1 s';
 $file$;
 
+-- sql/history/jobs.sql
+execute $file$
+-- Returns the state of each job: overdue, failed, running or succeeded, in this order.
+--
+-- fencegate does not know a job's schedule. A job is overdue if it has not begun a new run for an eighth
+-- longer than its longest recent gap. Those are the gaps between its latest 30 times, and the gap at the same
+-- point of the week before, because 30 times of a frequent job do not include a weekend. A job that has been
+-- due for 30 days counts as retired, and is left out.
+--
+-- A job's name must begin with one of `prefixes` or be one of `names`, and must contain `search`. Only 10,000
+-- jobs are examined, because an application may name a job after each order.
+create or replace function fencegate.jobs(
+    prefixes text[] default '{""}', names text[] default '{}', search text default ''
+) returns table (fence text, state text, last_success_at timestamptz, last_run_at timestamptz,
+                 last_outcome text, exit_code int, label text, longest_gap interval)
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp
+    set enable_seqscan = off set jit = off
+as $$
+declare
+    moment constant timestamptz := fencegate.clock();
+    tolerance constant float8 := 1.125;
+begin
+    return query
+    with job as (
+        select n.fence, bool_or(n.is_scheduled) as is_scheduled
+          from (select s.fence, true as is_scheduled from fencegate.schedule s
+                union all
+                select distinct e.fence, false from fencegate.ended_lease e
+                 where e.job and e.scheduled_for is null) n
+         where (n.fence ^@ any (prefixes) or n.fence = any (names))
+           and strpos(lower(n.fence), lower(search collate "C")) > 0
+         group by n.fence order by 2 desc, 1 limit 10000
+    ), latest_run as materialized (
+        select j.*, r.*, moment - r.began_at as idle,
+               case -- A semaphore uses its last slots only now and then.
+                    when r.times < 3 or j.fence ~ '\.slot-[0-9]+$' then null
+                    when moment - r.began_at <= r.recent_gap then r.recent_gap
+                    else greatest(r.recent_gap, fencegate.gap_around(
+                             j.fence, r.due_at - interval '168 h' + r.recent_gap / 2)) end as longest_gap
+          from job j,
+               lateral (select g.*, count(*) over () as times, max(g.gap) over () as recent_gap,
+                               max(g.ended_at) filter (where g.outcome = 'released') over () as succeeded_at
+                          from (select *, due_at - lead(due_at) over (order by due_at desc) as gap
+                                  from fencegate.recent_runs(j.fence, j.is_scheduled)) g
+                         order by g.due_at desc limit 1) r
+    )
+    select r.fence, s.state, coalesce(r.succeeded_at, fencegate.last_success(r.fence)), r.began_at,
+           r.outcome, r.exit_code, r.label, r.longest_gap
+      from latest_run r,
+           lateral (select case -- It may be a leader, which is meant to run for long.
+                                when r.outcome = 'held' and not r.is_scheduled then 'running'
+                                when r.idle > r.longest_gap * tolerance then 'overdue'
+                                when r.outcome = 'held' then 'running'
+                                when r.outcome = 'released' then 'succeeded'
+                                else 'failed' end as state) s
+     where r.outcome = 'held' or r.idle < coalesce(r.longest_gap, '0') + interval '30 days'
+     order by array_position('{overdue,failed,running}', s.state), r.fence;
+end;
+$$;
+$file$;
+
 -- sql/history/last_success.sql
 execute $file$
 -- Returns when a run under this fence or one of its slots last succeeded, or null. If the history has jobs,
@@ -1257,6 +1344,74 @@ begin atomic
          where r.id <= (select max(newest.id) from fencegate.rejection newest) - keep
          order by r.id limit 5000 for update skip locked));
 end;
+$file$;
+
+-- sql/history/recent_runs.sql
+execute $file$
+-- Returns a job's latest 30 times, each with the run that decides its outcome. For a job without scheduled
+-- times, `due_at` is the start of the run.
+create or replace function fencegate.recent_runs(job_name text, is_scheduled boolean)
+    returns table (due_at timestamptz, began_at timestamptz, ended_at timestamptz, outcome text,
+                   exit_code int, label text)
+    language sql stable
+as $$
+    select distinct on (r.due_at) r.due_at, r.began_at, r.ended_at, r.outcome, r.exit_code, r.label
+      from (select coalesce(h.scheduled_for, h.granted_at) as due_at, h.granted_at as began_at, h.ended_at,
+                   h.outcome, h.exit_code, h.label, h.number
+              from fencegate.history h
+             where h.fence = job_name collate "C"
+               -- A lease of `fencegate run` is marked as a job only by its release.
+               and case when is_scheduled then h.scheduled_for is not null
+                        else h.job or h.outcome <> 'released' end
+               -- A time far in the future was a mistake, if the job has gone back to earlier ones.
+               and (h.scheduled_for > h.granted_at + interval '24 h'
+                    and h.scheduled_for > (select s.begun_for from fencegate.schedule s
+                                            where s.fence = job_name collate "C")) is not true
+            union all
+            -- Other jobs can push a job that has stopped out of the history, but not out of these records.
+            (select s.scheduled_for, s.succeeded_at, s.succeeded_at, 'released', null, null, 0
+               from fencegate.scheduled_run s
+              where s.fence = job_name collate "C" and s.succeeded_at is not null
+              order by s.scheduled_for desc limit 30)) r
+     order by r.due_at desc, r.outcome = 'released' desc, r.number desc
+     limit 30;
+$$;
+$file$;
+
+-- sql/history/recent_times.sql
+execute $file$
+-- Returns a job's latest 30 scheduled times, and their outcomes: succeeded, running, failed or missing.
+-- Missing times are inferred from the median interval. src/fence/recent_times.rs does the same for SQLite.
+create or replace function fencegate.recent_times(fence text)
+    returns table (scheduled_for timestamptz, outcome text)
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp
+    set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
+as $$
+begin
+    return query
+    with run as (
+        select r.due_at, r.outcome, extract(epoch from fencegate.clock() - r.began_at) as age,
+               extract(epoch from lead(r.due_at) over (order by r.due_at) - r.due_at) as gap
+          from fencegate.recent_runs(fence, true) r
+    ), usual as (
+        select percentile_disc(0.5) within group (order by r.gap) as gap from run r having count(*) >= 3
+    ), skipped as (
+        -- Gaps are rounded, because days and months differ in length. After the latest time, the age of its
+        -- run counts, because a job may always run for the day before.
+        select r.due_at + make_interval(secs => step * u.gap) as due_at
+          from run r, usual u, div(coalesce(r.gap - u.gap / 2, r.age - u.gap / 8), u.gap) steps,
+               generate_series(greatest(steps - 29, 1), steps) step
+    )
+    select r.due_at,
+           case r.outcome when 'released' then 'succeeded' when 'held' then 'running' else 'failed' end
+      from run r
+    union all
+    select s.due_at, case state when 'done' then 'succeeded' else 'missing' end
+      from (select * from skipped order by due_at desc limit 30) s, fencegate.run_state(fence, s.due_at) state
+     where state <> 'unknown'
+     order by 1 desc limit 30;
+end;
+$$;
 $file$;
 
 -- sql/history/record_force_release.sql
@@ -4154,6 +4309,36 @@ end;
 $$;
 $file$;
 
+-- sql/reports/jobs_report.sql
+execute $file$
+-- Returns the section on jobs of `fencegate status`, for one fence or for all. Without jobs it has no lines.
+create or replace function fencegate.jobs_report(fence text, max_jobs int) returns setof text
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+declare
+    cells constant text[] := array(
+        select array[j.fence, j.state, coalesce(fencegate.format_time(j.last_success_at), 'none'),
+                     (select '[' || string_agg(case t.outcome when 'succeeded' then '.' when 'failed' then 'X'
+                                                              when 'running' then '>' else '?' end,
+                                               '' order by t.scheduled_for) || ']'
+                        from fencegate.recent_times(j.fence) t)]
+          from fencegate.jobs(case when jobs_report.fence is null then array[''] end,
+                              array[jobs_report.fence]) j
+         limit max_jobs + 1::bigint);
+begin
+    if cardinality(cells) = 0 then
+        return;
+    end if;
+    return query select fencegate.format_section('JOBS', t.titles, t.cells)
+                   from fencegate.drop_empty_column('{JOB,STATE,LAST SUCCESS,TIMES}', cells[:max_jobs], 4) t;
+    if array_length(cells, 1) > max_jobs then
+        return next format('(the first %s)', max_jobs);
+    end if;
+    return next '';
+end;
+$$;
+$file$;
+
 -- sql/reports/overdue_report.sql
 execute $file$
 -- Returns the error of `fencegate history --expect`, or no lines if a run has succeeded within the period.
@@ -4193,22 +4378,28 @@ $file$;
 
 -- sql/reports/status_report.sql
 execute $file$
--- Returns the lines of `fencegate status`: holders, protected tables, and the newest refused writes. With a
--- fence, it shows the holder and the refused writes of that one, also if it is free.
+-- Returns the lines of `fencegate status`: jobs, holders, protected tables, and the newest refused writes.
+-- With a fence, it shows only that one, also if it is free.
 create or replace function fencegate.status_report(fence text default null, max_fences int default 1000)
     returns setof text
     language plpgsql stable set search_path = pg_catalog, pg_temp
 as $$
 declare
     moment constant timestamptz := fencegate.clock();
-    titles text[] := '{FENCE,TOKEN,HELD BY,SINCE,EXPIRES IN,SCHEDULED FOR}';
+    titles text[] := '{FENCE,TOKEN,HELD BY,SINCE,FOR,EXPIRES IN,SCHEDULED FOR}';
     cells text[];
 begin
+    return query select fencegate.jobs_report(fence, max_fences);
+
     cells := array(
         select array[f.name, f.number::text,
                      case when f.held then coalesce(nullif(f.label, ''), '(no label)')
+                                           || coalesce(', ' || nullif(f.waiting, 0) || ' waiting', '')
                           when f.reserved_until > moment then '(reserved)' else '(free)' end,
                      fencegate.format_time(f.granted_at),
+                     -- The two largest units.
+                     case when f.held then substring(fencegate.format_duration(moment - f.granted_at, '1 s')
+                                                     from '^[^ ]+ ?[^ ]*') end,
                      fencegate.format_duration(
                          greatest(case when f.held then f.expires_at end,
                                   case when f.reserved_until > moment then f.reserved_until end) - moment,
@@ -4216,9 +4407,9 @@ begin
                      case when f.held then fencegate.format_time(f.scheduled_for) end]
           from fencegate.fences f
          where f.name = fence collate "C" or fence is null and (f.held or f.reserved_until > moment)
-         order by f.name limit max_fences + 1::bigint);
+         order by f.held desc, f.granted_at, f.name limit max_fences + 1::bigint);
     return query select fencegate.format_section('HELD FENCES', t.titles, t.cells)
-                   from fencegate.drop_empty_column(titles, cells[:max_fences], 6) t;
+                   from fencegate.drop_empty_column(titles, cells[:max_fences], 7) t;
     if array_length(cells, 1) > max_fences then
         return next format('(the first %s: the view fencegate.fences has all)', max_fences);
     end if;
@@ -6341,7 +6532,7 @@ execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
     fencegate.record_rejections,
-    fencegate.history_of, fencegate.last_success
+    fencegate.history_of, fencegate.last_success, fencegate.jobs, fencegate.recent_times
 to public;
 grant select on fencegate.history, fencegate.rejections, fencegate.troubled_fences to public;
 $file$;
@@ -6416,7 +6607,7 @@ to public;
 -- These call the following with the program's own rights.
 grant execute on function
     fencegate.drop_empty_column, fencegate.format_section, fencegate.format_table, fencegate.format_time,
-    fencegate.format_duration
+    fencegate.format_duration, fencegate.jobs_report
 to public;
 $file$;
 

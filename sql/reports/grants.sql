@@ -6,5 +6,5 @@ to public;
 -- These call the following with the program's own rights.
 grant execute on function
     fencegate.drop_empty_column, fencegate.format_section, fencegate.format_table, fencegate.format_time,
-    fencegate.format_duration
+    fencegate.format_duration, fencegate.jobs_report
 to public;

@@ -1,19 +1,25 @@
--- Returns the lines of `fencegate status`: holders, protected tables, and the newest refused writes. With a
--- fence, it shows the holder and the refused writes of that one, also if it is free.
+-- Returns the lines of `fencegate status`: jobs, holders, protected tables, and the newest refused writes.
+-- With a fence, it shows only that one, also if it is free.
 create or replace function fencegate.status_report(fence text default null, max_fences int default 1000)
     returns setof text
     language plpgsql stable set search_path = pg_catalog, pg_temp
 as $$
 declare
     moment constant timestamptz := fencegate.clock();
-    titles text[] := '{FENCE,TOKEN,HELD BY,SINCE,EXPIRES IN,SCHEDULED FOR}';
+    titles text[] := '{FENCE,TOKEN,HELD BY,SINCE,FOR,EXPIRES IN,SCHEDULED FOR}';
     cells text[];
 begin
+    return query select fencegate.jobs_report(fence, max_fences);
+
     cells := array(
         select array[f.name, f.number::text,
                      case when f.held then coalesce(nullif(f.label, ''), '(no label)')
+                                           || coalesce(', ' || nullif(f.waiting, 0) || ' waiting', '')
                           when f.reserved_until > moment then '(reserved)' else '(free)' end,
                      fencegate.format_time(f.granted_at),
+                     -- The two largest units.
+                     case when f.held then substring(fencegate.format_duration(moment - f.granted_at, '1 s')
+                                                     from '^[^ ]+ ?[^ ]*') end,
                      fencegate.format_duration(
                          greatest(case when f.held then f.expires_at end,
                                   case when f.reserved_until > moment then f.reserved_until end) - moment,
@@ -21,9 +27,9 @@ begin
                      case when f.held then fencegate.format_time(f.scheduled_for) end]
           from fencegate.fences f
          where f.name = fence collate "C" or fence is null and (f.held or f.reserved_until > moment)
-         order by f.name limit max_fences + 1::bigint);
+         order by f.held desc, f.granted_at, f.name limit max_fences + 1::bigint);
     return query select fencegate.format_section('HELD FENCES', t.titles, t.cells)
-                   from fencegate.drop_empty_column(titles, cells[:max_fences], 6) t;
+                   from fencegate.drop_empty_column(titles, cells[:max_fences], 7) t;
     if array_length(cells, 1) > max_fences then
         return next format('(the first %s: the view fencegate.fences has all)', max_fences);
     end if;

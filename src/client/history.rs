@@ -10,6 +10,7 @@ use super::{Client, ClientError, HistoryEntry, path};
 use crate::{
     http_api::{ScheduledTimeInfo, ScheduledTimeList},
     name::FenceName,
+    overview::Overview,
 };
 
 #[derive(Deserialize)]
@@ -50,6 +51,18 @@ impl Client {
         let request = self.request(Method::GET, &(history_path(fence) + "?limit=1"));
         let answer: LastSuccess = self.send(request).await?.json()?;
         Ok(answer.since_success_ms.map(Duration::from_millis))
+    }
+
+    /// Returns the overview of the fences with a prefix, or `None` from a gateway before version 0.1.6.
+    #[doc(hidden)]
+    pub async fn overview(&self, prefix: &str, limit: u32) -> Result<Option<Overview>, ClientError> {
+        let query = [("prefix", prefix.to_owned()), ("limit", limit.to_string())];
+        let request = self.request(Method::GET, "/v1/troubles").query(&query);
+        let overview: Overview = match self.send(request).await {
+            Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => return Ok(None),
+            response => response?.json()?,
+        };
+        Ok((!overview.servers.is_empty()).then_some(overview))
     }
 }
 

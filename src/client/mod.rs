@@ -55,7 +55,7 @@ mod transaction;
 
 pub use crate::http_api::{
     DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HistoryEntry, HolderInfo,
-    OperationResult, ProblemDetails, RecordEntry, RejectionInfo, ScheduledTimeInfo,
+    OperationResult, ProblemDetails, RecordEntry, RejectionInfo, ScheduledTimeInfo, ServerHealth,
 };
 pub use crate::store::{Condition, Record, RowKey, Value, Version, WrittenRows};
 pub use builder::ClientBuilder;

@@ -8,6 +8,7 @@ pub(crate) mod claim;
 #[cfg(feature = "postgres-base")]
 mod group_commit;
 mod history;
+mod listing;
 #[cfg(feature = "postgres-base")]
 mod notifications;
 #[cfg(feature = "postgres-base")]
@@ -28,6 +29,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 
 pub use history::{Ending, ForceNote, Holding, Outcome, TroubledFence};
+pub use listing::{JobStatus, Listing, NameFilter};
 pub use run::{JobTransaction, RunEnd, RunRequest, RunState, Verdict};
 pub use scheduled_time::{ScheduledTime, ScheduledTimeError};
 pub use transaction::{Database, FencedTransaction, Isolation};
@@ -38,6 +40,7 @@ use crate::{
     name::FenceName,
     token::{Nonce, Secret, Token, TokenDigest},
 };
+use recent_times::TimeOutcome;
 use rejections::{Rejection, StoredRejection};
 
 /// A fence as the database has it.
@@ -347,6 +350,19 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
     /// As [`FenceAdmin::fences`], without those that a client can acquire now.
     async fn fences_in_use(&self, prefix: &str, after: &str, limit: u32) -> Result<Vec<Fence>, Error>;
 
+    /// As [`FenceAdmin::fences`], for the fences that match a filter. It may have to read all fences.
+    async fn search(
+        &self,
+        filter: &NameFilter,
+        is_held: Option<bool>,
+        after: &str,
+        limit: u32,
+    ) -> Result<Vec<Fence>, Error>;
+
+    /// Returns the held fences, the longest held first, and then the reserved ones. The total counts only the
+    /// held ones.
+    async fn longest_held(&self, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error>;
+
     /// Deletes free fences that were last acquired longer ago than `idle`, and returns their number. Deletes a part of them only, if there are
     /// many: repeat it until it returns 0. Old tokens stay refused.
     async fn delete_idle(&self, idle: Duration) -> Result<u64, Error>;
@@ -377,8 +393,17 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
     /// clock. If the history has jobs, only they count.
     async fn last_success(&self, fence: &FenceName) -> Result<Option<Duration>, Error>;
 
-    /// Returns up to `limit` fences with this prefix that had trouble in the last 24 hours, newest first.
-    async fn troubled(&self, prefix: &str, limit: u32) -> Result<Vec<TroubledFence>, Error>;
+    /// Returns the latest scheduled times of a job, oldest first.
+    async fn recent_times(&self, fence: &FenceName) -> Result<Vec<(ScheduledTime, TimeOutcome)>, Error>;
+
+    /// Returns the jobs, overdue and failed ones first, or `None` if this database cannot list them.
+    async fn jobs(&self, filter: &NameFilter, limit: u32) -> Result<Option<Listing<JobStatus>>, Error> {
+        let _ = (filter, limit);
+        Ok(None)
+    }
+
+    /// Returns up to `limit` fences that had trouble in the last 24 hours, newest first.
+    async fn troubled(&self, filter: &NameFilter, limit: u32) -> Result<Vec<TroubledFence>, Error>;
 
     /// Returns the tables that fences protect. In Postgres, only its operators may see them.
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {

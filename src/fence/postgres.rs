@@ -1,5 +1,6 @@
 //! Fences in Postgres: calls of the functions in `sql/`.
 
+mod listing;
 pub(super) mod older_schema;
 pub(crate) mod open_transactions;
 pub(crate) mod pool;
@@ -21,11 +22,12 @@ use tokio::sync::OnceCell;
 
 pub use self::transaction::enter;
 use super::{
-    AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding, Outcome,
-    ProtectedTable, Refusal, RefusalReason, Release, RunEnd, RunRequest, RunState, ScheduledTime,
-    TakeCondition, TakeRequest, TroubledFence,
+    AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding,
+    JobStatus, Listing, NameFilter, Outcome, ProtectedTable, Refusal, RefusalReason, Release, RunEnd,
+    RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence,
     group_commit::{LeaseBatches, Replacement},
     notifications::Notifications,
+    recent_times::{self, TimeOutcome},
     rejections::{Rejection, StoredRejection},
 };
 use crate::{
@@ -425,6 +427,20 @@ impl FenceAdmin for PostgresFences {
         .await
     }
 
+    async fn search(
+        &self,
+        filter: &NameFilter,
+        is_held: Option<bool>,
+        after: &str,
+        limit: u32,
+    ) -> Result<Vec<Fence>, Error> {
+        listing::search(&self.pool, filter, is_held, after, limit).await
+    }
+
+    async fn longest_held(&self, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error> {
+        listing::longest_held(&self.pool, filter, limit).await
+    }
+
     async fn delete_idle(&self, idle: Duration) -> Result<u64, Error> {
         let row = database::run_alone(&self.pool, || {
             sqlx::query("select fencegate.delete_idle_fences($1)").bind(idle)
@@ -487,27 +503,22 @@ impl FenceAdmin for PostgresFences {
         Ok(seconds.map(|seconds| Duration::from_secs_f64(seconds.max(0.0))))
     }
 
-    async fn troubled(&self, prefix: &str, limit: u32) -> Result<Vec<TroubledFence>, Error> {
-        let rows = database::rows(&self.pool, || {
-            sqlx::query(
-                "select name, at, trouble from fencegate.troubled_fences
-                  where starts_with(name, $1) order by at desc limit $2",
-            )
-            .bind(prefix)
-            .bind(i64::from(limit))
-        });
-        let mut troubled = Vec::new();
-        for row in rows.await? {
-            // A refused write may name no fence.
-            if let Ok(fence) = read_name(&row, "name") {
-                troubled.push(TroubledFence {
-                    fence,
-                    at: row.try_get::<Timestamp, _>("at")?.0,
-                    trouble: row.try_get("trouble")?,
-                });
-            }
+    async fn recent_times(&self, fence: &FenceName) -> Result<Vec<(ScheduledTime, TimeOutcome)>, Error> {
+        match listing::recent_times(&self.pool, &[fence.to_string()]).await {
+            Err(Error::Database(DatabaseError::NotMigrated(_))) => recent_times::read(self, fence).await,
+            times => Ok(times?.remove(fence.as_str()).unwrap_or_default()),
         }
-        Ok(troubled)
+    }
+
+    async fn jobs(&self, filter: &NameFilter, limit: u32) -> Result<Option<Listing<JobStatus>>, Error> {
+        match listing::jobs(&self.pool, filter, limit).await {
+            Err(Error::Database(DatabaseError::NotMigrated(_))) => Ok(None),
+            jobs => jobs.map(Some),
+        }
+    }
+
+    async fn troubled(&self, filter: &NameFilter, limit: u32) -> Result<Vec<TroubledFence>, Error> {
+        listing::troubled(&self.pool, filter, limit).await
     }
 
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {

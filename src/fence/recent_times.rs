@@ -1,7 +1,7 @@
 //! What became of a job's latest scheduled times.
 //!
 //! fencegate is no scheduler, and sees only the times for which a run began. It infers the missing ones from
-//! the usual interval between those.
+//! the usual interval between those. Postgres has the same rule in `sql/history/recent_times.sql`.
 
 use std::collections::BTreeMap;
 
@@ -38,13 +38,18 @@ impl TimeOutcome {
             Self::Succeeded => "succeeded",
         }
     }
+
+    pub(super) fn from_name(name: &str) -> Option<Self> {
+        let all = [Self::Missing, Self::Failed, Self::Running, Self::Succeeded];
+        all.into_iter().find(|outcome| outcome.as_str() == name)
+    }
 }
 
 /// Returns the latest scheduled times of a job, oldest first.
 ///
 /// # Errors
 /// As the database fails.
-pub async fn read(
+pub(super) async fn read(
     fences: &dyn Fences,
     fence: &FenceName,
 ) -> Result<Vec<(ScheduledTime, TimeOutcome)>, Error> {

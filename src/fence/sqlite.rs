@@ -19,6 +19,7 @@ macro_rules! select_fences {
 }
 
 mod history;
+mod listing;
 pub(crate) mod schedule;
 
 use std::time::Duration;
@@ -30,8 +31,9 @@ use uuid::Uuid;
 
 use super::{
     AcquireRequest, Acquisition, Database, Fence, FenceAdmin, FenceState, FencedTransaction, Fences,
-    ForceNote, Holding, Isolation, Outcome, Refusal, RefusalReason, Release, RunEnd, RunRequest, RunState,
-    ScheduledTime, TakeCondition, TakeRequest, TroubledFence, Verdict,
+    ForceNote, Holding, Isolation, Listing, NameFilter, Outcome, Refusal, RefusalReason, Release, RunEnd,
+    RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence, Verdict,
+    recent_times::{self, TimeOutcome},
     rejections::{Rejection, StoredRejection},
 };
 use crate::{
@@ -495,6 +497,20 @@ impl FenceAdmin for SqliteFences {
         rows.iter().map(|row| read_fence(row, self.file.run())).collect()
     }
 
+    async fn search(
+        &self,
+        filter: &NameFilter,
+        is_held: Option<bool>,
+        after: &str,
+        limit: u32,
+    ) -> Result<Vec<Fence>, Error> {
+        listing::search(&self.file, filter, is_held, after, limit).await
+    }
+
+    async fn longest_held(&self, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error> {
+        listing::longest_held(&self.file, filter, limit).await
+    }
+
     async fn history(
         &self,
         fence: &FenceName,
@@ -516,14 +532,12 @@ impl FenceAdmin for SqliteFences {
         history::last_success(&mut *self.file.pool().acquire().await?, fence).await
     }
 
-    async fn troubled(&self, prefix: &str, limit: u32) -> Result<Vec<TroubledFence>, Error> {
-        history::troubled(
-            &mut *self.file.pool().acquire().await?,
-            self.file.run(),
-            prefix,
-            limit,
-        )
-        .await
+    async fn recent_times(&self, fence: &FenceName) -> Result<Vec<(ScheduledTime, TimeOutcome)>, Error> {
+        recent_times::read(self, fence).await
+    }
+
+    async fn troubled(&self, filter: &NameFilter, limit: u32) -> Result<Vec<TroubledFence>, Error> {
+        listing::troubled(&self.file, filter, limit).await
     }
 
     /// Numbers do not start again: see `sql/leases/delete_idle_fences.sql`. No transaction writes under an expired token meanwhile, because this one

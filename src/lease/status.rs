@@ -99,6 +99,18 @@ impl Locks {
         let _ = timeout(LIST_TIMEOUT, update).await;
     }
 
+    /// Adds the clients that wait in this process. The lock service has counted only the first of them, or
+    /// none if it has no queue.
+    #[doc(hidden)]
+    pub fn add_local_waiters(&self, fences: &mut [Fence]) {
+        for fence in fences {
+            let local = self.queues.length(&fence.name) as u64;
+            if local > 0 {
+                fence.waiting = Some(local + fence.waiting.unwrap_or(0).saturating_sub(1));
+            }
+        }
+    }
+
     /// The error for a fence that another client holds or has reserved.
     pub(super) async fn held(&self, fence: &FenceName) -> Error {
         let holder = match &self.service {

@@ -73,6 +73,11 @@ impl LocalQueues {
         }
     }
 
+    /// Returns the number of waiters of a fence in this process.
+    pub fn length(&self, fence: &FenceName) -> usize {
+        self.0.lock().get(fence).map_or(0, Weak::strong_count)
+    }
+
     /// Returns the number of queues with a waiter.
     pub fn count(&self) -> usize {
         self.0.lock().len()

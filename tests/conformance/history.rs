@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fencegate::{AcquireOptions, Ending, Outcome};
+use fencegate::{AcquireOptions, Ending, Outcome, internal::fence::NameFilter};
 
 use super::{TwoClients, acquire};
 use crate::support::backend::name;
@@ -59,7 +59,7 @@ pub async fn history_tells_how_leases_ended(f: &TwoClients) {
     let page = admin.history(&fence, Some(history[1].number), 2).await.unwrap();
     assert_eq!(page, history[2..4]);
     assert!(admin.last_success(&fence).await.unwrap().unwrap() < Duration::from_secs(60));
-    let troubled = admin.troubled("", 10).await.unwrap();
+    let troubled = admin.troubled(&NameFilter::prefix(""), 10).await.unwrap();
     assert_eq!(
         troubled
             .iter()
@@ -67,5 +67,5 @@ pub async fn history_tells_how_leases_ended(f: &TwoClients) {
             .collect::<Vec<_>>(),
         [(&fence, "forced")]
     );
-    assert_eq!(admin.troubled("g", 10).await.unwrap(), []);
+    assert_eq!(admin.troubled(&NameFilter::prefix("g"), 10).await.unwrap(), []);
 }

@@ -161,7 +161,7 @@ async fn holder_ends_its_turn_with_its_number(backend: GatewayBackend) {
             DELETE a/lease | token: $wrong -> 412 token-stale | {"detail": "*create revision*czxid*"}
             DELETE a/lease?exit_code=0 | token: $number -> 204 | run-succeeded: true
             DELETE a/lease | token: $number -> 204
-            GET /v1/troubles -> 200 | = {"troubles": []}
+            GET /v1/troubles -> 200 | {"troubles": []}
         "#;
         client
             .exchange([("number", &number), ("wrong", &wrong)], turn)

@@ -36,6 +36,7 @@ mod openapi;
 mod origin_check;
 mod outages;
 mod overload;
+mod overview;
 mod pagination;
 mod pasted_text;
 mod periodic_statements;

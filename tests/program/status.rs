@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::{
-    support::{eventually, eventually::CONDITION_TIMEOUT},
+    support::{Backend, eventually, eventually::CONDITION_TIMEOUT, ports::Port},
     terminal::{Terminal, json},
 };
 
@@ -53,4 +53,40 @@ async fn watched_status_shows_changes() {
     terminal.acquire("second");
     eventually(CONDITION_TIMEOUT, async || watch.log().contains("second")).await;
     assert!(watch.ended().is_none());
+}
+
+#[tokio::test]
+async fn status_agrees_with_the_gateway_and_says_that_redis_is_down() {
+    let backend = Backend::postgres().await;
+    let terminal = Terminal::with_gateway_on(&backend.url, &[]).await;
+    terminal.run("fencegate run hourly -- true");
+    terminal.fail(1, "fencegate run nightly --once-for 2026-01-01 -- false");
+    terminal.acquire("older");
+    terminal.acquire("newer");
+    let overview = json(&terminal.run("curl -s $FENCEGATE_GATEWAY/v1/troubles"));
+    let direct = format!("fencegate status --store '{}'", backend.url);
+    for command in ["fencegate status", &direct] {
+        let status = json(&terminal.run(&format!("{command} --json")));
+        for member in ["servers", "jobs", "job_count", "held_count", "troubles"] {
+            assert_eq!(status[member], overview[member], "{member}");
+        }
+        assert_eq!(status["fences"][0]["fence"], "older");
+        let text = terminal.run(&format!("{command} nightly"));
+        assert!(
+            text.contains("TIMES\nnightly  failed  none          [X]\n\n"),
+            "{text}"
+        );
+    }
+    let closed = Port::reserve();
+    let text = terminal.run(&format!("{direct} --locks redis://127.0.0.1:{}", closed.number()));
+    assert!(
+        text.contains("\nDOWN\nthe lock service redis\n") && text.contains("older"),
+        "{text}"
+    );
+}
+
+#[test]
+fn key_for_the_dashboard_can_only_read() {
+    let entry = Terminal::new().run("fencegate key new dashboard --read-only");
+    assert!(entry.ends_with("rights = { \"*\" = [\"read\"] }\n"), "{entry}");
 }

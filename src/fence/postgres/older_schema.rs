@@ -16,6 +16,7 @@
 //! | 0.1.5 | the arguments for those columns | [`FORCE_RELEASE`], [`RECORD_REJECTIONS`] |
 //! | 0.1.5 | `end_run` | [`end_run`] |
 //! | 0.1.5 | the table `fenced_session` | [`mark`], [`check_each_checkout`] |
+//! | 0.1.6 | `jobs`, `recent_times` | no list of jobs, and the times are inferred as for SQLite |
 //! | 0.1.6 | `repeat_grant` | a retry finds only a token that was granted since the server started |
 
 use sqlx::{Executor, PgConnection, Row, postgres::PgPoolOptions};

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    fence::{Ending, ForceNote, Holding, Outcome, Release, RunState, TroubledFence},
+    fence::{Ending, ForceNote, Holding, Outcome, Release, RunState},
     name::FenceName,
     token::{Token, TokenDigest},
 };
@@ -31,9 +31,6 @@ const PRUNE_INTERVAL: i64 = 256;
 
 /// How long after the next holder's token a release still counts as in order.
 const MAX_RELEASE_DELAY: Duration = Duration::from_secs(5);
-
-/// How long a fence counts as troubled.
-const TROUBLE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the lease whose token the row has: held, or expired and not yet taken over.
 pub(super) async fn present(
@@ -312,46 +309,7 @@ pub(super) async fn last_success(
     Ok(ended_at.map(|ended_at| Duration::from_millis((now() - ended_at).max(0).unsigned_abs())))
 }
 
-pub(super) async fn troubled(
-    connection: &mut SqliteConnection,
-    run: &str,
-    prefix: &str,
-    limit: u32,
-) -> Result<Vec<TroubledFence>, Error> {
-    // Beside `max`, SQLite returns the other columns of the row that has it.
-    let rows = sqlx::query(
-        "select fence, max(at) as newest, trouble
-           from (select fence, ended_at as at, outcome as trouble from history
-                  where outcome <> 'released' and ended_at > $1
-                 union all
-                 select name, expires_at + $2, 'expired' from current_token indexed by current_token_held
-                  where holder is not null and server_run = $3 and expires_at <= $4
-                    and not exists (select 1 from scheduled_run r
-                                     where r.fence = name and r.holder = current_token.holder)
-                 union all
-                 select fence, at, 'refused' from rejection)
-          where at > $1 and substr(fence, 1, length($5)) = $5
-          group by fence order by newest desc limit $6",
-    )
-    .bind(now() - milliseconds(TROUBLE_PERIOD))
-    .bind(now() - boot_clock())
-    .bind(run)
-    .bind(boot_clock())
-    .bind(prefix)
-    .bind(limit)
-    .fetch_all(connection)
-    .await?;
-    let troubled = |row: &SqliteRow| {
-        Ok(TroubledFence {
-            fence: read_name(row)?,
-            at: read_time(row.try_get("newest")?)?,
-            trouble: row.try_get("trouble")?,
-        })
-    };
-    rows.iter().map(troubled).collect()
-}
-
-fn read_name(row: &SqliteRow) -> Result<FenceName, Error> {
+pub(super) fn read_name(row: &SqliteRow) -> Result<FenceName, Error> {
     row.try_get::<&str, _>("fence")?
         .parse()
         .map_err(|_| unexpected("a fence name"))

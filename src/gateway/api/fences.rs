@@ -13,7 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::{
     error::Error,
-    fence::{Fence, Fences},
+    fence::{Fence, NameFilter},
     gateway::{
         Gateway,
         auth::*,
@@ -24,9 +24,6 @@ use crate::{
     http_api::{FenceInfo, FenceStatus},
 };
 
-/// How many fences in use are read from the database at once.
-const IN_USE_PAGE_LENGTH: u32 = 1000;
-
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -35,6 +32,10 @@ pub(super) struct FenceQuery {
     #[serde(default)]
     #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
     prefix: String,
+    /// A part of the names to list. The case of ASCII letters does not matter.
+    #[serde(default)]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    search: String,
     /// The `next` of the previous page.
     #[serde(default)]
     #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
@@ -45,6 +46,9 @@ pub(super) struct FenceQuery {
     /// Only fences that are held. A page may then be shorter than `limit`, though another one follows.
     #[serde(default)]
     held: bool,
+    /// Only fences that are not held, likewise.
+    #[serde(default)]
+    free: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -78,16 +82,43 @@ pub(super) async fn list(
     let StrictQuery(query) = query?;
     check_names(&query.prefix, &query.after)?;
     let limit = page_limit(query.limit.as_deref())?;
+    let filter = readable_names(&client, &query.prefix, &query.search)?;
+    // Both states together are all fences.
+    let is_held = (query.held != query.free).then_some(query.held);
     // One more, to know whether there is a next page.
-    let mut fences = gateway
-        .read(readable_fences(&gateway, &client, &query, limit + 1))
-        .await?;
+    let mut fences = if is_held.is_none() && query.search.is_empty() {
+        gateway
+            .read(readable_fences(&gateway, &client, &query, limit + 1))
+            .await?
+    } else {
+        let found = gateway
+            .locks
+            .fences()
+            .search(&filter, is_held, &query.after, limit + 1);
+        gateway.read(found).await?
+    };
     let next = next_page(&mut fences, limit, |fence| &fence.name);
     gateway.locks.update_locks(&mut fences).await;
     // The lock service may know that a lock has ended.
-    fences.retain(|fence| fence.is_held || !query.held);
+    fences.retain(|fence| is_held.is_none_or(|is_held| fence.is_held == is_held));
     let fences = fences.into_iter().map(FenceInfo::from).collect();
     Ok(uncached(FenceList { fences, next }))
+}
+
+/// Returns the filter for the fences that a client has asked for, and may read.
+pub(super) fn readable_names(client: &Principal, prefix: &str, search: &str) -> Result<NameFilter, ApiError> {
+    check_names(prefix, search)?;
+    let mut filter = NameFilter {
+        search: search.into(),
+        ..NameFilter::default()
+    };
+    for pattern in client.rights().fences(Right::Read, prefix) {
+        match pattern {
+            FencePattern::Prefix(prefix) => filter.prefixes.push(prefix.into()),
+            FencePattern::Name(name) => filter.names.push(name.to_string()),
+        }
+    }
+    Ok(filter)
 }
 
 /// Returns up to `limit` fences that the client may read. The database is asked for these only, so a page
@@ -101,9 +132,6 @@ async fn readable_fences(
     let (fences, mut found) = (gateway.locks.fences(), Vec::new());
     for pattern in client.rights().fences(Right::Read, &query.prefix) {
         match pattern {
-            FencePattern::Prefix(prefix) if query.held => {
-                found.extend(held_fences(&**fences, &prefix, &query.after, limit).await?)
-            }
             FencePattern::Prefix(prefix) => found.extend(fences.fences(&prefix, &query.after, limit).await?),
             FencePattern::Name(name) if name.as_str() > query.after.as_str() => {
                 found.extend(fences.fence(&name).await?)
@@ -111,33 +139,11 @@ async fn readable_fences(
             FencePattern::Name(_) => {}
         }
     }
-    found.retain(|fence| fence.is_held || !query.held);
     // Patterns may overlap.
     found.sort_by(|a, b| a.name.cmp(&b.name));
     found.dedup_by(|a, b| a.name == b.name);
     found.truncate(limit as usize);
     Ok(found)
-}
-
-/// Returns the first held fences with a prefix: at least `limit`, if there are as many.
-async fn held_fences(
-    fences: &dyn Fences,
-    prefix: &str,
-    after: &str,
-    limit: u32,
-) -> Result<Vec<Fence>, Error> {
-    let (mut held, mut after) = (Vec::new(), after.to_owned());
-    while held.len() < limit as usize {
-        // Reserved fences are in use, too, and may fill whole pages.
-        let page = fences.fences_in_use(prefix, &after, IN_USE_PAGE_LENGTH).await?;
-        let last = page
-            .get(IN_USE_PAGE_LENGTH as usize - 1)
-            .map(|last| last.name.to_string());
-        held.extend(page.into_iter().filter(|fence| fence.is_held));
-        let Some(last) = last else { break };
-        after = last;
-    }
-    Ok(held)
 }
 
 /// Show a fence

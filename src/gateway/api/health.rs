@@ -15,13 +15,15 @@ use axum::{
 };
 use parking_lot::Mutex;
 use serde::Serialize;
+use time::OffsetDateTime;
 use utoipa::ToSchema;
 
 use super::fences::uncached;
 use crate::{
     database::DatabaseError,
     gateway::{Gateway, auth::*, no_answer_within, openapi::*},
-    http_api::{DependencyHealth, GatewayHealth},
+    http_api::{DependencyHealth, GatewayHealth, ServerHealth, rfc3339},
+    overview,
     store::StoreError,
 };
 
@@ -41,19 +43,20 @@ struct Liveness {
     status: &'static str,
 }
 
-/// Whether the last health checks of the database and of the lock service failed. Changes are logged.
+/// Since when the health checks of the database and of the lock service have failed. Changes are logged.
 #[derive(Default)]
-pub(in crate::gateway) struct HealthState(Mutex<[bool; 2]>);
+pub(in crate::gateway) struct HealthState(Mutex<[Option<OffsetDateTime>; 2]>);
 
 /// The health of a gateway's servers: `None`, or the problem.
-struct HealthReport {
+pub(super) struct HealthReport {
     is_ready: bool,
     store: Option<String>,
     lock_service: Option<String>,
+    down_since: [Option<OffsetDateTime>; 2],
 }
 
 impl Gateway {
-    async fn check_health(&self) -> HealthReport {
+    pub(super) async fn check_health(&self) -> HealthReport {
         let timeout = self.config.probe_timeout;
         let detail = no_answer_within(timeout);
         let (metrics, started) = (&self.telemetry.metrics, Instant::now());
@@ -67,11 +70,9 @@ impl Gateway {
         };
         let check_lock_service = async {
             let service = self.locks.service()?;
-            let checked = tokio::time::timeout(timeout, service.check()).await;
+            let problem = overview::check_lock_service(&self.locks, timeout).await;
             metrics.health_checked(service.name(), started.elapsed());
-            checked.map_or(Some(detail.clone()), |checked| {
-                checked.err().map(|error| error.to_string())
-            })
+            problem
         };
         let (store_error, mut lock_service) = tokio::join!(check_store, check_lock_service);
         let store = store_error.as_ref().map(ToString::to_string);
@@ -83,7 +84,8 @@ impl Gateway {
             // For example not migrated: an operator has to act, and no other request succeeds until then.
             Some(_) => false,
         };
-        self.health
+        let down_since = self
+            .health
             .update([("database", &store), ("lock service", &lock_service)]);
         if self.locks.service().is_none() {
             lock_service.clone_from(&store);
@@ -93,20 +95,47 @@ impl Gateway {
             is_ready,
             store,
             lock_service,
+            down_since,
         }
+    }
+
+    /// Returns what a client may know of the servers. An error may contain an address or a login.
+    pub(super) fn servers_for(&self, client: &Principal, report: &HealthReport) -> Vec<ServerHealth> {
+        let is_admin = client.rights().include_all_fences(Right::Admin);
+        let redact = |problem: &String| {
+            if is_admin {
+                problem.clone()
+            } else {
+                "it fails the gateway's health check".to_owned()
+            }
+        };
+        let store = report.store.as_ref().map(redact);
+        let lock_service = report.lock_service.as_ref().map(redact);
+        let mut servers = overview::describe_servers(&self.locks, store, lock_service);
+        for (server, since) in servers.iter_mut().zip(report.down_since) {
+            server.down_since = since.and_then(rfc3339);
+        }
+        servers
     }
 }
 
 impl HealthState {
-    fn update(&self, results: [(&str, &Option<String>); 2]) {
-        let mut last = self.0.lock();
-        for (last, (server, problem)) in last.iter_mut().zip(results) {
-            match (std::mem::replace(last, problem.is_some()), problem) {
-                (false, Some(error)) => tracing::warn!(server, error, "health check failed"),
-                (true, None) => tracing::info!(server, "health check succeeded again"),
+    fn update(&self, results: [(&str, &Option<String>); 2]) -> [Option<OffsetDateTime>; 2] {
+        let mut down_since = self.0.lock();
+        for (since, (server, problem)) in down_since.iter_mut().zip(results) {
+            match (*since, problem) {
+                (None, Some(error)) => {
+                    tracing::warn!(server, error, "health check failed");
+                    *since = Some(OffsetDateTime::now_utc());
+                }
+                (Some(_), None) => {
+                    tracing::info!(server, "health check succeeded again");
+                    *since = None;
+                }
                 _ => {}
             }
         }
+        *down_since
     }
 }
 
@@ -142,8 +171,14 @@ pub(super) async fn ready(State(gateway): State<Arc<Gateway>>, client: Principal
     };
     let (store, lock_service) = (gateway.store.describe(), gateway.locks.service_name().to_owned());
     let is_admin = client.rights().include_all_fences(Right::Admin);
+    let has_rights = *client.rights() != Rights::default();
     let body = GatewayHealth {
         status: status.into(),
+        servers: if has_rights {
+            gateway.servers_for(&client, &report)
+        } else {
+            Vec::new()
+        },
         store: is_admin.then_some(DependencyHealth {
             name: store,
             problem: report.store,

@@ -1,17 +1,16 @@
 //! The history of fences: who held them, and which ones had trouble.
 
-use std::{cmp::Reverse, collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::fences::uncached;
+use super::fences::{readable_names, uncached};
 use crate::{
-    error::Error,
-    fence::{TroubledFence, recent_times},
     gateway::{Gateway, auth::*, extract::*, openapi::*, problem::ApiError},
-    http_api::{HistoryEntry, ScheduledTimeList, milliseconds, rfc3339},
+    http_api::{HistoryEntry, ScheduledTimeList, milliseconds},
+    overview::Overview,
 };
 
 #[derive(Deserialize, IntoParams)]
@@ -34,7 +33,11 @@ pub(super) struct TroubleQuery {
     #[serde(default)]
     #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
     prefix: String,
-    /// Maximum length of the list. Defaults to 100.
+    /// A part of the names to list. The case of ASCII letters does not matter.
+    #[serde(default)]
+    #[param(max_length = 1024, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$")]
+    search: String,
+    /// Maximum length of each list. Defaults to 100.
     #[param(value_type = Option<u32>, minimum = 1, maximum = 1000)]
     limit: Option<String>,
 }
@@ -47,21 +50,6 @@ struct HistoryList {
     since_success_ms: Option<u64>,
     /// The `after` of the next page; null on the last one.
     next: Option<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct TroubleList {
-    troubles: Vec<TroubleInfo>,
-}
-
-/// The newest trouble of a fence.
-#[derive(Serialize, ToSchema)]
-struct TroubleInfo {
-    fence: String,
-    /// When it happened, as RFC 3339.
-    at: Option<String>,
-    /// `failed`, `expired` or `forced` for the end of a lease, or `refused` for a write.
-    trouble: String,
 }
 
 /// List the holders of a fence
@@ -107,56 +95,30 @@ pub(super) async fn times(
     ReadableFence(fence): ReadableFence,
     NoQuery: NoQuery,
 ) -> Result<Response, ApiError> {
-    let times = gateway
-        .read(recent_times::read(&**gateway.locks.fences(), &fence))
-        .await?;
+    let times = gateway.read(gateway.locks.fences().recent_times(&fence)).await?;
     Ok(uncached(ScheduledTimeList {
         times: times.into_iter().map(Into::into).collect(),
     }))
 }
 
-/// List the fences that had trouble
+/// Show what needs attention
 ///
-/// Fences with a failed job, an expired lease, a force release or a refused write in the last 24 hours. Each
-/// is listed once, with its newest trouble, and the newest comes first.
+/// Whether a server is down, whether each job has run, and who holds what. `troubles` has the fences with a
+/// failed job, an expired lease, a force release or a refused write in the last 24 hours, each with its
+/// newest trouble. The lists have only fences that the client may read.
 #[utoipa::path(
     get, path = "/v1/troubles", operation_id = "listTroubles", tag = "monitoring",
     params(TroubleQuery),
-    responses((status = 200, description = "The newest ones", body = TroubleList), responses::ListFences),
+    responses((status = 200, description = "The overview", body = Overview), responses::ListFences),
 )]
 pub(super) async fn troubles(
     State(gateway): State<Arc<Gateway>>,
     client: Principal,
     StrictQuery(query): StrictQuery<TroubleQuery>,
 ) -> Result<Response, ApiError> {
-    check_names(&query.prefix, "")?;
+    let filter = readable_names(&client, &query.prefix, &query.search)?;
     let limit = page_limit(query.limit.as_deref())?;
-    let troubles = gateway.read(readable_troubles(&gateway, &client, &query.prefix, limit));
-    let troubles = troubles.await?.into_iter().map(|trouble| TroubleInfo {
-        fence: trouble.fence.to_string(),
-        at: rfc3339(trouble.at),
-        trouble: trouble.trouble,
-    });
-    Ok(uncached(TroubleList {
-        troubles: troubles.collect(),
-    }))
-}
-
-/// Returns the newest troubles of the fences that the client may read.
-async fn readable_troubles(
-    gateway: &Gateway,
-    client: &Principal,
-    prefix: &str,
-    limit: u32,
-) -> Result<Vec<TroubledFence>, Error> {
-    let mut found = Vec::new();
-    for pattern in client.rights().fences(Right::Read, prefix) {
-        found.extend(gateway.locks.fences().troubled(pattern.text(), limit).await?);
-    }
-    found.sort_by_key(|trouble| Reverse(trouble.at));
-    // Patterns may overlap, and the name of one fence is also the prefix of others.
-    let mut seen = HashSet::new();
-    found.retain(|trouble| client.has(Right::Read, &trouble.fence) && seen.insert(trouble.fence.clone()));
-    found.truncate(limit as usize);
-    Ok(found)
+    let servers = async { gateway.servers_for(&client, &gateway.check_health().await) };
+    let overview = Overview::read(&gateway.locks, &filter, limit, servers);
+    Ok(uncached(gateway.read(overview).await?))
 }

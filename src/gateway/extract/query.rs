@@ -78,7 +78,7 @@ pub fn check_names(prefix: &str, after: &str) -> Result<(), ApiError> {
     for name in [prefix, after] {
         if name.len() > RecordKey::MAX_LENGTH || name.chars().any(char::is_control) {
             return Err(malformed_query(
-                "prefix and after must have at most 1024 bytes and no control characters",
+                "prefix, search and after must have at most 1024 bytes and no control characters",
             ));
         }
     }

@@ -3,18 +3,19 @@
 use std::{sync::Arc, time::Duration};
 
 use fencegate::{
-    AcquireOptions, Error, FenceName, Locks, Outcome, RecordKey, ScheduledTime, Token,
+    AcquireOptions, DatabaseError, Error, FenceName, Locks, Outcome, RecordKey, ScheduledTime, Token,
     client::{
         Client, FenceInfo, FenceStatus, HistoryEntry, RecordEntry, RejectionInfo, ScheduledTimeInfo,
         WriteOptions,
     },
     internal::{
         fence::{
-            ForceNote, ProtectedTable, Verdict, recent_times,
+            ForceNote, NameFilter, ProtectedTable, Verdict,
             rejections::{RejectionLog, RejectionSource},
         },
         lease::{LeaseGrant, LeaseKind, LeaseProvider},
         lock::Term,
+        overview::{Overview, check_lock_service, describe_servers},
         store::{Change, IdempotencyKey, Record, Store, StoreError, Transaction, Version, Write},
     },
 };
@@ -23,7 +24,10 @@ use futures::{StreamExt, TryFutureExt, TryStreamExt, future::ready};
 use super::exit_status::{ExitStatus, database_error};
 
 /// Entries that are read from the database at once.
-const PAGE_SIZE: u32 = 1000;
+pub const PAGE_SIZE: u32 = 1000;
+
+/// How long the lock service has to pass its health check, including the time to connect.
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the database remembers the idempotency key of a write.
 const IDEMPOTENCY_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -253,6 +257,22 @@ impl Backend {
         Ok(fences)
     }
 
+    /// Returns the overview of the fences with a prefix, or `None` if the gateway or the schema is too old. A
+    /// gateway returns at most [`PAGE_SIZE`] entries of each list.
+    pub async fn overview(&self, prefix: &str, limit: u32) -> anyhow::Result<Option<Overview>> {
+        let locks = match self {
+            Self::Gateway(client) => return Ok(client.overview(prefix, limit.min(PAGE_SIZE)).await?),
+            Self::Servers { locks, .. } => locks,
+        };
+        // Without the database there is no overview, but an error.
+        let servers =
+            async { describe_servers(locks, None, check_lock_service(locks, HEALTH_CHECK_TIMEOUT).await) };
+        match Overview::read(locks, &NameFilter::prefix(prefix), limit, servers).await {
+            Err(Error::Database(DatabaseError::NotMigrated(_))) => Ok(None),
+            overview => self.answer(ready(overview.map(Some))).await,
+        }
+    }
+
     /// Reads a record, with a token only if that is current.
     pub async fn read(
         &self,
@@ -381,7 +401,7 @@ impl Backend {
         match self {
             Self::Gateway(client) => Ok(client.scheduled_times(fence).await?),
             Self::Servers { locks, .. } => {
-                let times = self.answer(recent_times::read(&**locks.fences(), fence)).await?;
+                let times = self.answer(locks.fences().recent_times(fence)).await?;
                 Ok(times.into_iter().map(ScheduledTimeInfo::from).collect())
             }
         }

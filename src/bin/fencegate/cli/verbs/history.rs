@@ -157,16 +157,11 @@ fn format_times(fence: &FenceName, times: &[ScheduledTimeInfo]) -> String {
     let (Some(first), Some(last)) = (times.first(), times.last()) else {
         return format!("the recent history of {fence} has no run with a scheduled time");
     };
-    let mark = |time: &ScheduledTimeInfo| match time.outcome.as_str() {
-        "succeeded" => '.',
-        "running" => '>',
-        "failed" => 'X',
-        _ => '?',
-    };
-    let strip: String = times.iter().map(mark).collect();
     let mut lines = vec![format!(
-        "{} [{strip}] {}",
-        first.scheduled_for, last.scheduled_for
+        "{} {} {}",
+        first.scheduled_for,
+        format_strip(times),
+        last.scheduled_for
     )];
     for time in times.iter().filter(|time| time.outcome != "succeeded") {
         lines.push(format!("{} {} {}", mark(time), time.scheduled_for, time.outcome));
@@ -174,7 +169,24 @@ fn format_times(fence: &FenceName, times: &[ScheduledTimeInfo]) -> String {
     lines.join("\n")
 }
 
-fn parse_time(time: Option<&str>) -> Option<OffsetDateTime> {
+/// Formats a mark for each time; without times the text is empty.
+pub fn format_strip(times: &[ScheduledTimeInfo]) -> String {
+    if times.is_empty() {
+        return String::new();
+    }
+    format!("[{}]", times.iter().map(mark).collect::<String>())
+}
+
+fn mark(time: &ScheduledTimeInfo) -> char {
+    match time.outcome.as_str() {
+        "succeeded" => '.',
+        "running" => '>',
+        "failed" => 'X',
+        _ => '?',
+    }
+}
+
+pub fn parse_time(time: Option<&str>) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(time?, &Rfc3339).ok()
 }
 

@@ -1,19 +1,27 @@
-//! `fencegate status`: holders and refused writes on one screen.
+//! `fencegate status`: servers, jobs, holders and refused writes on one screen.
 
 use std::time::Duration;
 
 use clap::Args;
 use fencegate::{
     FenceName,
-    client::{ClientError, FenceInfo},
-    internal::{connect::UrlSource, fence::ProtectedTable},
+    client::{ClientError, FenceInfo, ServerHealth},
+    internal::{
+        connect::UrlSource,
+        fence::ProtectedTable,
+        overview::{JobInfo, Overview},
+    },
 };
 use serde_json::json;
+use time::OffsetDateTime;
 
-use super::rejections::{PROTECTED_TABLES_NOTE, format_rejections};
+use super::{
+    history::{format_strip, parse_time},
+    rejections::{PROTECTED_TABLES_NOTE, format_rejections},
+};
 use crate::cli::{
     args::{BackendArgs, values},
-    backend::Backend,
+    backend::{Backend, PAGE_SIZE},
     error_messages::{describe, is_not_permitted},
     exit_status::ExitStatus,
     output::{
@@ -25,6 +33,7 @@ use crate::cli::{
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REJECTIONS: u32 = 10;
+const NO_JOB_LIST: &str = "not shown: that needs Postgres, with the schema and gateway of 0.1.6 or later";
 
 /// Moves the cursor to the first line of the terminal, and clears all from there.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -34,7 +43,7 @@ pub struct StatusCommand {
     /// Show only this fence, even if it is free. A URL names the database instead, like --store
     #[arg(value_name = "FENCE")]
     subject: Option<String>,
-    /// Maximum number of fences to show
+    /// Maximum number of fences, and of jobs, to show
     #[arg(long, value_name = "NUMBER", default_value_t = 1000, allow_negative_numbers = true,
           value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
@@ -56,7 +65,7 @@ impl StatusCommand {
         };
         let report = StatusReport {
             fence,
-            limit: self.limit as usize,
+            limit: self.limit,
             output: self.output,
         };
         if !self.watch {
@@ -90,18 +99,36 @@ fn parse_subject(subject: Option<&str>) -> Result<(Option<FenceName>, Option<Url
 
 struct StatusReport {
     fence: Option<FenceName>,
-    limit: usize,
+    limit: u32,
     output: OutputArgs,
 }
 
 impl StatusReport {
+    /// Returns the overview of all fences, with one more fence than the limit if there are that many.
+    async fn read_all(&self, backend: &Backend) -> anyhow::Result<Overview> {
+        let limit = self.limit.saturating_add(1);
+        let overview = backend.overview("", limit).await?;
+        let is_cut_short = |found: &Overview| limit > PAGE_SIZE && found.fences.len() == PAGE_SIZE as usize;
+        let lacks_fences = overview.as_ref().is_none_or(is_cut_short);
+        let mut overview = overview.unwrap_or_default();
+        if lacks_fences {
+            let mut fences = backend.fences("", false, usize::MAX).await?;
+            fences.sort_by_cached_key(|fence| (!fence.held, parse_time(fence.granted_at.as_deref())));
+            set_fences(&mut overview, fences);
+        }
+        if let Some(jobs) = &mut overview.jobs {
+            jobs.truncate(self.limit as usize);
+        }
+        Ok(overview)
+    }
+
     async fn render(&self, backend: &Backend) -> anyhow::Result<String> {
-        let mut fences = match &self.fence {
-            Some(fence) => Vec::from_iter(backend.fence(fence).await?.map(|status| status.info)),
-            None => backend.fences("", false, self.limit.saturating_add(1)).await?,
+        let mut overview = match &self.fence {
+            Some(fence) => read_one(backend, fence).await?,
+            None => self.read_all(backend).await?,
         };
-        let has_more = fences.len() > self.limit;
-        fences.truncate(self.limit);
+        let has_more = overview.fences.len() > self.limit as usize;
+        overview.fences.truncate(self.limit as usize);
         let rejections = match backend.rejections(self.fence.as_ref(), MAX_REJECTIONS).await {
             Err(error) if is_not_permitted(&error) || is_forbidden(&error) => None,
             rejections => Some(rejections?),
@@ -110,14 +137,25 @@ impl StatusReport {
             Err(error) if is_not_permitted(&error) => None,
             tables => Some(tables?),
         };
-        let json = json!({"fences": fences, "protected_tables": tables, "rejections": rejections});
+        let mut json = json!(overview);
+        json["protected_tables"] = json!(tables);
+        json["rejections"] = json!(rejections);
         self.output.render(&json, || {
             let section = |heading: &str, text: Option<String>| match text.as_deref() {
                 None => format!("\n\n{heading}\nnot shown: only operators may see them"),
                 Some("") => format!("\n\n{heading}\nnone"),
                 Some(text) => format!("\n\n{heading}\n{text}"),
             };
-            let mut text = backend.describe() + &section("HELD FENCES", Some(format_fences(&fences)));
+            let mut text = backend.describe();
+            for outage in overview.servers.iter().filter_map(format_outage) {
+                text += &section("DOWN", Some(outage));
+            }
+            match overview.jobs.as_deref() {
+                None => text += &section("JOBS", Some(NO_JOB_LIST.into())),
+                Some([]) => {}
+                Some(jobs) => text += &section("JOBS", Some(format_jobs(jobs, overview.job_count))),
+            }
+            text += &section("HELD FENCES", Some(format_fences(&overview.fences)));
             if has_more {
                 text += &format!("\n(the first {}: `fencegate lease list` has all)", self.limit);
             }
@@ -134,20 +172,89 @@ impl StatusReport {
     }
 }
 
+/// Returns the overview of one fence, which it lists even if it is free.
+async fn read_one(backend: &Backend, fence: &FenceName) -> anyhow::Result<Overview> {
+    let name = fence.as_str();
+    let mut overview = backend.overview(name, PAGE_SIZE).await?.unwrap_or_default();
+    overview.troubles.retain(|trouble| trouble.fence == name);
+    if let Some(jobs) = &mut overview.jobs {
+        jobs.retain(|job| job.fence == name);
+        overview.job_count = jobs.len() as u64;
+    }
+    let found = match overview.fences.iter().find(|found| found.fence == name) {
+        Some(found) => Some(found.clone()),
+        None => backend.fence(fence).await?.map(|status| status.info),
+    };
+    set_fences(&mut overview, Vec::from_iter(found));
+    Ok(overview)
+}
+
+fn set_fences(overview: &mut Overview, fences: Vec<FenceInfo>) {
+    overview.held_count = fences.iter().filter(|fence| fence.held).count() as u64;
+    overview.fences = fences;
+}
+
+fn format_outage(server: &ServerHealth) -> Option<String> {
+    let problem = server.problem.as_ref()?;
+    let since = match server.down_since.as_deref() {
+        None => String::new(),
+        time => format!(", since {}", format_time(time)),
+    };
+    let impact = server.impact.as_deref().unwrap_or_default();
+    Some(format!(
+        "the {} {}{since}\n{problem}\n{impact}",
+        server.role, server.name
+    ))
+}
+
+fn format_jobs(jobs: &[JobInfo], total: u64) -> String {
+    let row = |job: &JobInfo| {
+        let last_success = match job.last_success_at.as_deref() {
+            None => "none".into(),
+            time => format_time(time),
+        };
+        [
+            job.fence.clone(),
+            job.state.clone(),
+            last_success,
+            format_strip(&job.times),
+        ]
+    };
+    let headings = ["JOB", "STATE", "LAST SUCCESS", "TIMES"];
+    let mut text = table_without_empty(headings, &["TIMES"], jobs.iter().map(row));
+    if total > jobs.len() as u64 {
+        text += &format!("\n(the first {})", jobs.len());
+    }
+    text
+}
+
+/// Formats how long a fence has been held, in the two largest units.
+fn format_held_for(fence: &FenceInfo) -> Option<String> {
+    let granted_at = parse_time(fence.granted_at.as_deref()).filter(|_| fence.held)?;
+    let age = (OffsetDateTime::now_utc() - granted_at).whole_milliseconds();
+    let text = format_milliseconds(age.try_into().unwrap_or(0));
+    Some(text.split(' ').take(2).collect::<Vec<_>>().join(" "))
+}
+
 /// Returns the table of fences that `fencegate lease list` prints, too.
 pub fn format_fences(fences: &[FenceInfo]) -> String {
     let row = |fence: &FenceInfo| {
+        let label = if fence.label.is_empty() {
+            "(no label)"
+        } else {
+            &fence.label
+        };
         [
             fence.fence.clone(),
             fence.number.clone(),
-            match (fence.held, fence.label.as_str(), fence.waiting) {
-                (false, ..) if fence.reserved_for_ms.is_some() => "(reserved)".into(),
-                (false, ..) => "(free)".into(),
-                (true, "", _) => "(no label)".into(),
-                (true, label, None | Some(0)) => label.into(),
-                (true, label, Some(waiting)) => format!("{label}, {waiting} waiting"),
+            match (fence.held, fence.waiting) {
+                (false, _) if fence.reserved_for_ms.is_some() => "(reserved)".into(),
+                (false, _) => "(free)".into(),
+                (true, None | Some(0)) => label.into(),
+                (true, Some(waiting)) => format!("{label}, {waiting} waiting"),
             },
             format_time(fence.granted_at.as_deref()),
+            format_held_for(fence).unwrap_or_default(),
             fence
                 .expires_in_ms
                 .filter(|_| fence.held)
@@ -163,6 +270,7 @@ pub fn format_fences(fences: &[FenceInfo]) -> String {
             "TOKEN",
             "HELD BY",
             "SINCE",
+            "FOR",
             "EXPIRES IN",
             "SCHEDULED FOR",
         ],

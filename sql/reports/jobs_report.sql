@@ -1,0 +1,26 @@
+-- Returns the section on jobs of `fencegate status`, for one fence or for all. Without jobs it has no lines.
+create or replace function fencegate.jobs_report(fence text, max_jobs int) returns setof text
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+declare
+    cells constant text[] := array(
+        select array[j.fence, j.state, coalesce(fencegate.format_time(j.last_success_at), 'none'),
+                     (select '[' || string_agg(case t.outcome when 'succeeded' then '.' when 'failed' then 'X'
+                                                              when 'running' then '>' else '?' end,
+                                               '' order by t.scheduled_for) || ']'
+                        from fencegate.recent_times(j.fence) t)]
+          from fencegate.jobs(case when jobs_report.fence is null then array[''] end,
+                              array[jobs_report.fence]) j
+         limit max_jobs + 1::bigint);
+begin
+    if cardinality(cells) = 0 then
+        return;
+    end if;
+    return query select fencegate.format_section('JOBS', t.titles, t.cells)
+                   from fencegate.drop_empty_column('{JOB,STATE,LAST SUCCESS,TIMES}', cells[:max_jobs], 4) t;
+    if array_length(cells, 1) > max_jobs then
+        return next format('(the first %s)', max_jobs);
+    end if;
+    return next '';
+end;
+$$;

@@ -1,0 +1,61 @@
+//! Lists of fences and jobs for operators.
+
+use std::time::Duration;
+
+use time::OffsetDateTime;
+
+use super::{Ending, ScheduledTime, recent_times::TimeOutcome};
+use crate::name::FenceName;
+
+/// Selects the fences that have one of the prefixes or names, and whose name contains `search`.
+#[derive(Debug, Clone, Default)]
+pub struct NameFilter {
+    /// The empty prefix stands for all fences.
+    pub prefixes: Vec<String>,
+    /// Whole names.
+    pub names: Vec<String>,
+    /// The case of ASCII letters does not matter.
+    pub search: String,
+}
+
+impl NameFilter {
+    /// Selects all fences with this prefix.
+    pub fn prefix(prefix: &str) -> Self {
+        Self {
+            prefixes: vec![prefix.into()],
+            ..Self::default()
+        }
+    }
+}
+
+/// The first entries of a list.
+#[derive(Debug)]
+pub struct Listing<T> {
+    /// The entries.
+    pub first: Vec<T>,
+    /// How many there are in all.
+    pub total: u64,
+}
+
+/// The state of a job, as `sql/history/jobs.sql` decides it.
+#[derive(Debug)]
+pub struct JobStatus {
+    /// Its fence.
+    pub fence: FenceName,
+    /// `overdue`, `failed`, `running` or `succeeded`.
+    pub state: String,
+    /// When a run last succeeded.
+    pub last_success_at: Option<OffsetDateTime>,
+    /// When the latest run began.
+    pub last_run_at: OffsetDateTime,
+    /// How that run ended.
+    pub last_ending: Ending,
+    /// Its exit code, if it reported one.
+    pub exit_code: Option<i32>,
+    /// The label of its holder.
+    pub label: String,
+    /// The longest recent gap between two runs, once there are three.
+    pub longest_gap: Option<Duration>,
+    /// The latest scheduled times, oldest first.
+    pub times: Vec<(ScheduledTime, TimeOutcome)>,
+}

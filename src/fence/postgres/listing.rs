@@ -1,0 +1,156 @@
+//! Filtered lists of fences and jobs in Postgres.
+
+use std::{collections::HashMap, time::Duration};
+
+use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
+
+use super::{read_fence, read_name, read_time, schedule::read_scheduled_time, select_fences, unexpected};
+use crate::{
+    database::postgres::{self as database, PgQuery, PrimaryPool, Timestamp},
+    error::Error,
+    fence::{
+        Ending, Fence, JobStatus, Listing, NameFilter, ScheduledTime, TroubledFence,
+        recent_times::TimeOutcome,
+    },
+};
+
+/// The condition of a [`NameFilter`].
+const MATCHES: &str =
+    r#"(name ^@ any ($1) or name = any ($2)) and strpos(lower(name), lower($3 collate "C")) > 0"#;
+
+/// Binds the filter to `$1`, `$2` and `$3`, and the limit to `$4`.
+fn filtered<'q>(query: &str, filter: &'q NameFilter, limit: u32) -> PgQuery<'q> {
+    sqlx::query(AssertSqlSafe(query.to_owned()))
+        .bind(&filter.prefixes)
+        .bind(&filter.names)
+        .bind(&filter.search)
+        .bind(i64::from(limit))
+}
+
+pub(super) async fn search(
+    pool: &PrimaryPool,
+    filter: &NameFilter,
+    is_held: Option<bool>,
+    after: &str,
+    limit: u32,
+) -> Result<Vec<Fence>, Error> {
+    let state = match is_held {
+        Some(true) => "held",
+        Some(false) => "not held",
+        None => "true",
+    };
+    let query = select_fences(&format!(
+        "{state} and {MATCHES} and name > $5 order by name limit $4"
+    ));
+    let rows = database::rows(pool, || filtered(&query, filter, limit).bind(after));
+    rows.await?.iter().map(read_fence).collect()
+}
+
+pub(super) async fn longest_held(
+    pool: &PrimaryPool,
+    filter: &NameFilter,
+    limit: u32,
+) -> Result<Listing<Fence>, Error> {
+    let in_use = select_fences(&format!(
+        "(held or reserved_until > fencegate.clock()) and {MATCHES}"
+    ));
+    // Postgres does not see the queue of another lock service.
+    let query = format!(
+        "select *, case when service = 'postgres' then fencegate.count_waiters(name) end as waiting
+           from (select *, count(*) filter (where held) over () as total from ({in_use}) in_use
+                  order by held desc, granted_at, name limit $4) longest
+          order by held desc, granted_at, name"
+    );
+    let rows = database::rows(pool, || filtered(&query, filter, limit)).await?;
+    read_listing(&rows, |row| {
+        let waiting: Option<i32> = row.try_get("waiting")?;
+        Ok(Fence {
+            waiting: waiting.map(|count| count.unsigned_abs().into()),
+            ..read_fence(row)?
+        })
+    })
+}
+
+pub(super) async fn troubled(
+    pool: &PrimaryPool,
+    filter: &NameFilter,
+    limit: u32,
+) -> Result<Vec<TroubledFence>, Error> {
+    let query = format!(
+        "select name, at, trouble from fencegate.troubled_fences where {MATCHES} order by at desc limit $4"
+    );
+    let mut troubled = Vec::new();
+    for row in database::rows(pool, || filtered(&query, filter, limit)).await? {
+        // A refused write may name no fence.
+        if let Ok(fence) = read_name(&row, "name") {
+            troubled.push(TroubledFence {
+                fence,
+                at: row.try_get::<Timestamp, _>("at")?.0,
+                trouble: row.try_get("trouble")?,
+            });
+        }
+    }
+    Ok(troubled)
+}
+
+pub(super) async fn jobs(
+    pool: &PrimaryPool,
+    filter: &NameFilter,
+    limit: u32,
+) -> Result<Listing<JobStatus>, Error> {
+    let query = "select *, extract(epoch from longest_gap)::float8 as gap_seconds, count(*) over () as total
+                   from fencegate.jobs($1, $2, $3) with ordinality order by ordinality limit $4";
+    let rows = database::rows(pool, || filtered(query, filter, limit)).await?;
+    let mut jobs = read_listing(&rows, read_job)?;
+    let names: Vec<_> = jobs.first.iter().map(|job| job.fence.to_string()).collect();
+    let mut times = recent_times(pool, &names).await?;
+    for job in &mut jobs.first {
+        job.times = times.remove(job.fence.as_str()).unwrap_or_default();
+    }
+    Ok(jobs)
+}
+
+/// Returns the latest scheduled times of these jobs, oldest first.
+pub(super) async fn recent_times(
+    pool: &PrimaryPool,
+    fences: &[String],
+) -> Result<HashMap<String, Vec<(ScheduledTime, TimeOutcome)>>, Error> {
+    let rows = database::rows(pool, || {
+        sqlx::query(
+            "select fence, scheduled_for, outcome from unnest($1::text[]) fence, fencegate.recent_times(fence)
+              order by scheduled_for",
+        )
+        .bind(fences)
+    });
+    let mut times = HashMap::<String, Vec<_>>::new();
+    for row in rows.await? {
+        let outcome = TimeOutcome::from_name(row.try_get("outcome")?);
+        let time = read_scheduled_time(&row, "scheduled_for")?.zip(outcome);
+        let time = time.ok_or_else(|| unexpected("a scheduled time"))?;
+        times.entry(row.try_get("fence")?).or_default().push(time);
+    }
+    Ok(times)
+}
+
+fn read_listing<T>(rows: &[PgRow], read: impl Fn(&PgRow) -> Result<T, Error>) -> Result<Listing<T>, Error> {
+    let total: i64 = rows.first().map_or(Ok(0), |row| row.try_get("total"))?;
+    Ok(Listing {
+        first: rows.iter().map(read).collect::<Result<_, _>>()?,
+        total: total.unsigned_abs(),
+    })
+}
+
+fn read_job(row: &PgRow) -> Result<JobStatus, Error> {
+    let gap_seconds: Option<f64> = row.try_get("gap_seconds")?;
+    Ok(JobStatus {
+        fence: read_name(row, "fence")?,
+        state: row.try_get("state")?,
+        last_success_at: read_time(row, "last_success_at")?,
+        last_run_at: row.try_get::<Timestamp, _>("last_run_at")?.0,
+        last_ending: Ending::from_name(row.try_get("last_outcome")?)?,
+        exit_code: row.try_get("exit_code")?,
+        label: row.try_get::<Option<_>, _>("label")?.unwrap_or_default(),
+        longest_gap: gap_seconds.map(Duration::from_secs_f64),
+        times: Vec::new(),
+    })
+}

@@ -1,0 +1,119 @@
+//! Filtered lists of fences in an SQLite file.
+
+use std::time::Duration;
+
+use serde_json::json;
+use sqlx::{
+    AssertSqlSafe, Row, Sqlite,
+    query::Query,
+    sqlite::{SqliteArguments, SqliteRow},
+};
+
+use super::{boot_clock, history::read_name, milliseconds, now, read_fence, read_time};
+use crate::{
+    database::sqlite::SqliteFile,
+    error::Error,
+    fence::{Fence, Listing, NameFilter, TroubledFence},
+};
+
+/// How long a fence counts as troubled.
+const TROUBLE_PERIOD: Duration = Duration::from_secs(24 * 3600);
+
+const FENCES: &str = select_fences!("");
+
+/// The condition of a [`NameFilter`].
+const MATCHES: &str = "(exists (select 1 from json_each($1) where substr(name, 1, length(value)) = value)
+                        or name in (select value from json_each($2)))
+                       and instr(lower(name), lower($3)) > 0";
+
+const IS_HELD: &str = "(holder is not null and server_run = $5 and coalesce(expires_at > $6, true))";
+
+/// Binds the filter to `$1`, `$2` and `$3`, the limit to `$4`, the file's run to `$5`, and its clock to `$6`.
+fn filtered<'q>(
+    query: String,
+    file: &SqliteFile,
+    filter: &NameFilter,
+    limit: u32,
+) -> Query<'q, Sqlite, SqliteArguments> {
+    sqlx::query(AssertSqlSafe(query))
+        .bind(json!(filter.prefixes).to_string())
+        .bind(json!(filter.names).to_string())
+        .bind(filter.search.clone())
+        .bind(limit)
+        .bind(file.run().to_owned())
+        .bind(boot_clock())
+}
+
+pub(super) async fn search(
+    file: &SqliteFile,
+    filter: &NameFilter,
+    is_held: Option<bool>,
+    after: &str,
+    limit: u32,
+) -> Result<Vec<Fence>, Error> {
+    let state = match is_held {
+        Some(true) => format!("indexed by current_token_held where {IS_HELD}"),
+        Some(false) => format!("where granted_at is not null and not {IS_HELD}"),
+        None => "where granted_at is not null".into(),
+    };
+    let query = format!("{FENCES} {state} and {MATCHES} and name > $7 order by name limit $4");
+    let query = filtered(query, file, filter, limit).bind(after);
+    let rows = query.fetch_all(file.pool()).await?;
+    rows.iter().map(|row| read_fence(row, file.run())).collect()
+}
+
+pub(super) async fn longest_held(
+    file: &SqliteFile,
+    filter: &NameFilter,
+    limit: u32,
+) -> Result<Listing<Fence>, Error> {
+    let query = format!(
+        "select *, sum({IS_HELD}) over () as total from ({FENCES})
+          where name in (select name from current_token indexed by current_token_held where {IS_HELD}
+                         union all select fence from reservation where until > $7)
+            and {MATCHES}
+          order by {IS_HELD} desc, granted_at, name limit $4"
+    );
+    let query = filtered(query, file, filter, limit).bind(now());
+    let rows = query.fetch_all(file.pool()).await?;
+    let fences = rows.iter().map(|row| read_fence(row, file.run()));
+    Ok(Listing {
+        first: fences.collect::<Result<_, _>>()?,
+        total: rows.first().map_or(Ok(0), |row| row.try_get("total"))?,
+    })
+}
+
+pub(super) async fn troubled(
+    file: &SqliteFile,
+    filter: &NameFilter,
+    limit: u32,
+) -> Result<Vec<TroubledFence>, Error> {
+    // Beside `max`, SQLite returns the other columns of the row that has it.
+    let query = format!(
+        "select name as fence, max(at) as newest, trouble
+           from (select fence as name, ended_at as at, outcome as trouble from history
+                  where outcome <> 'released' and ended_at > $7
+                 union all
+                 select name, expires_at + $8, 'expired' from current_token indexed by current_token_held
+                  where holder is not null and server_run = $5 and expires_at <= $6
+                    and not exists (select 1 from scheduled_run r
+                                     where r.fence = name and r.holder = current_token.holder)
+                 union all
+                 select fence, at, 'refused' from rejection)
+          where at > $7 and {MATCHES}
+          group by name order by newest desc limit $4"
+    );
+    let rows = filtered(query, file, filter, limit)
+        .bind(now() - milliseconds(TROUBLE_PERIOD))
+        .bind(now() - boot_clock())
+        .fetch_all(file.pool())
+        .await?;
+    let troubled = |row: &SqliteRow| {
+        Ok(TroubledFence {
+            fence: read_name(row)?,
+            at: read_time(row.try_get("newest")?)?,
+            trouble: row.try_get("trouble")?,
+        })
+    };
+    rows.iter().map(troubled).collect()
+}

@@ -1,0 +1,196 @@
+//! The overview for the person on call: is anything down, has each job run, and who holds what?
+//!
+//! `GET /v1/troubles` returns it, and the dashboard and `fencegate status` show it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+#[cfg(feature = "gateway")]
+use utoipa::ToSchema;
+
+use crate::{
+    error::Error,
+    fence::{Fence, JobStatus, Listing, NameFilter, TroubledFence},
+    http_api::{FenceInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339},
+    lease::Locks,
+};
+
+/// The servers, jobs, holders and recent troubles.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = TroubleList))]
+pub struct Overview {
+    /// The database, and the lock service if that is another server.
+    #[serde(default)]
+    pub servers: Vec<ServerHealth>,
+    /// The jobs, overdue and failed ones first. Null unless the database is Postgres with the current schema.
+    pub jobs: Option<Vec<JobInfo>>,
+    /// The number of jobs, including those beyond the limit.
+    #[serde(default)]
+    pub job_count: u64,
+    /// The held fences, the longest held first, and then the reserved ones.
+    #[serde(default)]
+    pub fences: Vec<FenceInfo>,
+    /// The number of held fences, including those beyond the limit.
+    #[serde(default)]
+    pub held_count: u64,
+    /// The fences that had trouble in the last 24 hours, newest first.
+    pub troubles: Vec<TroubleInfo>,
+}
+
+/// A job, and whether it has run.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+pub struct JobInfo {
+    /// Its fence.
+    pub fence: String,
+    /// `overdue`, `failed`, `running` or `succeeded`.
+    pub state: String,
+    /// When a run last succeeded, as RFC 3339.
+    pub last_success_at: Option<String>,
+    /// When the latest run began, as RFC 3339.
+    pub last_run_at: Option<String>,
+    /// The outcome of that run's lease: `held`, `released`, `failed`, `expired` or `forced`.
+    pub last_outcome: String,
+    /// The exit code of that run, if it reported one.
+    pub exit_code: Option<i32>,
+    /// The label of that run's holder.
+    pub label: String,
+    /// The longest recent gap between two runs, in milliseconds; null before the third run.
+    pub longest_gap_ms: Option<u64>,
+    /// The latest 30 scheduled times, oldest first. Empty without runs of `once_for`.
+    pub times: Vec<ScheduledTimeInfo>,
+}
+
+/// The newest trouble of a fence.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+pub struct TroubleInfo {
+    /// The fence.
+    pub fence: String,
+    /// When it happened, as RFC 3339.
+    pub at: Option<String>,
+    /// `failed`, `expired` or `forced` for the end of a lease, or `refused` for a write.
+    pub trouble: String,
+}
+
+impl Overview {
+    /// Reads up to `limit` entries of each list, while `servers` checks the servers.
+    ///
+    /// # Errors
+    /// As the database fails.
+    pub async fn read(
+        locks: &Locks,
+        filter: &NameFilter,
+        limit: u32,
+        servers: impl Future<Output = Vec<ServerHealth>>,
+    ) -> Result<Self, Error> {
+        // One query at a time, so that an open dashboard takes only one connection from the pool.
+        let lists = async {
+            let jobs = locks.fences().jobs(filter, limit).await?;
+            let troubles = locks.fences().troubled(filter, limit).await?;
+            Ok::<_, Error>((jobs, troubles, read_holders(locks, filter, limit).await?))
+        };
+        let (servers, lists) = futures::future::join(servers, lists).await;
+        let (jobs, troubles, holders) = lists?;
+        Ok(Self {
+            servers,
+            job_count: jobs.as_ref().map_or(0, |jobs| jobs.total),
+            jobs: jobs.map(|jobs| jobs.first.into_iter().map(JobInfo::from).collect()),
+            held_count: holders.total,
+            fences: holders.first.into_iter().map(FenceInfo::from).collect(),
+            troubles: troubles.into_iter().map(TroubleInfo::from).collect(),
+        })
+    }
+}
+
+/// Returns the fences in use, without those whose locks the lock service knows to have ended.
+async fn read_holders(locks: &Locks, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error> {
+    let count_held = |fences: &[Fence]| fences.iter().filter(|fence| fence.is_held).count() as u64;
+    let Listing { mut first, total } = locks.fences().longest_held(filter, limit).await?;
+    let beyond_limit = total.saturating_sub(count_held(&first));
+    locks.update_locks(&mut first).await;
+    locks.add_local_waiters(&mut first);
+    first.retain(|fence| fence.is_held || fence.reserved_for.is_some());
+    Ok(Listing {
+        total: count_held(&first) + beyond_limit,
+        first,
+    })
+}
+
+/// Returns the problem of the lock service, if it is a server of its own and grants no lock in this time.
+pub async fn check_lock_service(locks: &Locks, timeout: Duration) -> Option<String> {
+    match tokio::time::timeout(timeout, locks.service()?.check()).await {
+        Ok(checked) => checked.err().map(|error| error.to_string()),
+        Err(_) => Some(format!(
+            "no answer within {}",
+            humantime::format_duration(timeout)
+        )),
+    }
+}
+
+/// Describes the servers behind these locks, given the problems of the database and of the lock service.
+pub fn describe_servers(
+    locks: &Locks,
+    database: Option<String>,
+    lock_service: Option<String>,
+) -> Vec<ServerHealth> {
+    let without_database = if locks.service().is_some() && lock_service.is_none() {
+        "Expect writes and acquisitions to fail. Holders can still renew their locks."
+    } else {
+        "Expect writes, acquisitions and renewals to fail."
+    };
+    let without_lock_service = if database.is_none() {
+        "No lock can be acquired, and holders that cannot renew stop at the end of their TTL. Reads and \
+         writes with a current token still work, and stale writes are still refused."
+    } else {
+        "No lock can be acquired."
+    };
+    let server = |role: &str, name: &str, problem: Option<String>, impact: &str| ServerHealth {
+        role: role.into(),
+        name: name.into(),
+        impact: problem.is_some().then(|| impact.into()),
+        problem,
+        down_since: None,
+    };
+    let mut servers = vec![server(
+        "database",
+        locks.fences().service_name(),
+        database,
+        without_database,
+    )];
+    if let Some(service) = locks.service() {
+        servers.push(server(
+            "lock service",
+            service.name(),
+            lock_service,
+            without_lock_service,
+        ));
+    }
+    servers
+}
+
+impl From<JobStatus> for JobInfo {
+    fn from(job: JobStatus) -> Self {
+        Self {
+            fence: job.fence.to_string(),
+            state: job.state,
+            last_success_at: job.last_success_at.and_then(rfc3339),
+            last_run_at: rfc3339(job.last_run_at),
+            last_outcome: job.last_ending.as_str().into(),
+            exit_code: job.exit_code,
+            label: job.label,
+            longest_gap_ms: job.longest_gap.map(milliseconds),
+            times: job.times.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+impl From<TroubledFence> for TroubleInfo {
+    fn from(troubled: TroubledFence) -> Self {
+        Self {
+            fence: troubled.fence.to_string(),
+            at: rfc3339(troubled.at),
+            trouble: troubled.trouble,
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! `GET /v1/troubles`: the state of each job, and the holders.
+
+use serde_json::{Value, json};
+
+use crate::{
+    in_process_gateway::GatewayBackend,
+    support::{
+        Session, eventually,
+        eventually::CONDITION_TIMEOUT,
+        gateway::{ClientsFile, assert_json},
+    },
+};
+
+on_every_database! {
+    search_finds_a_part_of_the_names_that_the_client_may_read
+    scheduled_times_are_the_same_in_each_store
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    let entries = list.as_array().unwrap().iter();
+    entries.map(|entry| entry["fence"].as_str().unwrap()).collect()
+}
+
+async fn search_finds_a_part_of_the_names_that_the_client_may_read(backend: GatewayBackend) {
+    let clients = ClientsFile::new([
+        ("worker", json!({"*": ["lease"]})),
+        ("reader", json!({"a": ["read"], "b*": ["read"], "b_Eu": ["read"]})),
+    ]);
+    let gateway = backend
+        .gateway_with(|config| *config = clients.config(None))
+        .await;
+    let [worker, reader] =
+        ["worker", "reader"].map(|name| gateway.client().with_credential(clients.key(name)));
+    for fence in ["b_eu2", "a_eu2"] {
+        let token = worker.acquire(fence).await;
+        let release = worker.request("DELETE", &format!("/v1/fences/{fence}/lease?exit_code=1"));
+        release.token(&token).await.expect(204);
+    }
+    for fence in ["a_eu", "b_Eu", "bleu", "a"] {
+        worker.acquire_for(fence, "5m").await;
+    }
+    for (path, expected) in [
+        ("troubles?limit=1", &["b_Eu"][..]),
+        ("troubles?search=_eU", &["b_Eu"]),
+        ("fences?search=_eU", &["b_Eu", "b_eu2"]),
+        ("fences?search=_eU&after=b_Eu", &["b_eu2"]),
+        ("fences?held=true", &["a", "b_Eu", "bleu"]),
+        ("fences?free=true", &["b_eu2"]),
+    ] {
+        let found = reader.get(&format!("/v1/{path}")).await.expect(200).json();
+        assert_eq!(names(&found["fences"]), expected, "{path}");
+    }
+    let overview = reader.get("/v1/troubles?limit=2").await.json();
+    assert_eq!(overview["held_count"], 3);
+    assert_eq!(names(&overview["troubles"]), ["b_eu2"]);
+    assert!(!overview.to_string().contains("a_eu"), "{overview}");
+    let nothing = json!({"job_count": 0, "held_count": 0, "fences": [], "troubles": []});
+    assert_json(&worker.get("/v1/troubles").await.json(), &nothing);
+}
+
+async fn scheduled_times_are_the_same_in_each_store(backend: GatewayBackend) {
+    let client = backend.client().await;
+    let begin = async |day: u8| {
+        let run = json!({"once_for": format!("2026-01-0{day}"), "ttl": "5m"});
+        client.lease("a", run).await.token()
+    };
+    for (day, exit_code) in [(1, 3), (1, 0), (2, 3), (5, 0), (6, 3)] {
+        let release = client.request("DELETE", &format!("/v1/fences/a/lease?exit_code={exit_code}"));
+        release.token(&begin(day).await).await.expect(204);
+    }
+    begin(6).await;
+    let outcomes = [
+        "succeeded",
+        "failed",
+        "missing",
+        "missing",
+        "succeeded",
+        "running",
+    ];
+    let times: Vec<_> = (1..)
+        .map(|day| format!("2026-01-0{day}T00:00:00Z"))
+        .zip(outcomes)
+        .map(|(time, outcome)| json!({"scheduled_for": time, "outcome": outcome}))
+        .collect();
+    assert_eq!(
+        client.get("/v1/fences/a/times").await.json()["times"],
+        json!(times)
+    );
+}
+
+#[tokio::test]
+async fn job_is_overdue_after_its_longest_recent_gap() {
+    // Three weeks of runs, the last one `idle` hours ago. The history has none of the scheduled ones.
+    let runs = "
+        create temp table run as
+        select fence, now() - (idle + hour) * interval '1 h' as at
+          from (values ('daily', 24, 7, 26), ('daily-stopped', 24, 7, 28), ('retired', 24, 7, 800),
+                       ('weekdays-on-sunday', 24, 5, 60), ('weekdays-on-tuesday', 24, 5, 90),
+                       ('weekday-hours-on-sunday', 1, 5, 40), ('hourly-stopped', 1, 7, 2),
+                       ('twice', 300, 7, 400), ('cron-stopped', 24, 7, 28), ('cron-on-sunday', 3, 5, 40),
+                       ('cron-leader', 24, 7, 28), ('cron.slot-9', 24, 7, 28), ('failing', 24, 7, 24)
+               ) job (fence, step, days, idle), generate_series(0, 500, step) hour
+         where hour % 168 < days * 24;
+        insert into fencegate.schedule select fence, max(at) from run where fence !~ 'cron' group by fence;
+        insert into fencegate.scheduled_run select fence, at, at from run where fence !~ 'cron';
+        insert into fencegate.ended_lease (fence, number, granted_at, ended_at, outcome, job)
+        select fence, 0, at, at, 'released', true from run where fence ~ 'cron';
+        insert into fencegate.ended_lease (fence, number, granted_at, ended_at, outcome, job, scheduled_for)
+        values ('daily', 0, now() - interval '99 h', now() - interval '99 h', 'failed', true, '2999-01-01');
+        select fencegate.acquire('cron-leader', '1 h');
+        select fencegate.release('failing', fencegate.acquire_once_for('failing', now()), exit_code => 3);
+        select fencegate.release('daily-stopped', fencegate.acquire('daily-stopped'), exit_code => 0)";
+    let backend = GatewayBackend::postgres().await;
+    let client = backend.client().await;
+    Session::open(&backend.store).await.must(runs).await;
+    let expected = [
+        ("cron-stopped", "overdue"),
+        ("daily-stopped", "overdue"),
+        ("hourly-stopped", "overdue"),
+        ("weekdays-on-tuesday", "overdue"),
+        ("failing", "failed"),
+        ("cron-leader", "running"),
+        ("cron-on-sunday", "succeeded"),
+        ("cron.slot-9", "succeeded"),
+        ("daily", "succeeded"),
+        ("twice", "succeeded"),
+        ("weekday-hours-on-sunday", "succeeded"),
+        ("weekdays-on-sunday", "succeeded"),
+    ];
+    let jobs = expected.map(|(fence, state)| json!({"fence": fence, "state": state}));
+    assert_json(&client.get("/v1/troubles").await.json()["jobs"], &json!(jobs));
+    let first = json!({"job_count": 2, "jobs": [{"fence": "daily-stopped", "longest_gap_ms": 86_400_000}]});
+    assert_json(
+        &client.get("/v1/troubles?search=aily&limit=1").await.json(),
+        &first,
+    );
+}
+
+#[tokio::test]
+async fn clients_that_wait_at_one_gateway_are_counted() {
+    for backend in [GatewayBackend::postgres().await, GatewayBackend::etcd().await] {
+        let client = backend.client().await;
+        client.acquire_for("a", "5m").await;
+        let wait = async || client.lease("a", json!({"wait": "5m"})).await;
+        let counted = eventually(CONDITION_TIMEOUT, async || {
+            client.get("/v1/troubles").await.json()["fences"][0]["waiting"] == 2
+        });
+        tokio::select! {
+            _ = futures::future::join(wait(), wait()) => panic!("the clients have stopped waiting"),
+            () = counted => {}
+        }
+    }
+}
