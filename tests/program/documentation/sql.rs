@@ -59,7 +59,7 @@ async fn every_statement_of_the_how_to_pages_succeeds() {
     let mut token = String::new();
     for page in [
         include_str!("../../../docs/scheduled-jobs.md"),
-        include_str!("../../../docs/history.md"),
+        include_str!("../../../docs/incidents.md"),
         include_str!("../../../docs/semaphore.md"),
         include_str!("../../../docs/protected-tables.md"),
     ] {
