@@ -9,7 +9,9 @@ use tempfile::TempDir;
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway, sqlite_client, sqlite_gateway},
     support::{
-        Process, Session, eventually,
+        Backend, Etcd, Process, Session,
+        backend::etcd_url,
+        eventually,
         eventually::CONDITION_TIMEOUT,
         folder,
         gateway::{ClientsFile, HttpClient, assert_json},
@@ -128,26 +130,28 @@ async fn dashboard_follows_leases_and_refusals() {
     browser.shows("No lock was acquired yet.").await;
     let lease = || client.lease("billing", json!({"ttl": "5m", "label": "worker-7"}));
     let token = lease().await.expect(201).token();
-    // The time runs down. Each value is shown for a second at most.
-    let row = Regex::new("billing\nworker-7\ntoken 1\n4 min (5[0-8]|[34][0-9]) s left").unwrap();
+    let row = Regex::new("billing\nfor [0-9]+ s\nworker-7").unwrap();
     eventually(CONDITION_TIMEOUT, async || row.is_match(&browser.text().await)).await;
     // Of many fences, only the first are shown. With all of them, the page follows changes as well.
     for n in 0..30 {
-        client.acquire(&format!("a{n}")).await;
+        client.acquire_for(&format!("a{n}"), "5m").await;
     }
-    browser.click("//button[text()='Show all 31']").await;
+    browser.shows("31 held").await;
+    browser.click("//button[text()='Show more']").await;
+    browser.shows("a29").await;
     client.release("billing", &token).await.expect(204);
+    browser.shows("30 held").await;
+    assert!(!browser.text().await.contains("billing"));
+    browser.click("//button[text()='Free']").await;
     browser.shows("billing\nfree").await;
 
-    browser.enter("prefix", "none").await;
-    browser
-        .shows("No fence has a name that begins with “none”.")
-        .await;
-    browser.enter("prefix", "b").await;
-    browser.shows("0 held, 1 free").await;
-
+    browser.click("//button[text()='Overview']").await;
+    browser.enter("search", "none").await;
+    browser.shows("No name in this list contains “none”.").await;
+    browser.enter("search", "LLi").await;
     browser.click("//a[b='billing']").await;
-    browser.shows("Free").await;
+    browser.shows("Lease\nFree").await;
+    assert!(!browser.text().await.contains("Records"));
     let next = lease().await.expect(201).token();
     browser.shows("Held by worker-7").await;
     client
@@ -161,7 +165,8 @@ async fn dashboard_follows_leases_and_refusals() {
         .expect(412);
     browser.shows("Token 1 refused, 2 is current").await;
     browser.click("//a[@aria-label='All fences']").await;
-    browser.shows("billing Token 1 refused, 2 is current").await;
+    browser.shows("billing\nwrite refused").await;
+    browser.shows("Token 1 refused, 2 is current").await;
 
     let width = browser.run("return document.documentElement.scrollWidth").await;
     assert_eq!(width, WIDTH, "nothing is cut off");
@@ -181,7 +186,11 @@ async fn dashboard_asks_for_a_key_until_it_is_right() {
     browser.enter("credential", clients.key("reader")).await;
     browser.click("//button[text()='Sign in']").await;
     browser.shows("No lock was acquired yet.").await;
-    browser.shows("Choose a fence to see its own.").await;
+    browser.send("/refresh", json!({})).await;
+    browser.shows("No lock was acquired yet.").await;
+    browser.shows("sqlite is up").await;
+    browser.click("//button[text()='Sign out']").await;
+    browser.shows("fencegate key new dashboard --read-only").await;
 }
 
 #[tokio::test]
@@ -197,13 +206,11 @@ async fn held_fence_is_shown_after_many_free_and_reserved_ones() {
         .await
         .expect(201);
     let browser = Browser::open(&client).await;
-    browser.shows("1 held, 1000+ free\npayroll\nworker-7").await;
+    browser.shows("1 held\npayroll").await;
 
     let failed = "select fencegate.release('report', fencegate.acquire('report', '1 min'), exit_code => 3)";
     session.must(failed).await;
-    browser
-        .shows("1 held, 1001+ free\nreport\nfree\njob failed")
-        .await;
+    browser.shows("1 failed\nreport\nfailed").await;
 }
 
 #[tokio::test]
@@ -222,7 +229,11 @@ async fn timeline_shows_a_takeover_and_the_late_write_with_labels_as_text() {
     client.put(fence, "k", &paused, "late").await.expect(412);
 
     let browser = Browser::open(&client).await;
-    browser.shows("<i>billing\nworker-8\nwrite refused").await;
+    browser
+        .shows(&format!(
+            "<i>billing\nwrite refused\nThe lease of {LABEL} expired"
+        ))
+        .await;
     browser.click("//a[b='<i>billing']").await;
     browser.shows("worker-8\ntoken 3\nheld").await;
     browser
@@ -288,28 +299,28 @@ async fn holder_is_shown_whichever_service_granted_the_lease() {
         }
     }
     let browser = Browser::open(&with_etcd).await;
-    browser.shows("2 held, 0 free").await;
+    browser.shows("2 held").await;
     browser.click("//a[b='b']").await;
     browser.shows("Held by from-postgres").await;
 }
 
 #[tokio::test]
-async fn troubled_fence_is_shown_as_held_among_10_000_held_ones() {
+async fn longest_holder_comes_first_among_10_000_held_ones() {
     let backend = GatewayBackend::postgres().await;
     let client = backend.client().await;
-    let fences = "select fencegate.release('report', fencegate.acquire('report', '1 h'), exit_code => 3);
-        select fencegate.acquire('report', '1 h', 'worker-7');
+    let fences = "select fencegate.acquire('report', '1 h', 'worker-7');
         insert into fencegate.current_token
         select copy.* from fencegate.current_token t, generate_series(1, 10000) n,
                jsonb_populate_record(t, jsonb_build_object('name', 'invoice:' || n,
-                                                           'holder', sha256(int4send(n)))) copy";
+                                                           'holder', sha256(int4send(n)))) copy;
+        update fencegate.current_token set granted_at = granted_at - interval '13 min' where name = 'report'";
     Session::open(&backend.store).await.must(fences).await;
     let browser = Browser::open(&client).await;
     browser
-        .shows("1001+ held, 0+ free\nreport\nworker-7\njob failed")
+        .shows("10,001 held, the longest first\nreport\nfor 13 min")
         .await;
-    browser.enter("prefix", "invoice:9999").await;
-    browser.shows("1 held, 0 free").await;
+    browser.enter("search", ":9999").await;
+    browser.shows("1 held\ninvoice:9999").await;
 }
 
 #[tokio::test]
@@ -341,7 +352,7 @@ async fn operator_releases_the_confirmed_lease_and_markup_stays_text() {
     browser.shows("Held by").await;
     assert!(!browser.text().await.contains("Release by force"));
 
-    browser.send("/refresh", json!({})).await;
+    browser.click("//button[text()='Sign out']").await;
     sign_in("ada").await;
     press_button().await;
     client.release("billing", &first).await.expect(204);
@@ -378,4 +389,30 @@ async fn failed_and_missing_times_stand_out_and_no_command_fakes_a_success() {
     browser.shows("✓\n✕\n?\n✓").await;
     browser.shows("Failed: 2026-01-02\nMissing: 2026-01-03").await;
     assert!(!browser.text().await.contains("fencegate run"));
+}
+
+#[tokio::test]
+async fn reader_sees_which_server_is_down_and_which_job_is_overdue() {
+    let (backend, mut etcd) = tokio::join!(Backend::postgres(), Etcd::start());
+    let stopped_job = "insert into fencegate.schedule values ('nightly', now());
+        insert into fencegate.scheduled_run select 'nightly', t, t
+          from generate_series(now() - interval '100 h', now() - interval '52 h', '24 h') t";
+    backend.session().await.must(stopped_job).await;
+    let clients = ClientsFile::new([("reader", json!({"night*": ["read"]}))]);
+    let gateway = InProcessGateway::start(&backend.url, Some(&etcd_url(&etcd)), clients.config(None)).await;
+    let browser = Browser::open(&gateway.client()).await;
+    browser.enter("credential", clients.key("reader")).await;
+    browser.click("//button[text()='Sign in']").await;
+    browser.shows("nightly\noverdue\nLast success 2 d").await;
+    browser.shows("✓\n✓\n✓\n?\n?").await;
+    browser.shows("etcd is up").await;
+
+    etcd.kill9();
+    browser.shows("The lock service etcd is down\nSince").await;
+    browser.shows("writes with a current token still work").await;
+    assert!(!browser.text().await.contains("127.0.0.1"));
+    assert_eq!(
+        gateway.client().get("/readyz").await.json()["servers"],
+        Value::Null
+    );
 }

@@ -26,7 +26,7 @@ function confirmationForm({ label, number }) {
 async function forceRelease({ fence, number }, reason) {
   const query = new URLSearchParams({ force: true, number, reason });
   try {
-    const response = await fetch('/v1/fences/' + encodeURIComponent(fence) + '/lease?' + query,
+    const response = await fetch(fencePath(fence) + '/lease?' + query,
       { method: 'DELETE', headers: headers(), signal: AbortSignal.timeout(REQUEST_TIMEOUT) });
     if (!response.ok) {
       const { type, detail } = await response.json();
@@ -48,9 +48,12 @@ function showConfirmation(lease) {
   document.getElementById('reason')?.focus();
 }
 
-addEventListener('hashchange', () => showConfirmation(null));
+addEventListener('hashchange', () => {
+  leaseToRelease = null;
+  releaseWarning = '';
+});
 addEventListener('click', ({ target }) => {
-  if (target.id === 'force') showConfirmation(answers.fence.body);
+  if (target.id === 'force') showConfirmation(answers.main.body);
   else if (target.id === 'cancel-force') showConfirmation(null);
 });
 addEventListener('submit', async ({ target }) => {

@@ -11,12 +11,26 @@ use sha2::{Digest, Sha256};
 
 use crate::gateway::openapi::responses;
 
-const STYLE: &str = include_str!("page.css");
+const STYLE: &str = concat!(include_str!("page.css"), include_str!("overview.css"));
+/// The files share one scope. `page.js` comes last, because it starts the page.
 const SCRIPT: &str = concat!(
-    include_str!("page.js"),
-    include_str!("timeline.js"),
+    "'use strict';\n",
+    include_str!("elements.js"),
+    include_str!("text.js"),
+    include_str!("requests.js"),
+    include_str!("sign-in.js"),
+    include_str!("servers.js"),
+    include_str!("jobs.js"),
+    include_str!("holders.js"),
+    include_str!("troubles.js"),
+    include_str!("served.js"),
+    include_str!("overview.js"),
     include_str!("scheduled-times.js"),
-    include_str!("force-release.js")
+    include_str!("timeline.js"),
+    include_str!("force-release.js"),
+    include_str!("events.js"),
+    include_str!("fence.js"),
+    include_str!("page.js"),
 );
 
 static PAGE: LazyLock<String> =
@@ -36,7 +50,7 @@ fn hash(text: &str) -> String {
     format!("sha256-{}", BASE64_STANDARD.encode(Sha256::digest(text)))
 }
 
-/// The dashboard: fences, holders, timelines, refused writes, events
+/// The dashboard: servers, jobs, holders, refused writes, timelines
 #[utoipa::path(
     get, path = "/", operation_id = "dashboard", tag = "monitoring",
     responses((status = 200, description = "A page", body = String, content_type = "text/html"), responses::Dashboard),

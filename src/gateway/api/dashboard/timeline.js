@@ -10,9 +10,6 @@ function shape(tag, attributes, tooltip, ...children) {
   return element;
 }
 
-/** Shortens a scheduled time. It stays in UTC, because a job's date is its midnight there. */
-const scheduledText = (at) => at.replace('T00:00:00Z', '').replace('T', ' ').replace('Z', ' UTC');
-
 function outcomeText({ outcome, job, exit_code: exitCode, taken_over_at: takenOverAt }) {
   if (outcome === 'released' && job) return 'succeeded';
   if (outcome === 'failed' && exitCode !== null) return 'failed with exit code ' + exitCode;

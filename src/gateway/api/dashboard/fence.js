@@ -1,0 +1,94 @@
+// The page of one fence.
+
+const MAX_ROWS = 25, MAX_REFUSALS = 200, MAX_HOLDERS = 100, FIRST_HOLDERS = 8;
+
+let showsAll = false;
+
+function loadFence(fence) {
+  const path = fencePath(fence);
+  return awaitAll({
+    main: get(path),
+    served: get('/v1/served'),
+    records: get(path + '/records', { limit: MAX_ROWS }),
+    times: get(path + '/times'),
+    history: get(path + '/history', { limit: MAX_HOLDERS }),
+    rejections: get('/v1/rejections', { fence, limit: MAX_REFUSALS }),
+  });
+}
+
+/** Returns the time until a lease expires, which was `expiresIn` milliseconds in the last answer. */
+function timeLeft(expiresIn) {
+  return duration(1000 * Math.ceil((answeredAt + expiresIn - gatewayClock()) / 1000)) + ' left';
+}
+
+function fenceSection({ body, status, error }) {
+  const title = heading('Lease');
+  if (status === 404) return section(title, note('No client ever acquired this lock.'));
+  if (error) return section(title, problem(error));
+  const { holder, waiting } = body;
+  const label = holder && (holder.label || (holder.external ? 'a program without fencegate' : 'a client without a label'));
+  const state = !body.lock_service_answers ? 'Unknown: the lock service does not answer'
+    : holder ? 'Held by ' + label : body.reserved_for_ms ? 'Reserved for ' + duration(body.reserved_for_ms) : 'Free';
+  const expires = typeof holder?.expires_in_ms === 'number' && timeLeft(holder.expires_in_ms) + ', unless it is renewed';
+  const fact = (term, value) => value && [make('dt', { class: 'faint' }, term), make('dd', {}, value)];
+  return section(title,
+    make('div', { class: 'state' }, make('strong', {}, state), make('span', { class: 'number' }, expires)),
+    make('dl', {},
+      fact(holder ? 'Token' : 'Last token', body.number),
+      fact(holder ? 'Since' : 'Granted',
+        body.granted_at && `${time(body.granted_at)}, ${since(body.granted_at)} ago`),
+      fact('Scheduled for', body.scheduled_for && scheduledText(body.scheduled_for)),
+      fact('To', !holder && body.label),
+      fact('Waiting', waiting !== null && waiting + (waiting === 1 ? ' client' : ' clients')),
+      fact('Lock service', body.lock_service)),
+    forceReleaseControls(body));
+}
+
+function timelineSection({ history: { body, error }, rejections }) {
+  const frame = (...children) => make('section', {},
+    make('header', {}, heading('Timeline'), make('span', { class: 'faint small right' },
+      'Leases that were released within a second are left out, unless they were jobs.')), children);
+  if (error) return frame(problem(error));
+  if (!body.history.length) return null;
+  const shown = body.history.slice(0, showsAll ? MAX_HOLDERS : FIRST_HOLDERS);
+  return frame(timeline(shown, rejections.body.rejections ?? [], gatewayClock()),
+    shown.length < body.history.length
+      && make('p', {}, make('button', { id: 'all' }, 'Show ' + body.history.length + ' holders')));
+}
+
+function recordsSection({ body, error }) {
+  if (error) return section(heading('Records'), problem(error));
+  if (!body.records.length) return null;
+  const row = (record) => entry(make('b', {}, record.key), record.updated_at, [record.content_type, record.length + ' bytes', 'version ' + record.version]);
+  return section(heading('Records'), body.records.map(row), body.next && note('These are the first ' + MAX_ROWS + '.'));
+}
+
+function rejectionsSection({ body, error }) {
+  const title = heading('Refused and reported writes');
+  if (error) return section(title, problem(error));
+  if (!body.rejections.length) return null;
+  const row = (it) => entry(
+    bad(refusalText(it.reason, it.presented, it.current, it.source === 'report')), it.at, refusalDetails(it));
+  return section(title, body.rejections.slice(0, MAX_ROWS).map(row));
+}
+
+function fencePage(fence, parts) {
+  const back = make('a', { href: '#', 'aria-label': 'All fences' }, '←');
+  const column = (...sections) => sections.some(Boolean) && make('div', { class: 'column' }, sections);
+  return [
+    make('h2', { class: 'title' }, back, ' ', fence),
+    parts.main && [
+      scheduledTimesSection(parts.times), timelineSection(parts),
+      make('div', { class: 'columns' },
+        column(fenceSection(parts.main), recordsSection(parts.records)),
+        column(rejectionsSection(parts.rejections), eventsSection(), servedSection(fence, parts.served))),
+    ],
+  ];
+}
+
+addEventListener('hashchange', () => { showsAll = false; });
+addEventListener('click', ({ target }) => {
+  if (target.id !== 'all') return;
+  showsAll = true;
+  render();
+});

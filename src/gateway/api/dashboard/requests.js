@@ -1,0 +1,45 @@
+// Requests to the gateway.
+
+const REQUEST_TIMEOUT = 15000, REFRESH_INTERVAL = 3000;
+
+let clockOffset = 0;
+
+/** The gateway's clock, because the browser's may be wrong. */
+const gatewayClock = () => Date.now() + clockOffset;
+
+const pause = (ms) => new Promise((done) => setTimeout(done, ms));
+const fencePath = (fence) => '/v1/fences/' + encodeURIComponent(fence);
+
+async function get(path, query = {}) {
+  const usedCredential = credential;
+  const response = await fetch(path + '?' + new URLSearchParams(query),
+    { headers: headers(), cache: 'no-store', signal: AbortSignal.timeout(REQUEST_TIMEOUT) });
+  // The header has whole seconds, so following each response would make the clock jump.
+  const drift = Date.parse(response.headers.get('Date')) - gatewayClock();
+  if (Math.abs(drift) > 2000) clockOffset += drift;
+  const body = await response.json();
+  if (response.status === 401 && !signIn && usedCredential === credential) rejectCredential(body.detail);
+  return { body, status: response.status, error: response.ok ? '' : body.detail || body.status };
+}
+
+/** Like Promise.all, for the values of an object. */
+async function awaitAll(requests) {
+  const entries = Object.entries(requests).map(async ([name, request]) => [name, await request]);
+  return Object.fromEntries(await Promise.all(entries));
+}
+
+/** Calls `load` regularly while the page is visible. Returns a function that asks for an earlier call. */
+function poll(load) {
+  let wake;
+  (async () => {
+    for (;;) {
+      const woken = new Promise((done) => { wake = done; }), started = performance.now();
+      if (!document.hidden) await load();
+      // A slow database is asked less often.
+      const rest = Math.min(5 * (performance.now() - started), REQUEST_TIMEOUT);
+      await Promise.all([pause(200), Promise.race([woken, pause(Math.max(REFRESH_INTERVAL, rest))])]);
+    }
+  })();
+  document.addEventListener('visibilitychange', () => wake());
+  return () => wake();
+}

@@ -1,0 +1,37 @@
+// Is anything down? This has a request of its own, which also works without the database.
+
+let health = {}, gatewayDownSince = null;
+
+async function loadHealth() {
+  try {
+    health = (await get('/readyz')).body;
+    gatewayDownSince = null;
+  } catch {
+    gatewayDownSince ??= gatewayClock();
+  }
+  render();
+}
+
+function knownServers() {
+  if (!gatewayDownSince) return health.servers ?? [];
+  return [{
+    role: 'gateway', name: location.host, problem: 'this browser gets no answer from it',
+    down_since: gatewayDownSince,
+    impact: 'This does not affect clients that use another gateway, or the database directly.',
+  }];
+}
+
+function serverBadges() {
+  return [
+    knownServers().map(({ name, problem }) =>
+      problem ? badge('bad', name + ' is down') : badge('good', name + ' is up')),
+    !gatewayDownSince && health.status === 'draining' && badge('warn', 'the gateway is shutting down'),
+  ];
+}
+
+function outageAlerts() {
+  return knownServers().filter((server) => server.problem).map((server) => make('div', { class: 'alert' },
+    make('strong', { role: 'alert' }, `The ${server.role} ${server.name} is down`),
+    make('div', {}, `Since ${time(server.down_since)} (${since(server.down_since)}): ${server.problem}`),
+    make('div', {}, server.impact)));
+}

@@ -1,0 +1,52 @@
+// Signing in and out. The credential outlasts a reload, and is forgotten with the browser's tab.
+
+const CREDENTIAL_KEY = 'fencegate-credential';
+
+let credential = '';
+/** Null, unless the page asks for a credential. */
+let signIn = null;
+
+try {
+  credential = sessionStorage.getItem(CREDENTIAL_KEY) ?? '';
+} catch { /* The browser blocks storage. */ }
+
+const headers = () => credential ? { Authorization: 'Bearer ' + credential } : {};
+
+function setCredential(value) {
+  credential = value;
+  try {
+    sessionStorage.setItem(CREDENTIAL_KEY, value);
+  } catch { /* It then lasts until the next reload. */ }
+}
+
+function rejectCredential(reason) {
+  signIn = { error: credential && reason };
+  setCredential('');
+}
+
+const signOutButton = () => credential && make('button', { id: 'sign-out', class: 'small' }, 'Sign out');
+
+function signInSection() {
+  return section(heading('Sign in'),
+    make('form', { id: 'sign-in' },
+      make('input', { id: 'credential', type: 'password', placeholder: 'API key or JWT', 'aria-label': 'API key or JWT', autocomplete: 'current-password' }),
+      make('button', {}, 'Sign in')),
+    signIn.error && problem('The gateway does not accept this key: ' + signIn.error + '.'),
+    note('An operator creates a key that can only read with:',
+      command('fencegate key new dashboard --read-only')));
+}
+
+addEventListener('submit', ({ target }) => {
+  if (target.id !== 'sign-in') return;
+  signIn = null;
+  setCredential(target.elements.credential.value.trim());
+  // A browser does not send such a header, so the gateway could not reject it.
+  if (/[^!-~]/.test(credential)) rejectCredential('it contains a space or a special character');
+  refreshHealth();
+  openPage();
+});
+addEventListener('click', ({ target }) => {
+  if (target.id !== 'sign-out') return;
+  setCredential('');
+  location.reload();
+});
