@@ -201,7 +201,7 @@ pub enum TakeCondition {
 
 /// The fences in a database: one row each, with the current token.
 #[async_trait]
-pub trait Fences: FenceAdmin {
+pub trait Fences: Jobs + FenceAdmin {
     /// Name of the lock service that this database is: `postgres` or `sqlite`.
     fn service_name(&self) -> &'static str;
 
@@ -298,20 +298,6 @@ pub trait Fences: FenceAdmin {
         note: &ForceNote,
     ) -> Result<bool, Error>;
 
-    /// Returns the latest scheduled time for which a run of the job has succeeded.
-    async fn done_for(&self, fence: &FenceName) -> Result<Option<ScheduledTime>, Error>;
-
-    /// Returns whether the job runs for a scheduled time.
-    async fn run_state(&self, fence: &FenceName, run: RunRequest) -> Result<RunState, Error>;
-
-    /// Makes a lease the run for a scheduled time, which its release stores unless the run has failed. Returns
-    /// `false` if that time is not due, or if the token is not current.
-    async fn begin_run(&self, fence: &FenceName, token: &Token, run: RunRequest) -> Result<bool, Error>;
-
-    /// Releases the lease of a job, and returns its verdict. For a scheduled run, a repeated call returns the
-    /// same verdict.
-    async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error>;
-
     /// Checks whether a token may write now. The answer is already old when it arrives.
     ///
     /// # Errors
@@ -341,6 +327,27 @@ async fn repeat_grant_of_present_run(
     }
 }
 
+/// The runs of scheduled jobs: one success for each scheduled time.
+#[async_trait]
+pub trait Jobs: Send + Sync {
+    /// Returns the latest scheduled time for which a run of the job has succeeded.
+    async fn done_for(&self, fence: &FenceName) -> Result<Option<ScheduledTime>, Error>;
+
+    /// Returns whether the job runs for a scheduled time.
+    async fn run_state(&self, fence: &FenceName, run: RunRequest) -> Result<RunState, Error>;
+
+    /// Makes a lease the run for a scheduled time, which its release stores unless the run has failed. Returns
+    /// `false` if that time is not due, or if the token is not current.
+    async fn begin_run(&self, fence: &FenceName, token: &Token, run: RunRequest) -> Result<bool, Error>;
+
+    /// Releases the lease of a job, and returns its verdict. For a scheduled run, a repeated call returns the
+    /// same verdict.
+    async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error>;
+
+    /// Lets a job run again for a scheduled time, also without a backfill. Returns `false` if it is due anyway.
+    async fn reopen(&self, fence: &FenceName, time: ScheduledTime) -> Result<bool, Error>;
+}
+
 /// Lists fences and refusals, and deletes idle fences: what operators need.
 #[async_trait]
 pub trait FenceAdmin: fmt::Debug + Send + Sync {
@@ -366,9 +373,6 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
     /// Deletes free fences that were last acquired longer ago than `idle`, and returns their number. Deletes a part of them only, if there are
     /// many: repeat it until it returns 0. Old tokens stay refused.
     async fn delete_idle(&self, idle: Duration) -> Result<u64, Error>;
-
-    /// Lets a job run again for a scheduled time, also without a backfill. Returns `false` if it is due anyway.
-    async fn reopen(&self, fence: &FenceName, time: ScheduledTime) -> Result<bool, Error>;
 
     /// Stores refusals. The oldest ones are deleted when there are too many.
     async fn store_rejections(&self, rejections: &[Rejection]) -> Result<(), Error>;

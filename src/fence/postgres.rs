@@ -23,7 +23,7 @@ use tokio::sync::OnceCell;
 pub use self::transaction::enter;
 use super::{
     AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding,
-    JobStatus, Listing, NameFilter, Outcome, ProtectedTable, Refusal, RefusalReason, Release, RunEnd,
+    JobStatus, Jobs, Listing, NameFilter, Outcome, ProtectedTable, Refusal, RefusalReason, Release, RunEnd,
     RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence,
     group_commit::{LeaseBatches, Replacement},
     notifications::Notifications,
@@ -386,6 +386,17 @@ impl Fences for PostgresFences {
         Ok(row.try_get(0)?)
     }
 
+    async fn check(&self, fence: &FenceName, token: &TokenDigest) -> Result<(), Error> {
+        let row = database::one(&self.pool, || refusal_query(fence, token)).await?;
+        match refusal(fence, token, &row)? {
+            Some(refusal) => Err(refusal),
+            None => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl Jobs for PostgresFences {
     async fn done_for(&self, fence: &FenceName) -> Result<Option<ScheduledTime>, Error> {
         schedule::done_for(&self.pool, fence).await
     }
@@ -402,12 +413,8 @@ impl Fences for PostgresFences {
         schedule::end_run(self, fence, token, outcome).await
     }
 
-    async fn check(&self, fence: &FenceName, token: &TokenDigest) -> Result<(), Error> {
-        let row = database::one(&self.pool, || refusal_query(fence, token)).await?;
-        match refusal(fence, token, &row)? {
-            Some(refusal) => Err(refusal),
-            None => Ok(()),
-        }
+    async fn reopen(&self, fence: &FenceName, time: ScheduledTime) -> Result<bool, Error> {
+        schedule::reopen(&self.pool, fence, time).await
     }
 }
 
@@ -447,10 +454,6 @@ impl FenceAdmin for PostgresFences {
         });
         let deleted: i64 = row.await?.try_get(0)?;
         Ok(deleted.unsigned_abs())
-    }
-
-    async fn reopen(&self, fence: &FenceName, time: ScheduledTime) -> Result<bool, Error> {
-        schedule::reopen(&self.pool, fence, time).await
     }
 
     async fn store_rejections(&self, rejections: &[Rejection]) -> Result<(), Error> {

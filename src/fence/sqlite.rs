@@ -31,8 +31,8 @@ use uuid::Uuid;
 
 use super::{
     AcquireRequest, Acquisition, Database, Fence, FenceAdmin, FenceState, FencedTransaction, Fences,
-    ForceNote, Holding, Isolation, Listing, NameFilter, Outcome, Refusal, RefusalReason, Release, RunEnd,
-    RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence, Verdict,
+    ForceNote, Holding, Isolation, Jobs, Listing, NameFilter, Outcome, Refusal, RefusalReason, Release,
+    RunEnd, RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence, Verdict,
     recent_times::{self, TimeOutcome},
     rejections::{Rejection, StoredRejection},
 };
@@ -432,16 +432,20 @@ impl Fences for SqliteFences {
         Ok(seen.holder.is_some())
     }
 
+    async fn check(&self, fence: &FenceName, token: &TokenDigest) -> Result<(), Error> {
+        let mut connection = self.file.pool().acquire().await?;
+        enter(&mut connection, self.file.run(), fence, token).await
+    }
+}
+
+#[async_trait]
+impl Jobs for SqliteFences {
     async fn done_for(&self, fence: &FenceName) -> Result<Option<ScheduledTime>, Error> {
         schedule::done_for(&mut *self.file.pool().acquire().await?, fence).await
     }
 
     async fn run_state(&self, fence: &FenceName, run: RunRequest) -> Result<RunState, Error> {
         schedule::run_state(&mut *self.file.pool().acquire().await?, fence, run).await
-    }
-
-    async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {
-        self.end_lease(fence, token, Release::Job(outcome)).await
     }
 
     async fn begin_run(&self, fence: &FenceName, token: &Token, run: RunRequest) -> Result<bool, Error> {
@@ -457,9 +461,26 @@ impl Fences for SqliteFences {
         Ok(true)
     }
 
-    async fn check(&self, fence: &FenceName, token: &TokenDigest) -> Result<(), Error> {
-        let mut connection = self.file.pool().acquire().await?;
-        enter(&mut connection, self.file.run(), fence, token).await
+    async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {
+        self.end_lease(fence, token, Release::Job(outcome)).await
+    }
+
+    async fn reopen(&self, fence: &FenceName, time: ScheduledTime) -> Result<bool, Error> {
+        let mut transaction = self.file.begin().await?;
+        if schedule::run_state(&mut transaction, fence, time.into()).await? == RunState::Due {
+            return Ok(false);
+        }
+        // The release of that run would store its success again.
+        let present = history::present(&mut transaction, self.file.run(), fence).await?;
+        if present.is_some_and(|lease| lease.ended_at.is_none() && lease.scheduled_for == Some(time)) {
+            return Err(DatabaseError::Refused(format!(
+                "the run of {fence} for {time} still holds the fence: reopen the time after its release"
+            ))
+            .into());
+        }
+        schedule::reopen(&mut transaction, fence, time).await?;
+        transaction.commit().await?;
+        Ok(true)
     }
 }
 
@@ -567,24 +588,6 @@ impl FenceAdmin for SqliteFences {
             transaction.commit().await?;
         }
         Ok(numbers.len() as u64)
-    }
-
-    async fn reopen(&self, fence: &FenceName, time: ScheduledTime) -> Result<bool, Error> {
-        let mut transaction = self.file.begin().await?;
-        if schedule::run_state(&mut transaction, fence, time.into()).await? == RunState::Due {
-            return Ok(false);
-        }
-        // The release of that run would store its success again.
-        let present = history::present(&mut transaction, self.file.run(), fence).await?;
-        if present.is_some_and(|lease| lease.ended_at.is_none() && lease.scheduled_for == Some(time)) {
-            return Err(DatabaseError::Refused(format!(
-                "the run of {fence} for {time} still holds the fence: reopen the time after its release"
-            ))
-            .into());
-        }
-        schedule::reopen(&mut transaction, fence, time).await?;
-        transaction.commit().await?;
-        Ok(true)
     }
 
     async fn store_rejections(&self, rejections: &[Rejection]) -> Result<(), Error> {
