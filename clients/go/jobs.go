@@ -14,6 +14,9 @@ import (
 // leaderPause keeps a leader whose work fails at once from flooding the database.
 const leaderPause = 500 * time.Millisecond
 
+// errOtherLeaseLost stands in for the loss of an inner lock, which is an error of the leader's work.
+var errOtherLeaseLost = errors.New("fencegate: the leader's work has lost another lock")
+
 // Lead runs the work whenever this process has the lock. After a loss or an outage of the database, it waits
 // for the work to return, and campaigns again. It returns when ctx ends, or when the work returns otherwise.
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
@@ -24,12 +27,13 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 	for {
 		held, err := c.service.Acquire(ctx, settings)
 		isOutage := lease.IsOutage(err)
+		isLost := errors.Is(err, ErrLeaseLost)
 		if err == nil {
-			err = c.runTerm(ctx, held, work)
+			isLost, err = c.runTerm(ctx, held, work)
 			// The work's error may as well be about a file or another server.
 			isOutage = lease.IsOutage(err) && held.LastOutage() != nil
 		}
-		if !isOutage && !errors.Is(err, ErrLeaseLost) {
+		if !isOutage && !isLost {
 			return err
 		} else if c.service.IsClosed() {
 			return ErrClosed
@@ -41,24 +45,28 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 	}
 }
 
-// runTerm is run for a leader. One that was shut down has not failed, although its work returns an error.
-func (c *Client) runTerm(ctx context.Context, held *lease.Lease, work Work) error {
-	var shutdownErr error
+// runTerm is run for a leader, and also tells whether the leader's own lease was lost.
+func (c *Client) runTerm(ctx context.Context, held *lease.Lease, work Work) (isLost bool, _ error) {
+	var workErr error
 	err := c.run(ctx, held, func(leased context.Context) error {
-		err := work(leased)
-		if ctx.Err() == nil {
-			return err
+		switch workErr = work(leased); {
+		case ctx.Err() != nil:
+			return nil // A leader that was shut down has not failed.
+		case errors.Is(workErr, ErrLeaseLost) && held.Err() == nil:
+			return errOtherLeaseLost
 		}
-		shutdownErr = err
-		return nil
+		return workErr
 	})
-	return cmp.Or(err, shutdownErr)
+	if err == nil || err == errOtherLeaseLost {
+		return false, workErr
+	}
+	return errors.Is(err, ErrLeaseLost), err
 }
 
 // run runs the work, and releases the lease. The work has succeeded if it returned nil, its lease was
 // unbroken, and it left no writes uncommitted.
 func (c *Client) run(ctx context.Context, held *lease.Lease, work Work) error {
-	return c.runAndEnd(ctx, held, work, func(problem error) error {
+	return c.runAndEnd(ctx, held, work, false, func(problem error) error {
 		if problem != nil {
 			return cmp.Or(problem, held.Release(lease.Failed))
 		}
@@ -69,7 +77,7 @@ func (c *Client) run(ctx context.Context, held *lease.Lease, work Work) error {
 // runAndEnd releases the lease after an error or a panic of the work. Otherwise it leaves that to `end`, and
 // passes it the loss of the lease or the error for uncommitted writes, if there is one.
 func (c *Client) runAndEnd(
-	ctx context.Context, held *lease.Lease, work Work, end func(problem error) error,
+	ctx context.Context, held *lease.Lease, work Work, isScheduled bool, end func(problem error) error,
 ) (err error) {
 	ctx, cancel := context.WithCancelCause(held.AddTo(ctx))
 	stop := held.AfterEnd(func() { cancel(held.Err()) })
@@ -78,7 +86,7 @@ func (c *Client) runAndEnd(
 		stop()
 		problem := held.Finish()
 		if problem == nil && hasReturnedNil {
-			problem = c.service.RequireCommitted(held)
+			problem = c.service.RequireCommitted(held, isScheduled)
 		}
 		// After RequireCommitted and before the release: database/sql now rolls back what is still open.
 		cancel(held.Err())

@@ -100,7 +100,7 @@ func (c *Client) runJob(
 			return cmp.Or(work(leased), ctx.Err())
 		})
 	}
-	return Ran, c.runAndEnd(ctx, held, work, func(problem error) error {
+	return Ran, c.runAndEnd(ctx, held, work, true, func(problem error) error {
 		if problem != nil && ctx.Err() != nil {
 			problem = fmt.Errorf("%w: %w", problem, ctx.Err())
 		}

@@ -46,6 +46,18 @@ func TestLeadCampaignsAgainAfterAGuardedConnectionBroke(t *testing.T) {
 	equal(t, runs, 2)
 }
 
+func TestLeadReturnsTheLossOfAnInnerLock(t *testing.T) {
+	f, runs := parallel(t), 0
+	expect(t, f.locks.Lead(t.Context(), f.name+"-leader", func(ctx context.Context) error {
+		runs++
+		equal(t, runs, 1)
+		return f.locks.Do(ctx, f.name, func(ctx context.Context) error {
+			f.lose()
+			return f.write(ctx)
+		})
+	}), fencegate.ErrLeaseLost)
+}
+
 func TestDeadlineOfAWaitNamesTheHolder(t *testing.T) {
 	f := parallel(t)
 	must(admin.Exec("select fencegate.acquire($1, '1 hour', label => 'nightly')", f.name))

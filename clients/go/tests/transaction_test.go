@@ -65,6 +65,15 @@ func TestTransactionWhoseSessionHasEndedIsAnErrorUntilItIsRolledBack(t *testing.
 	equal(t, f.written(), 0)
 }
 
+func TestFailedTransactionThatIsLeftOpenLeavesTheTimeDue(t *testing.T) {
+	f := parallel(t)
+	expect(t, only(f.locks.OnceFor(t.Context(), f.name, "2026-01-01", func(ctx context.Context) error {
+		_, _ = must(f.db.BeginTx(ctx, nil)).Exec(f.sql(insert + "; select 1 / 0"))
+		return nil
+	})), fencegate.ErrUncommitted)
+	equal(t, must(f.locks.OnceFor(t.Context(), f.name, "2026-01-01", nothing)), fencegate.Ran)
+}
+
 func TestCancelledTransactionIsNotLeftOpen(t *testing.T) {
 	f := parallel(t)
 	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {

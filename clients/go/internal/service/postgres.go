@@ -15,6 +15,7 @@ import (
 // the fence's row. There, its locks on other tables tell.
 //
 // The second column tells whether one of the processes has ended, and so has rolled its transaction back.
+// The third is also true if a transaction has failed, because it then holds no lock.
 const selectWritten = `select exists (
 	select from pg_locks
 	 where pid = any (string_to_array($1, ' ')::int[])
@@ -22,7 +23,8 @@ const selectWritten = `select exists (
 	having bool_or(locktype = 'advisory') and bool_or(locktype = 'transactionid')
 	   and (bool_or(relation = 'fencegate.current_token'::regclass and mode = 'RowShareLock') is not true
 	        or bool_or(locktype in ('relation', 'object') and mode like '%ExclusiveLock')))::text,
-	(not string_to_array($1, ' ')::int[] <@ array(select pid from pg_stat_activity))::text`
+	(not string_to_array($1, ' ')::int[] <@ array(select pid from pg_stat_activity))::text,
+	(not string_to_array($1, ' ')::int[] <@ array(select pid from pg_locks))::text`
 
 // postgresGrant is behind a lease that Postgres has granted to this process.
 type postgresGrant struct{ *releaser }
@@ -61,8 +63,9 @@ func (s *Service) check(ctx context.Context, l *lease.Lease) error {
 
 // RequireCommitted returns an error if a transaction of this process has written under the lease, and is
 // still open. One whose session has ended may have written, so it counts until the application rolls it back.
+// So does a failed transaction of a scheduled run, whose time would be stored as done.
 // The query uses the client's own connection, because another goroutine may be using the transaction's.
-func (s *Service) RequireCommitted(l *lease.Lease) error {
+func (s *Service) RequireCommitted(l *lease.Lease, isScheduled bool) error {
 	var pids []string
 	for _, transaction := range l.OpenTransactions() {
 		if transaction.Context.Err() == nil { // Otherwise the application has asked for the rollback.
@@ -77,7 +80,10 @@ func (s *Service) RequireCommitted(l *lease.Lease) error {
 	l.Observe(err)
 	if err != nil || row[0] == "true" {
 		return errors.Join(uncommitted(l), err)
-	} else if row[1] != "true" {
+	}
+	isRolledBack := row[1] == "true" || isScheduled && row[2] == "true"
+	// Another goroutine may have ended its transaction during the query.
+	if !isRolledBack || len(l.OpenTransactions()) == 0 {
 		return nil
 	}
 	// A takeover may have ended that session.
