@@ -5,7 +5,6 @@ export interface PgPool {
   readonly options: { readonly max: number; readonly password?: unknown }
   connect(...callback: never[]): unknown
   on(event: 'acquire', listener: (client: never) => void): unknown
-  on(event: 'release', listener: (error: unknown, client: never) => void): unknown
 }
 
 /** A `Connection` of node-postgres: the socket of one of its clients. */

@@ -74,6 +74,35 @@ test('one that has failed is no error of the lock', async () => {
   await client.query('rollback').finally(() => client.release())
 })
 
+test('one that has failed leaves a scheduled time due, unless the job rolls it back', async () => {
+  const [name, client] = [fence(), await begin()]
+  const run = (end: () => unknown) =>
+    locks.onceFor(name, '2026-01-01', async () => {
+      await client.query(PAY)
+      await client.query('select 1 / 0').catch(end)
+    })
+  try {
+    await assert.rejects(
+      run(() => undefined),
+      /a transaction was still open/,
+    )
+    await client.query('rollback and chain')
+    assert.equal((await run(() => client.query('rollback'))).ran, true)
+  } finally {
+    client.release(true)
+  }
+})
+
+test('one whose snapshot is older than the lock does not lose the lock', async () => {
+  const client = await pool.connect()
+  await client.query('begin isolation level repeatable read, read only; select 1')
+  await locks.lock(fence(), async () => {
+    await assert.rejects(client.query('select 1'), /older than the lease/).finally(() => client.release(true))
+    await pool.query(PAY)
+  })
+  assert.equal(await isPaid(1), true)
+})
+
 test('one that gave the fence up with a savepoint does not hide a loss', async () => {
   const [name, client] = [fence(), await begin()]
   const late = locks.lock(name, async () => {

@@ -73,6 +73,7 @@ export class Guard {
     this.#processId = String(processId)
     this.#transaction = {
       isEntered: () => wire.status === 'T' && (this.#entered.size > 0 || this.isInSession),
+      hasFailed: () => wire.status === 'E',
       isDisconnected: () => wire.isBroken,
       hasOnlyRead,
     }
@@ -297,9 +298,13 @@ export class Guard {
     return answer
   }
 
+  #explain(error: unknown, refused: Lease): Promise<unknown> {
+    if (sqlstate(error) === READ_ONLY) return refused.explain(error, true)
+    return this.#wire.status === 'I' ? refused.explain(error) : refused.explainInTransaction(error)
+  }
+
   #fail({ error, refused }: Outcome): Promise<void> {
-    const wasMadeReadOnly = sqlstate(error) === READ_ONLY
-    const fail = async () => this.#wire.fail(refused ? await refused.explain(error, wasMadeReadOnly) : error)
+    const fail = async () => this.#wire.fail(refused ? await this.#explain(error, refused) : error)
     return (this.#failure ??= fail())
   }
 }

@@ -136,7 +136,7 @@ class GuardedConnection {
   }
 
   noteRollback(): void {
-    if (this.#wire.isBroken) this.#guard.leaveTransaction()
+    if (this.#wire.isBroken || this.#wire.status === 'E') this.#guard.leaveTransaction()
   }
 
   #own(leases: readonly Lease[]): readonly Lease[] {

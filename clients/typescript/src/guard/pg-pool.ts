@@ -1,4 +1,5 @@
 /** Finds the connections of a pool, and guards each. */
+import type { EventEmitter } from 'node:events'
 import type { PgPool } from '../drivers.ts'
 import { bindLeases } from '../lease/context.ts'
 import { surviveErrors } from '../lease/errors.ts'
@@ -19,7 +20,8 @@ export function guardPool(pool: PgPool): void {
   surviveErrors(pool)
   watchConnects(pool)
   pool.on('acquire', (client: PgClient) => guardConnection(client, pool))
-  pool.on('release', (isDiscarded: unknown, client: PgClient) => {
+  const events = pool as unknown as EventEmitter
+  events.on('release', (isDiscarded: unknown, client: PgClient) => {
     if (isDiscarded) noteDiscarded(client)
   })
   // The program may have taken connections already.

@@ -8,6 +8,7 @@ const INSPECTION_TIMEOUT = 5000
 export interface OpenTransaction {
   /** False after a failure, or a rollback to a savepoint: then only the server knows. */
   isEntered(): boolean
+  hasFailed(): boolean
   isDisconnected(): boolean
   /** Returns false if that is not known. */
   hasOnlyRead(): Promise<boolean>
@@ -62,6 +63,14 @@ export class OpenTransactions {
     // The end of the connection may arrive after the response.
     await this.endSoon()
     return open.some((transaction) => transaction.isDisconnected())
+  }
+
+  /** Returns whether the server has rolled back one that the program has not ended. */
+  async haveLostWrites(): Promise<boolean> {
+    const hasAnyFailed = () => [...this.#open].some((transaction) => transaction.hasFailed())
+    // The program's rollback may be under way.
+    if (hasAnyFailed()) await this.endSoon()
+    return hasAnyFailed() || this.isAnyAbandoned
   }
 
   async haveOnlyRead(): Promise<boolean> {
