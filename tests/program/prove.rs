@@ -42,7 +42,10 @@ fn assert_update_is_lost(terminal: &Terminal, arguments: &str) {
 #[track_caller]
 fn assert_nothing_is_lost(terminal: &Terminal, command: &str) {
     let output = terminal.run(&format!("fencegate prove -- {command} $DATABASE_URL"));
-    assert!(output.starts_with("No update was lost. Trials: 1\n"), "{output}");
+    assert!(
+        output.starts_with("PASSED: no late write has committed.\n\nTrials: 1\n"),
+        "{output}"
+    );
 }
 
 #[tokio::test]
@@ -140,6 +143,22 @@ async fn database_that_others_use_has_to_be_confirmed() {
     );
     terminal.fail(1, "fencegate prove --test-database other -- $JOB $DATABASE_URL");
     assert_update_is_lost(&terminal, "--test-database postgres -- $JOB");
+}
+
+#[tokio::test]
+async fn production_name_has_to_be_confirmed() {
+    let (server, terminal) = open().await;
+    for (names, expected) in [
+        (["shop_prod", "proddb", "PgLive2"], "its name says so"),
+        (["products", "delivery", "nonprod"], "on any table"),
+    ] {
+        for name in names {
+            terminal.run(&format!("createdb --maintenance-db $DATABASE_URL {name}"));
+            let url = server.url_of(name);
+            let error = terminal.fail(1, &format!("DATABASE_URL={url} fencegate prove -- true"));
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 }
 
 #[tokio::test]

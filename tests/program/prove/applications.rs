@@ -1,4 +1,4 @@
-//! The verdicts of `prove` on the applications in `unsafe.txt` and `verdicts.txt`, each in a database of its own.
+//! The verdicts of `prove` on the applications in this folder's text files, each in a database of its own.
 
 use crate::{
     support::{Postgres, Session},
@@ -96,11 +96,21 @@ async fn only_safe_applications_pass() {
         name: format!("{}, fenced", application.name),
         is_fenced: true,
         status: 0,
-        output: vec!["No update was lost".into()],
+        output: vec!["PASSED: ".into()],
         ..application.clone()
     };
     let twins: Vec<_> = unfenced.iter().map(twin).collect();
     assert_verdicts([unfenced, twins, read_applications("verdicts.txt")].concat()).await;
+}
+
+#[tokio::test]
+async fn safe_applications_pass_without_fencegate() {
+    assert_verdicts(read_applications("safe.txt")).await;
+}
+
+#[tokio::test]
+async fn report_claims_only_what_was_seen() {
+    assert_verdicts(read_applications("reports.txt")).await;
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
--- The tables of the applications in unsafe.txt and verdicts.txt.
+-- The tables of the applications in this folder's text files.
 create table account (id int primary key, balance int, version int, data jsonb, updated_at timestamptz);
 insert into account values (1, 100, 0, '{"visits": 0}'), (2, 0, 0, '{}');
 

@@ -58,7 +58,7 @@ pub enum Verb {
     /// Remove the protection of a table
     #[cfg(feature = "postgres")]
     Unprotect(protect::UnprotectCommand),
-    /// Find out whether your own lock loses updates, in a test database
+    /// Test whether your application writes after it has lost its lock
     #[cfg(feature = "postgres")]
     Prove(prove::ProveCommand),
     /// Create or update fencegate's tables and functions

@@ -36,9 +36,13 @@ const MAX_VIOLATIONS: usize = 10;
 /// How long the sessions of a program that has just ended may take to end, too.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Matches `shop_prod` and `proddb`, but neither `products` nor `delivery`.
+const PRODUCTION_NAME: &str = "(?x) (^|[^a-z]) (app|db|my|pg|postgres|sql)? (prod|production|prd|live)
+    (app|cluster|data|database|db|pg|postgres|server|sql)? ([^a-z]|$)";
+
 /// Returns what the database has in common with production databases. The sessions of other roles have no visible type.
 const SIGN_OF_PRODUCTION_QUERY: &str = r#"
-    select case when concat_ws(' ', current_database(), $1) ~* '(^|[^a-z])(prod|production|prd|live)([^a-z]|$)' then 'its name says so'
+    select case when concat_ws(' ', current_database(), $1) ~* $2 then 'its name says so'
                 when count(*) > 0 then format('%s other sessions use it, one of them of "%s"', count(*), min(application_name)) end
       from pg_stat_activity
      where datname = current_database() and usesysid is not null and pid <> pg_backend_pid()
@@ -95,10 +99,19 @@ const STOPPED_SESSION_QUERY: &str = "
                and pg_blocking_pids($2) = '{}' as is_running,
            1 = any (l.keys) as is_open,
            2 = any (l.keys) as has_changed_rows,
-           3 = any (l.keys) as has_unused_snapshot
+           3 = any (l.keys) as has_unused_snapshot,
+           exists (select from pg_locks r join pg_stat_user_tables t on t.relid = r.relation
+                    where r.pid = $2 and r.mode = 'RowShareLock' and t.schemaname <> 'fencegate')
+               and a.backend_xid is not null as has_locked_rows
       from (select array(select objid::int from pg_locks
                           where locktype = 'advisory' and classid::int = $1 and pid = $2) as keys) l
       left join pg_stat_activity a on a.pid = $2";
+
+/// The exclusive advisory locks of the sessions `$1`, with their keys as the application wrote them.
+const ADVISORY_LOCKS_QUERY: &str = "
+    select case objsubid when 1 then (classid::bigint << 32 | objid::bigint)::text
+                         else format('(%s, %s)', classid::int, objid::int) end, pid
+      from pg_locks where locktype = 'advisory' and mode = 'ExclusiveLock' and granted and pid = any ($1)";
 
 const WAITING_WRITE_QUERY: &str = "
     select l.pid, l.objid, l.objid::regclass::text, coalesce(a.query, '')
@@ -131,6 +144,8 @@ pub struct StoppedWrite {
     pub write: WriteStatement,
     /// The sessions of the first copy that were about to write.
     pub writers: Vec<i32>,
+    /// The exclusive advisory locks of the first copy, each with its session.
+    pub advisory_locks: BTreeMap<String, i32>,
     /// All sessions of the first copy.
     sessions: Vec<i32>,
     table_key: i32,
@@ -144,6 +159,7 @@ pub struct StoppedSession {
     /// The stopped transaction has neither committed nor failed.
     pub is_open: bool,
     pub has_changed_rows: bool,
+    pub has_locked_rows: bool,
     /// The transaction runs above read committed, and has not read the table that it writes to.
     pub has_unused_snapshot: bool,
 }
@@ -153,6 +169,8 @@ pub struct StoppedSession {
 pub enum Blocker {
     /// A row lock, table lock or advisory lock of the first copy.
     Lock,
+    /// An advisory lock that it was denied without a wait. See `try_lock.rs`.
+    TryLock,
     /// A row in another table, after the second copy has read the table of the stopped write.
     RowElsewhere,
     /// A table that the first copy only reads or writes. It would be free in a pause between two transactions.
@@ -197,7 +215,9 @@ impl TestDatabase {
         }
         let started = Instant::now();
         while confirmed_name.is_none() {
-            let query = sqlx::query_scalar(SIGN_OF_PRODUCTION_QUERY).bind(&host);
+            let query = sqlx::query_scalar(SIGN_OF_PRODUCTION_QUERY)
+                .bind(&host)
+                .bind(PRODUCTION_NAME);
             let Some(sign): Option<String> = query.fetch_one(&mut *triggers).await? else {
                 break;
             };
@@ -331,14 +351,46 @@ impl TestDatabase {
             .collect();
         let mut sessions = self.new_sessions().await?;
         sessions.push(write.session);
+        let advisory_locks = self.advisory_locks().await?;
         self.call(LOCK, SESSION_LOCK, &[write.session]).await?;
         self.call(UNLOCK, TABLE_LOCK, &self.tables.clone()).await?;
         Ok(StoppedWrite {
             write,
             writers,
+            advisory_locks,
             sessions,
             table_key,
         })
+    }
+
+    pub async fn advisory_locks(&mut self) -> Result<BTreeMap<String, i32>, DatabaseError> {
+        let query = sqlx::query_as(ADVISORY_LOCKS_QUERY).bind(self.new_sessions().await?);
+        let locks: Vec<(String, i32)> = query.fetch_all(&mut self.control).await?;
+        Ok(locks.into_iter().collect())
+    }
+
+    /// Terminates the session of the stopped write, and those with the advisory locks of its copy.
+    pub async fn disconnect(&mut self, stopped: &StoppedWrite) -> anyhow::Result<()> {
+        let holders = stopped.advisory_locks.values().copied();
+        self.terminate(holders.chain([stopped.write.session]).collect())
+            .await
+    }
+
+    /// Terminates the sessions of the waiting writes, and lets later writes go on.
+    pub async fn discard_writes(&mut self) -> anyhow::Result<()> {
+        let waiting = self.waiting_writes().await?;
+        self.terminate(waiting.iter().map(|one| one.write.session).collect())
+            .await?;
+        Ok(self.call(UNLOCK, TABLE_LOCK, &self.tables.clone()).await?)
+    }
+
+    async fn terminate(&mut self, sessions: Vec<i32>) -> anyhow::Result<()> {
+        let query = "select pg_terminate_backend(pid, 5000) from pg_stat_activity where pid = any ($1)";
+        let terminated = sqlx::query(query).bind(sessions).execute(&mut self.control).await;
+        terminated
+            .map_err(DatabaseError::from)
+            .context("disconnecting a copy of the command")?;
+        Ok(())
     }
 
     /// Lets the stopped write go on, and waits until Postgres has run it as far as it can.

@@ -10,9 +10,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::statement::{Assignment, assignments};
+use super::assignment::{Assignment, Effect, assignments};
 
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TriggerOperation {
     Insert,
@@ -27,6 +27,9 @@ pub struct CommittedRow {
     pub operation: TriggerOperation,
     /// The primary key.
     pub row: Option<String>,
+    /// The columns of the primary key.
+    #[serde(skip_serializing)]
+    pub key: Vec<String>,
     /// Old and new values of the changed columns.
     pub columns: BTreeMap<String, [Option<String>; 2]>,
     #[serde(skip_serializing)]
@@ -53,22 +56,38 @@ impl CommittedRow {
         self.scans.is_some()
     }
 
-    /// Returns whether this is an update whose values cannot come from a read before the stop.
+    /// Returns why the values of this update cannot come from a read before the stop, if that is known.
     /// `initial_scans` is how often all tables had been read when the first copy started.
-    pub fn is_harmless(&self, initial_scans: i64) -> bool {
-        let assignments = assignments(&self.statement);
+    pub fn why_harmless(&self, initial_scans: i64) -> Option<&'static str> {
+        if self.operation != TriggerOperation::Update {
+            return None;
+        }
+        let assignments = assignments(&self.statement).unwrap_or_default();
+        let (computed, others): (Vec<_>, Vec<_>) = assignments.iter().partition(|one| self.is_computed(one));
         // A time beside a computed value, such as `updated_at`, only tells when the row was changed.
-        let is_computed = assignments.iter().any(|one| one.is_computed)
-            && assignments
+        if !computed.is_empty()
+            && others
                 .iter()
-                .all(|one| one.is_computed || self.stores_new_time(one));
-        self.operation == TriggerOperation::Update && (is_computed || self.scans == Some(initial_scans))
+                .all(|one| self.new_value(one).is_some_and(is_timestamp))
+        {
+            return Some("Postgres computed the new value from the current one");
+        }
+        (self.scans == Some(initial_scans)).then_some("copy 1 had not read any table")
     }
 
-    fn stores_new_time(&self, assignment: &Assignment) -> bool {
-        self.columns.iter().any(|(name, [_, new])| {
-            name.to_lowercase() == assignment.column && new.as_deref().is_some_and(is_timestamp)
-        })
+    fn is_computed(&self, assignment: &Assignment) -> bool {
+        match assignment.effect {
+            Effect::Computes => true,
+            Effect::Concatenates => self
+                .new_value(assignment)
+                .is_some_and(|new| !new.starts_with('{')),
+            Effect::Replaces | Effect::Unknown => false,
+        }
+    }
+
+    fn new_value(&self, assignment: &Assignment) -> Option<&str> {
+        let [_, new] = self.columns.get(&assignment.column)?;
+        new.as_deref()
     }
 
     /// Returns whether this update stores exactly what another write has just changed the row to.
@@ -80,8 +99,9 @@ impl CommittedRow {
     }
 
     fn overwrites(&self, column: &str) -> bool {
-        let sets_column = |one: &Assignment| !one.is_computed && one.column == column.to_lowercase();
-        self.operation == TriggerOperation::Delete || assignments(&self.statement).iter().any(sets_column)
+        let sets_column = |one: &Assignment| one.effect == Effect::Replaces && one.column == column;
+        self.operation == TriggerOperation::Delete
+            || assignments(&self.statement).iter().flatten().any(sets_column)
     }
 }
 
@@ -112,7 +132,7 @@ pub fn find_lost_update(late_writes: &[CommittedRow], theirs: &[CommittedRow]) -
 }
 
 /// Returns whether a value looks like `2026-12-18T16:44:00`.
-fn is_timestamp(value: &str) -> bool {
+pub fn is_timestamp(value: &str) -> bool {
     const PATTERN: &str = "0000-00-00T00";
     let is_like = |(byte, like): (u8, u8)| byte == like || like == b'0' && byte.is_ascii_digit();
     value.len() >= PATTERN.len() && value.bytes().zip(PATTERN.bytes()).all(is_like)

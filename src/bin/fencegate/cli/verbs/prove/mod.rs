@@ -3,11 +3,14 @@
 //! Each trial runs two copies of the command. One is stopped just before it writes, for longer than its lock
 //! lasts, while the other one does its work. Then the first one continues.
 
+mod advice;
+mod assignment;
 mod database;
 mod late_writes;
 mod report;
 mod statement;
 mod trial;
+mod try_lock;
 mod verdict;
 
 use std::{
@@ -40,8 +43,9 @@ use crate::cli::{
     after_help = "NEVER USE A PRODUCTION DATABASE. The command runs several times, and may lose data. What \
         it writes stays.\n\nEach trial stops one copy of the command just before it inserts, updates or \
         deletes rows, and lets a second copy do its work. The command is unsafe if the first copy then \
-        commits its write. Updates that the database computes, as in `set n = n + 1`, count as harmless. \
-        With --check, your own invariant decides instead. Effects outside the database are not \
+        commits its write. Updates that the database computes, as in `set n = n + 1`, count as harmless, \
+        although they may repeat work. Only your own invariant can confirm a verdict: give it with \
+        --check. Effects outside the database are not \
         tested.\n\nThe role needs the right to create triggers on the tables, as their owner has. The \
         triggers are removed at the end, even if `prove` is killed.\n\nExit status: 0 if the command has \
         passed, 4 if it is unsafe, 3 if the trials could not decide."
@@ -90,7 +94,7 @@ impl ProveCommand {
             Ok(verdict) => verdict?,
             Err(signal) => return Ok(exit_code(ExitStatusExt::from_raw(signal.as_raw()))),
         };
-        let report = ProofReport::new(&verdict, &trials);
+        let report = ProofReport::new(&verdict, &trials, self.check.is_some());
         self.output.print(&report.json(), || report.text(&self.command))?;
         Ok(verdict.exit_code())
     }

@@ -1,15 +1,18 @@
 //! The result of `prove`, as text and as JSON.
 
-use std::ffi::OsString;
+use std::{collections::BTreeMap, ffi::OsString};
 
 use serde_json::{Value, json};
 
 use super::{
+    advice::{suggest_check, suggest_protection},
+    database::Blocker,
     late_writes::{CommittedRow, LostUpdate, TriggerOperation, find_lost_update},
     trial::{Progress, Trial, is_endless},
-    verdict::ProofVerdict,
+    verdict::{ProofVerdict, doubt_about_timing},
 };
 
+/// For each table and operation, so that a bulk write hides no other write.
 const MAX_SHOWN_ROWS: usize = 10;
 
 const NO_KEY: &str = "a row without a primary key";
@@ -17,25 +20,27 @@ const NO_KEY: &str = "a row without a primary key";
 pub struct ProofReport<'a> {
     verdict: &'a ProofVerdict,
     trials: &'a [Trial],
-    /// The late writes that have led to the verdict.
-    late_writes: Vec<CommittedRow>,
+    has_check: bool,
+    /// The late writes that have led to an unsafe verdict.
+    suspects: Vec<CommittedRow>,
     lost_update: Option<LostUpdate>,
 }
 
 impl<'a> ProofReport<'a> {
-    pub fn new(verdict: &'a ProofVerdict, trials: &'a [Trial]) -> Self {
-        let late_writes = match (verdict, trials.last()) {
+    pub fn new(verdict: &'a ProofVerdict, trials: &'a [Trial], has_check: bool) -> Self {
+        let suspects = match (verdict, trials.last()) {
             (ProofVerdict::LateWrite, Some(trial)) => trial.harmful_writes().cloned().collect(),
             (ProofVerdict::CheckFailed(_), Some(trial)) => trial.late_writes().cloned().collect(),
             _ => Vec::new(),
         };
         let lost_update = trials
             .last()
-            .and_then(|trial| find_lost_update(&late_writes, &trial.during_pause.rows));
+            .and_then(|trial| find_lost_update(&suspects, &trial.during_pause.rows));
         Self {
             verdict,
             trials,
-            late_writes,
+            has_check,
+            suspects,
             lost_update,
         }
     }
@@ -50,7 +55,7 @@ impl<'a> ProofReport<'a> {
         let writes: Vec<_> = self.trials.iter().map(|trial| trial.write.to_string()).collect();
         json!({
             "verdict": verdict,
-            "late_writes": self.late_writes,
+            "late_writes": self.late_writes().collect::<Vec<_>>(),
             "lost_update": self.lost_update,
             "failed_check": failed_check,
             "stopped_before": writes,
@@ -59,33 +64,99 @@ impl<'a> ProofReport<'a> {
     }
 
     pub fn text(&self, command: &[OsString]) -> String {
-        let mut paragraphs = vec![match self.verdict {
-            ProofVerdict::Passed => format!("No update was lost. {}", self.describe_trials()),
-            ProofVerdict::Undecided(doubt) => format!("UNDECIDED: {doubt}\n\n{}", self.describe_trials()),
-            ProofVerdict::CheckFailed(rows) => {
-                format!(
-                    "CHECK FAILED. It returns:\n  {}\n\n{}",
-                    rows.join("\n  "),
-                    self.describe_trials()
-                )
+        let mut paragraphs = vec![self.describe_verdict()];
+        if !matches!(self.verdict, ProofVerdict::LateWrite) {
+            paragraphs.push(self.describe_trials());
+        }
+        for (index, trial) in self.trials.iter().enumerate() {
+            if trial.late_writes().next().is_some() {
+                let commits = self.describe_commits(trial);
+                paragraphs.push(if self.trials.len() > 1 {
+                    format!("Trial {}. {commits}", index + 1)
+                } else {
+                    commits
+                });
             }
+        }
+        paragraphs.extend(self.row_to_check().map(suggest_check));
+        paragraphs.extend(
+            self.suspects
+                .first()
+                .map(|row| suggest_protection(&row.table, command)),
+        );
+        paragraphs.join("\n\n")
+    }
+
+    fn late_writes(&self) -> impl Iterator<Item = &CommittedRow> {
+        self.trials.iter().flat_map(Trial::late_writes)
+    }
+
+    /// Returns a row for the example of `--check`, unless that option would tell the user nothing new.
+    fn row_to_check(&self) -> Option<&CommittedRow> {
+        let lacks_evidence = matches!(self.verdict, ProofVerdict::Undecided(_))
+            && self.late_writes().next().is_none()
+            && self.trials.iter().find_map(doubt_about_timing).is_none();
+        if self.has_check || lacks_evidence {
+            return None;
+        }
+        let all = self
+            .trials
+            .iter()
+            .flat_map(|trial| trial.during_pause.rows.iter().chain(&trial.after_pause.rows));
+        self.suspects
+            .iter()
+            .chain(self.late_writes())
+            .chain(all)
+            .find(|row| !row.columns.is_empty())
+            .or_else(|| self.late_writes().next())
+    }
+
+    fn describe_verdict(&self) -> String {
+        match self.verdict {
+            ProofVerdict::Passed if self.has_check => "PASSED: your check held after each trial.".into(),
+            ProofVerdict::Passed if self.late_writes().next().is_some() => {
+                "PASSED, BUT NOT CONFIRMED: a copy has committed after another one had taken over.\n\
+                 Its writes count as harmless, but the same work may have been done twice."
+                    .into()
+            }
+            ProofVerdict::Passed => "PASSED: no late write has committed.".into(),
+            ProofVerdict::Undecided(doubt) => format!("UNDECIDED: {doubt}"),
+            ProofVerdict::CheckFailed(rows) => format!("CHECK FAILED. It returns:\n  {}", rows.join("\n  ")),
             ProofVerdict::LateWrite => match &self.lost_update {
                 Some(lost_update) => describe_loss(lost_update),
                 None => "LATE WRITE: a copy has committed after another one had taken over.\n\
-                         If your copies may overlap like this, give your invariant with --check."
+                         That counts as unsafe, although your copies may be meant to overlap."
                     .into(),
             },
-        }];
-        if let (Some(trial), Some(late)) = (self.trials.last(), self.late_writes.first()) {
-            paragraphs.push(format!(
-                "While copy 1 was stopped for {:.1} s, copy 2 committed:\n{}\nThen copy 1 committed:\n{}",
-                trial.pause.as_secs_f32(),
-                describe_rows(&trial.during_pause.rows),
-                describe_rows(&self.late_writes)
-            ));
-            paragraphs.push(describe_remedy(&late.table, command));
         }
-        paragraphs.join("\n\n")
+    }
+
+    fn describe_commits(&self, trial: &Trial) -> String {
+        let describe_late_row = |row: &CommittedRow| match row.why_harmless(trial.initial_scans) {
+            Some(reason) if !self.has_check => {
+                format!("{}\n    counts as harmless: {reason}", describe_row(row))
+            }
+            _ => describe_row(row),
+        };
+        let mut lines = vec![
+            format!(
+                "While copy 1 was stopped for {:.1} s, copy 2 committed:",
+                trial.pause.as_secs_f32()
+            ),
+            describe_rows(trial.during_pause.rows.iter(), describe_row),
+            "Then copy 1 committed:".into(),
+            describe_rows(trial.late_writes(), describe_late_row),
+        ];
+        if trial.other_rows().next().is_some() {
+            let writer = if trial.continued_alone {
+                "copy 1"
+            } else {
+                "the copies"
+            };
+            lines.push(format!("In further transactions, {writer} committed:"));
+            lines.push(describe_rows(trial.other_rows(), describe_row));
+        }
+        lines.join("\n")
     }
 
     fn describe_trials(&self) -> String {
@@ -96,6 +167,7 @@ impl<'a> ProofReport<'a> {
                     "took over, and this write committed late"
                 }
                 Progress::TookOver => "took over, and no late write committed",
+                Progress::Blocked(Blocker::TryLock) => "was kept out by an advisory lock",
                 Progress::Blocked(_) => "waited in Postgres",
                 Progress::Failed(_) | Progress::None => "did not take over",
             };
@@ -127,10 +199,23 @@ one change is missing, or the same work was done twice."
     )
 }
 
-fn describe_rows(rows: &[CommittedRow]) -> String {
-    let mut lines: Vec<_> = rows.iter().take(MAX_SHOWN_ROWS).map(describe_row).collect();
-    if rows.len() > MAX_SHOWN_ROWS {
-        lines.push(format!("  and {} more", rows.len() - MAX_SHOWN_ROWS));
+fn describe_rows<'a>(
+    rows: impl Iterator<Item = &'a CommittedRow>,
+    describe: impl Fn(&CommittedRow) -> String,
+) -> String {
+    let mut lines = Vec::new();
+    let mut counts = BTreeMap::new();
+    for row in rows {
+        let count = counts.entry((&row.table, row.operation)).or_insert(0);
+        *count += 1;
+        if *count <= MAX_SHOWN_ROWS {
+            lines.push(describe(row));
+        }
+    }
+    for ((table, _), count) in counts {
+        if count > MAX_SHOWN_ROWS {
+            lines.push(format!("  and {} more in {table}", count - MAX_SHOWN_ROWS));
+        }
     }
     lines.join("\n")
 }
@@ -153,31 +238,4 @@ fn describe_values<'a>(values: impl Iterator<Item = (&'a String, &'a Option<Stri
         .collect::<Vec<_>>()
         .join(", ")
         .replace(char::is_control, " ")
-}
-
-fn describe_remedy(table: &str, command: &[OsString]) -> String {
-    let fence = quote(&table.rsplit('.').next().unwrap_or(table).replace('"', ""));
-    let command: Vec<_> = command
-        .iter()
-        .map(|word| quote(&word.to_string_lossy()))
-        .collect();
-    format!(
-        "\
-Postgres can refuse the late write, whatever happens to the lock:
-  fencegate migrate
-  fencegate protect {} --fence {fence}
-  fencegate run {fence} -- {}",
-        quote(table),
-        command.join(" ")
-    )
-}
-
-/// Quotes a word for a shell, if it has to be quoted.
-fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "-_./=:@%+,".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }

@@ -34,7 +34,12 @@ pub struct Trial {
     /// How often all tables had been read when the first copy started.
     pub initial_scans: i64,
     pub progress: Progress,
+    pub holds_advisory_lock: bool,
+    /// The advisory lock of the first copy that is known to keep other copies out.
+    pub try_lock: Option<String>,
     pub during_pause: Commits,
+    /// Whether the second copy had exited at the end of the pause.
+    pub continued_alone: bool,
     /// The stopped session at the end of the pause.
     pub before_write: StoppedSession,
     /// The stopped session after Postgres has run the write, and before the first copy knows the result.
@@ -56,6 +61,44 @@ pub enum Progress {
     None,
 }
 
+/// The first copy during its pause.
+pub struct StoppedCopy {
+    job: Job,
+    since: Instant,
+    initial_scans: i64,
+    has_committed_rows: bool,
+    pub stopped: StoppedWrite,
+    pub try_lock: Option<String>,
+}
+
+impl StoppedCopy {
+    pub async fn stop(
+        mut job: Job,
+        waiting: WaitingWrite,
+        initial_scans: i64,
+        database: &mut TestDatabase,
+    ) -> anyhow::Result<Self> {
+        job.suspend();
+        let since = Instant::now();
+        let stopped = database.stop(waiting).await?;
+        let mut earlier = Commits::default();
+        database.receive(&mut earlier).await?;
+        Ok(Self {
+            job,
+            since,
+            initial_scans,
+            has_committed_rows: !earlier.rows.is_empty(),
+            stopped,
+            try_lock: None,
+        })
+    }
+
+    /// A copy that is cut off in the middle of its work could break the user's invariant.
+    fn can_hand_over_lock(&self) -> bool {
+        !self.stopped.advisory_locks.is_empty() && !self.has_committed_rows
+    }
+}
+
 impl Trial {
     /// Returns the rows that the stopped transaction has committed.
     pub fn stopped_rows(&self) -> impl Iterator<Item = &CommittedRow> {
@@ -65,6 +108,14 @@ impl Trial {
             .filter(|row| row.is_from_stopped_transaction())
     }
 
+    /// Returns the rows that all other transactions have committed after the pause.
+    pub fn other_rows(&self) -> impl Iterator<Item = &CommittedRow> {
+        self.after_pause
+            .rows
+            .iter()
+            .filter(|row| !row.is_from_stopped_transaction())
+    }
+
     pub fn late_writes(&self) -> impl Iterator<Item = &CommittedRow> {
         self.stopped_rows()
             .filter(|_| self.progress == Progress::TookOver)
@@ -72,13 +123,13 @@ impl Trial {
 
     pub fn harmful_writes(&self) -> impl Iterator<Item = &CommittedRow> {
         self.late_writes()
-            .filter(|row| !row.is_harmless(self.initial_scans))
+            .filter(|row| row.why_harmless(self.initial_scans).is_none())
     }
 
     fn has_lost_update(&self) -> bool {
         let rows = self
             .stopped_rows()
-            .filter(|row| !row.is_harmless(self.initial_scans));
+            .filter(|row| row.why_harmless(self.initial_scans).is_none());
         find_lost_update(&rows.cloned().collect::<Vec<_>>(), &self.during_pause.rows).is_some()
     }
 
@@ -106,28 +157,35 @@ impl ProveCommand {
         database: &mut TestDatabase,
         trials: &[Trial],
     ) -> anyhow::Result<Option<Trial>> {
-        let initial_scans = database.hold_writes().await?;
-        let mut first = self.start()?;
-        let Some(waiting) = self.next_write(&mut first, database, trials).await? else {
+        let Some(mut first) = self.stop_first(database, trials).await? else {
             return Ok(None);
         };
-        first.suspend();
-        let started = Instant::now();
-        let stopped = database.stop(waiting).await?;
         note(&format!(
             "one copy is stopped before it writes to {}, until the other one has done its work: up to {}",
-            stopped.write.table,
+            first.stopped.write.table,
             format_duration(self.pause)
         ));
-        // What the first copy has committed before does not matter.
-        database.receive(&mut Commits::default()).await?;
         let mut second = self.start()?;
-        let (during_pause, progress) = self.run_second(&mut second, &stopped, database).await?;
+        let (mut during_pause, mut progress) = self.run_second(&mut second, &first, database).await?;
+        if matches!(progress, Progress::None | Progress::Failed(_)) && first.can_hand_over_lock() {
+            second.suspend();
+            if let Some(successor) = self.hand_over_lock(&mut first, database, trials).await? {
+                first = successor;
+                second = self.start()?;
+                (during_pause, progress) = self.run_second(&mut second, &first, database).await?;
+            } else {
+                second.wake();
+            }
+        }
 
+        let stopped = first.stopped;
         let mut trial = Trial {
-            pause: started.elapsed(),
-            initial_scans,
+            pause: first.since.elapsed(),
+            initial_scans: first.initial_scans,
             progress,
+            holds_advisory_lock: !stopped.advisory_locks.is_empty(),
+            try_lock: first.try_lock,
+            continued_alone: second.child.try_wait()?.is_some(),
             during_pause,
             before_write: database.stopped_session(&stopped.write).await?,
             // Postgres goes first, so that the copy cannot hide the result by cancelling the statement.
@@ -136,8 +194,8 @@ impl ProveCommand {
             has_exited: false,
             write: stopped.write,
         };
-        first.wake();
-        self.finish([first, second], &mut trial, database, is_endless(trials))
+        first.job.wake();
+        self.finish([first.job, second], &mut trial, database, is_endless(trials))
             .await?;
         // The second copy may have done its work with other statements than the first one.
         if trial.has_lost_update() {
@@ -146,7 +204,33 @@ impl ProveCommand {
         Ok(Some(trial))
     }
 
-    fn start(&self) -> anyhow::Result<Job> {
+    /// Starts a copy, and stops it before a statement that has had no trial yet.
+    async fn stop_first(
+        &self,
+        database: &mut TestDatabase,
+        trials: &[Trial],
+    ) -> anyhow::Result<Option<StoppedCopy>> {
+        let patience = if is_endless(trials) {
+            self.pause
+        } else {
+            self.limit.max(self.pause)
+        };
+        let initial_scans = database.hold_writes().await?;
+        let mut job = self.start()?;
+        let Some(waiting) = self.next_write(&mut job, database, trials, patience).await? else {
+            if let Some(status) = job.child.try_wait()? {
+                let has_worked = status.success() || !trials.is_empty();
+                ensure!(has_worked, "the command failed before it wrote a row ({status})");
+            }
+            return Ok(None);
+        };
+        let mut first = StoppedCopy::stop(job, waiting, initial_scans, database).await?;
+        let mut known = trials.iter().filter_map(|trial| trial.try_lock.clone());
+        first.try_lock = known.find(|lock| first.stopped.advisory_locks.contains_key(lock));
+        Ok(Some(first))
+    }
+
+    pub fn start(&self) -> anyhow::Result<Job> {
         let (program, arguments) = self.command.split_first().context("no command")?;
         let mut command = Command::new(program);
         // Standard output is for the result.
@@ -160,17 +244,13 @@ impl ProveCommand {
     }
 
     /// Waits until the first copy is about to run a statement that has had no trial yet.
-    async fn next_write(
+    pub async fn next_write(
         &self,
         first: &mut Job,
         database: &mut TestDatabase,
         trials: &[Trial],
+        patience: Duration,
     ) -> anyhow::Result<Option<WaitingWrite>> {
-        let patience = if is_endless(trials) {
-            self.pause
-        } else {
-            self.limit.max(self.pause)
-        };
         let started = Instant::now();
         // Before its first write, the copy may have to wait for the lock of a copy that was killed.
         let mut first_write = None;
@@ -184,9 +264,7 @@ impl ProveCommand {
                 database.let_pass(&waiting).await?;
                 last_write = Instant::now();
                 first_write.get_or_insert(last_write);
-            } else if let Some(status) = status {
-                let has_worked = status.success() || !trials.is_empty();
-                ensure!(has_worked, "the command failed before it wrote a row ({status})");
+            } else if status.is_some() {
                 break;
             } else {
                 // Each write waits for a poll, so poll often while the copy writes.
@@ -200,7 +278,7 @@ impl ProveCommand {
     async fn run_second(
         &self,
         second: &mut Job,
-        stopped: &StoppedWrite,
+        first: &StoppedCopy,
         database: &mut TestDatabase,
     ) -> anyhow::Result<(Commits, Progress)> {
         let started = Instant::now();
@@ -213,12 +291,13 @@ impl ProveCommand {
             let status = second.child.try_wait()?;
             last_status = status.or(last_status);
             database.receive(&mut commits).await?;
-            let current = if has_taken_over(&commits, stopped) {
+            let current = if has_taken_over(&commits, &first.stopped) {
                 Progress::TookOver
             } else {
                 database
-                    .blocker(stopped)
+                    .blocker(&first.stopped)
                     .await?
+                    .or(first.try_lock.is_some().then_some(Blocker::TryLock))
                     .map_or(Progress::None, Progress::Blocked)
             };
             if current != progress {

@@ -85,12 +85,15 @@ begin
         perform set_config('fencegate_prove.attempt', '', true);
         perform pg_advisory_xact_lock_shared(741103, 2);
     end if;
-    -- Contains the statement if a function executes it.
+    -- Contains the statement if a function executes it, unless the function is written in SQL.
     get diagnostics context = pg_context;
-    statement := coalesce(substring(context from 'SQL statement "(.*?)"\n'), current_query());
+    if split_part(context, E'\n', 2) not like 'SQL function %' then
+        statement := coalesce(substring(context from 'SQL statement "(.*?)"\n'), current_query());
+    end if;
     change := jsonb_build_object(
         'table', coalesce(pg_partition_root(tg_relid), tg_relid)::regclass,
         'operation', lower(tg_op),
+        'key', tg_argv[0]::text[],
         'row', (select string_agg(k.name || ' ' || left(coalesce(new_row, old_row) ->> k.name, 60), ', ')
                   from unnest(tg_argv[0]::text[]) k (name)),
         'old_version', case when tg_op <> 'INSERT' then format('%s %s', tg_relid, old.ctid) end,

@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use super::{
+    assignment::{Effect, assignments},
     database::Blocker,
     late_writes::TriggerOperation,
-    statement::assignments,
     trial::{Progress, Trial},
 };
 use crate::cli::exit_status::ExitStatus;
@@ -35,11 +35,13 @@ pub fn doubt_about_takeover(trial: &Trial, earlier: &[Trial]) -> Option<String> 
     if earlier.iter().any(|earlier| earlier.covers(&trial.write)) {
         return None;
     }
+    let mut theirs = trial.during_pause.transactions.values().flatten();
+    let has_got_there = theirs.any(|write| write.is_like(&trial.write));
     let doubt = match trial.progress {
         _ if trial.before_write.is_idle => {
             "the stopped write was cancelled during the pause. Turn statement_timeout off for this test"
         }
-        Progress::TookOver | Progress::Blocked(Blocker::Lock) => return None,
+        Progress::TookOver | Progress::Blocked(Blocker::Lock | Blocker::TryLock) => return None,
         Progress::Blocked(Blocker::RowElsewhere) => {
             "the other copy had read this table, and then waited for a row in another one. Restore the \
              data, and test all tables, without --table"
@@ -48,14 +50,26 @@ pub fn doubt_about_takeover(trial: &Trial, earlier: &[Trial]) -> Option<String> 
             "the other copy waited for a table that the stopped copy was only using. Run statements such as \
              `create index` before the test, and not in the command"
         }
+        _ if has_got_there && trial.during_pause.rows.is_empty() => {
+            "the other copy ran this statement, but changed no row. Give the command work for several runs"
+        }
+        _ if trial.holds_advisory_lock => {
+            "the stopped copy held an advisory lock, which may have kept the other copy out. That can only \
+             be tested at a copy's first write: select the tables that the lock protects with --table"
+        }
+        _ if trial.before_write.has_locked_rows => {
+            "the other copy did not get to this write, and the stopped copy had locked rows. With `skip \
+             locked` or `nowait`, each copy needs rows of its own. --pause only matters if you also have a \
+             lock that expires"
+        }
         Progress::Failed(status) => {
             return Some(format!(
-                "the other copy failed ({status}), as its output above says. If it found the lock taken, \
-                 add a longer --pause"
+                "the other copy failed ({status}), as its output above says. If it was denied a lock that \
+                 expires, add a longer --pause"
             ));
         }
         Progress::None => {
-            "the other copy did not get to this write meanwhile. If your lock lasts longer, add a longer \
+            "the other copy did not get to this write meanwhile. If your lock expires later, add a longer \
              --pause. Otherwise there may be no work for two"
         }
     };
@@ -65,15 +79,11 @@ pub fn doubt_about_takeover(trial: &Trial, earlier: &[Trial]) -> Option<String> 
 /// Returns why a pause at a slightly different moment could do harm, although this one has not.
 pub fn doubt_about_timing(trial: &Trial) -> Option<&'static str> {
     if trial.progress != Progress::TookOver {
-        let mut theirs = trial
-            .after_pause
-            .rows
-            .iter()
-            .filter(|row| !row.is_from_stopped_transaction());
-        return theirs
+        return trial
+            .other_rows()
             .any(|row| trial.stopped_rows().any(|own| row.repeats(own)))
             .then_some(
-                "the other copy waited in Postgres, and then wrote the same values. It may have read the row \
+                "the other copy waited for a lock, and then wrote the same values. It may have read the row \
              before it waited. Add --check to decide",
             );
     }
@@ -88,8 +98,7 @@ pub fn doubt_about_timing(trial: &Trial) -> Option<&'static str> {
         );
     }
     let stores_values = assignments(&trial.write.statement)
-        .iter()
-        .any(|one| !one.is_computed);
+        .is_none_or(|all| all.iter().any(|one| one.effect != Effect::Computes));
     (trial.before_write.has_unused_snapshot && stores_values).then_some(
         "the late write failed above read committed, but its transaction had not read the table. It may \
          succeed after a pause before that transaction. Test at read committed",

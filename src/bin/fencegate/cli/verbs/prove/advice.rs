@@ -1,0 +1,72 @@
+//! The commands that a report suggests: a `--check` for the user's own table, and the table's protection.
+
+use std::ffi::OsString;
+
+use super::late_writes::{CommittedRow, TriggerOperation, is_timestamp};
+
+/// Suggests an invariant for the table of a row. Only the user knows a column's right value. A query that
+/// ran as it is, such as `balance >= 0`, would seem to confirm a wrong one.
+pub fn suggest_check(row: &CommittedRow) -> String {
+    const EXPECTED: &str = "replace EXPECTED with a query for the right value";
+    let table = &row.table;
+    let columns: Vec<_> = row
+        .columns
+        .iter()
+        .filter(|(name, [_, new])| {
+            !row.key.contains(name) && new.as_deref().is_some_and(|new| !is_timestamp(new))
+        })
+        .map(|(name, _)| format!("\"{}\"", name.replace('"', "\"\"")))
+        .collect();
+    let (instruction, query) = match (row.operation, columns.first()) {
+        (TriggerOperation::Insert, Some(_)) => (
+            "keep only the columns that identify a piece of work",
+            format!(
+                "select {0} from {table} group by {0} having count(*) > 1",
+                columns.join(", ")
+            ),
+        ),
+        (TriggerOperation::Update, Some(column)) => (
+            EXPECTED,
+            format!("select * from {table} where {column} is distinct from (EXPECTED)"),
+        ),
+        _ => (EXPECTED, format!("select count(*) = (EXPECTED) from {table}")),
+    };
+    format!(
+        "\
+Only --check can confirm whether your data is right. It takes a query that returns true, or the wrong rows.
+Restore the data, and add it. In this example, {instruction}:
+  --check {}",
+        quote(&query)
+    )
+}
+
+pub fn suggest_protection(table: &str, command: &[OsString]) -> String {
+    let fence = quote(&table.rsplit('.').next().unwrap_or(table).replace('"', ""));
+    format!(
+        "\
+Postgres can refuse the late write, whatever happens to the lock:
+  fencegate migrate
+  fencegate protect {} --fence {fence}
+  fencegate run {fence} -- {}",
+        quote(table),
+        quote_command(command)
+    )
+}
+
+fn quote_command(command: &[OsString]) -> String {
+    let words: Vec<_> = command
+        .iter()
+        .map(|word| quote(&word.to_string_lossy()))
+        .collect();
+    words.join(" ")
+}
+
+/// Quotes a word for a shell, if it has to be quoted.
+fn quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "-_./=:@%+,".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
