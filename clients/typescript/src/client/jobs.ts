@@ -94,13 +94,13 @@ async function serve<T>(
   signal?: AbortSignal,
 ): Promise<{ value: T } | undefined> {
   const stop = () => lease.stop(signal?.reason)
-  if (signal?.aborted) stop()
   signal?.addEventListener('abort', stop)
   // A leader keeps the process alive, as a candidate does.
   const keepAlive = setInterval(ignore, 2 ** 31 - 1)
   let wasCutShort = false
   try {
     return await hold(lease, async () => {
+      if (signal?.aborted) return undefined
       try {
         const value = await work(lease)
         return lease.signal.aborted ? undefined : { value }
