@@ -140,7 +140,7 @@ pub fn describe_servers(
         "Expect writes, acquisitions and renewals to fail."
     };
     let without_lock_service = if database.is_none() {
-        "No lock can be acquired, and holders that cannot renew stop at the end of their TTL. Reads and \
+        "No lock can be acquired, and a lease that cannot be renewed ends with its TTL. Reads and \
          writes with a current token still work, and stale writes are still refused."
     } else {
         "No lock can be acquired."

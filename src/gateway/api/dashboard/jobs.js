@@ -16,7 +16,7 @@ function lastRunText({ last_outcome: outcome, last_run_at: beganAt, exit_code: e
 function overdueText({ last_outcome: outcome, last_run_at: beganAt, longest_gap_ms: gap }) {
   const usual = `Runs are usually at most ${duration(gap)} apart.`;
   if (outcome === 'held') return 'It keeps later runs out. ' + usual;
-  return `No run has started for ${since(beganAt)}. ${usual} The scheduler may have stopped.`;
+  return `No run has started for ${since(beganAt)}. ${usual} Its scheduler may have stopped.`;
 }
 
 function jobRow(job) {

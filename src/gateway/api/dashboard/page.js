@@ -50,7 +50,8 @@ function render() {
     make('div', {}, outageAlerts(), isOutdated && outdatedNote()),
     make('main', { class: isOutdated ? 'outdated' : '' }, content(fence)),
     make('footer', { class: 'faint small' },
-      hasProtectedTables && 'Writes that a protected table has refused are only in the log of Postgres.')));
+      hasProtectedTables && 'Not shown here: writes in plain SQL that a protected table has refused. '
+        + 'They are only in the log of Postgres.')));
 }
 
 function openPage() {

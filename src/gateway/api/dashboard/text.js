@@ -40,7 +40,7 @@ function refusalText(reason, token, current, isReported) {
 function refusalDetails({ late_ms: late, table, key, source, client, count }) {
   return [
     late !== null && duration(late) + ' too late', table && 'table ' + table, key && 'key ' + key,
-    source === 'report' && 'accepted in report mode', client !== 'anonymous' && client,
+    source === 'report' && 'accepted in report mode', client !== 'anonymous' && client && 'from ' + client,
     count > 1 && count + ' times',
   ].filter(Boolean);
 }
