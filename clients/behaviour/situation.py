@@ -231,7 +231,9 @@ class Situation:
             case ["operator", "terminates", "the", "writers", "of", fence]:
                 writers = "fencegate.current_token, fencegate.writers(fencegate.token_lock(holder))"
                 terminate = f"bool_and(pg_terminate_backend(pid, {TIMEOUT * 1000}))"
-                eventually(lambda: self.sql(f"select {terminate} from {writers} where name = {self.name(fence)}"))
+                eventually(
+                    lambda: self.sql(f"select {terminate} from {writers} where name = {self.name(fence)}")
+                )
             case ["operator", "disables", "the", "login"]:
                 login = urlsplit(self.database).username
                 self.sql(f'alter role "{login}" nologin')
@@ -252,6 +254,9 @@ class Situation:
             case [who, "guards", "a", "standby"]:
                 self.replica = Standby()
                 self.process(who, GUARDED_URL=self.replica.url_like(self.database))
+            case [who, "guards", "a", "load", "balancer"]:
+                self.replica = Standby()
+                self.process(who, GUARDED_URL=self.replica.start_load_balancer(self.database))
             case [who, "notifies"]:
                 return self.notify(self.process(who))
             case [who, "uses", variable]:
@@ -427,7 +432,9 @@ class Situation:
             # Notifications arrive in order, so the listener's own one comes last.
             has_arrived = '"sent"' in listener(self.fill_in("notify $own"))
         if (answer == "done") != has_arrived:
-            raise Failure(f"it answered {answer}, but the notification {'came' if has_arrived else 'is lost'}")
+            raise Failure(
+                f"it answered {answer}, but the notification {'came' if has_arrived else 'is lost'}"
+            )
         return answer
 
     def release_and_commit(self, process: Process, value: str) -> None:

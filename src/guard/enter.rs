@@ -9,8 +9,12 @@ use crate::{
 };
 
 /// A transaction on a standby needs no token. It is read-only, and stays so if the server is promoted.
-const ENTER: &str =
-    "select case when pg_catalog.pg_is_in_recovery() then true else fencegate.try_enter($1, $2) end";
+///
+/// Aurora's replicas can forward writes. Naming a catalog makes Pgpool-II send this query to where writes go.
+const ENTER: &str = "
+    select case when pg_catalog.pg_is_in_recovery() and current_setting('transaction_read_only') = 'on'
+                     and (true or exists (select from pg_catalog.pg_am)) then true
+                else fencegate.try_enter($1, $2) end";
 
 /// Enters the fences in the open transaction, unless the server is a standby.
 pub(super) async fn enter(connection: &mut PgConnection, claims: &Claims) -> Result<(), Error> {

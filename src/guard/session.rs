@@ -14,8 +14,10 @@ use crate::{
     fence::postgres::{session, transaction::loss_behind},
 };
 
-const BEHIND_POOLER: &str = "behind a connection pooler, fencegate cannot guard a statement that commits by \
-    itself or cannot run in a transaction: use GuardedPool::begin, or connect to Postgres itself";
+const BEHIND_POOLER: &str = "fencegate cannot guard a statement that commits by itself or cannot run in a \
+    transaction, because a login could not prove that it has a session of its own, as behind a connection \
+    pooler: use GuardedPool::begin, or connect to Postgres itself. Otherwise protect the statement's tables, \
+    and call fencegate.enter in each of its transactions";
 
 const IS_STANDBY: &str = "select pg_catalog.pg_is_in_recovery()";
 

@@ -104,10 +104,14 @@ func (t Tokens) Call(function string) (sql string, args []string) {
 	return "select " + t.Expression(function), t.Lists()
 }
 
+// Aurora's replicas can forward writes. Naming a catalog makes Pgpool-II send this query to where writes go.
+const isOnStandby = `pg_catalog.pg_is_in_recovery() and current_setting('transaction_read_only') = 'on'
+	and (true or exists (select from pg_catalog.pg_am))`
+
 // UnlessOnStandby is [Tokens.Expression] for a guard. On a standby it yields "standby", and calls nothing: a
 // transaction that has begun there cannot write, not even after a promotion.
 func (t Tokens) UnlessOnStandby(function string) string {
-	return "case when pg_catalog.pg_is_in_recovery() then 'standby' else " + t.Expression(function) + " end"
+	return "case when " + isOnStandby + " then 'standby' else " + t.Expression(function) + " end"
 }
 
 // Expression is the column of [Tokens.Call]. For one token it has no subquery, which is slow to plan.

@@ -44,7 +44,10 @@ Tokens = tuple[Secret, Secret]
 # of the transaction, or at a rollback to an earlier savepoint.
 MARK = "default_transaction_read_only"
 
-_ON_PRIMARY = "case when pg_catalog.pg_is_in_recovery() then true else fencegate.{}(fence, token) end"
+# Aurora's replicas can forward writes. Naming a catalog makes Pgpool-II send this query to where writes go.
+_IS_ON_STANDBY = """pg_catalog.pg_is_in_recovery() and current_setting('transaction_read_only') = 'on'
+    and (true or exists (select from pg_catalog.pg_am))"""
+_ON_PRIMARY = f"case when {_IS_ON_STANDBY} then true else fencegate.{{}}(fence, token) end"
 ENTER_ON_PRIMARY = _ON_PRIMARY.format("enter")
 
 _TRY_ENTER = for_each(f"{_ON_PRIMARY.format('try_enter')} and set_config('{MARK}', 'on', true) = 'on'")

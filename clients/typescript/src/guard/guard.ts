@@ -16,8 +16,11 @@ import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Submission } from './submission.ts'
 import { endsTransaction, type Answer, type Call, type Wire } from './wire.ts'
 
+// Aurora's replicas can forward writes. Naming a catalog makes Pgpool-II send this query to where writes go.
+const IS_ON_STANDBY = `pg_catalog.pg_is_in_recovery() and current_setting('transaction_read_only') = 'on'
+  and (true or exists (select from pg_catalog.pg_am))`
 const unlessOnStandby = (name: string) =>
-  `case when pg_catalog.pg_is_in_recovery() then true else fencegate.${name}($1, $2) end`
+  `case when ${IS_ON_STANDBY} then true else fencegate.${name}($1, $2) end`
 
 // Not `select fencegate.enter(...)`, which the server takes for a call that guards nothing.
 const ENTER = `select where ${unlessOnStandby('enter')}`

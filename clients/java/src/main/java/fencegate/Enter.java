@@ -18,9 +18,17 @@ import java.util.concurrent.atomic.AtomicBoolean;
  * <p>A transaction on a standby enters no fence. It cannot write, not even after a promotion.
  */
 final class Enter {
+  /**
+   * Aurora's replicas can forward writes. Naming a catalog makes Pgpool-II send this query to where
+   * writes go.
+   */
+  private static final String IS_ON_STANDBY =
+      "pg_catalog.pg_is_in_recovery() and current_setting('transaction_read_only') = 'on'"
+          + " and (true or exists (select from pg_catalog.pg_am))";
+
   /** It raises no error, which would abort the transaction: after a restart, a renewal helps. */
   private static final String TRY_ENTER =
-      "select case when pg_catalog.pg_is_in_recovery() then true else fencegate.try_enter(?, ?) end";
+      "select case when " + IS_ON_STANDBY + " then true else fencegate.try_enter(?, ?) end";
 
   private static final String ENTER_SESSION_ON_PRIMARY =
       "select case when pg_catalog.pg_is_in_recovery() then false else fencegate.enter_session(?, ?) end";
