@@ -35,7 +35,7 @@ GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
                              and is kept for the next command. The mode is
                                autocommit:  without a transaction
                                transaction: in a transaction that the driver begins, and commits or rolls back
-                               enter:       the same on a connection without a guard, after the lease's `enter`
+                               enter:       the same on a connection without a guard, after `enter`
     release [failed]         releases all locks: `released` or `LeaseLost`
     once PERIOD FENCE VALUE  runs `write VALUE` at most once in the period: `ran` or `skipped`.
                              With the value `fail` the work ends with an error: `failed`
