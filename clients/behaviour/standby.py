@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 from psql import Psql
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
-from servers import START_TIMEOUT, Servers, accepts_connections, program
+# Not its names: tools/test-released-clients loads this file beside an older servers.py, which lacks them.
+import servers
 
 # The checkpoint of one base backup can remove the WAL that another one still needs.
 ONE_BACKUP = threading.Lock()
@@ -50,7 +51,7 @@ def with_port(url: str, port: int) -> str:
 
 class Standby:
     def __init__(self) -> None:
-        self.servers = Servers()
+        self.servers = servers.Servers()
         with ONE_BACKUP:
             self.port = self.servers.standby(os.environ["DATABASE_URL"])
         self.sql = Psql(self.url_like(os.environ["DATABASE_URL"]))
@@ -71,11 +72,11 @@ class Standby:
         )
         (folder / "pgpool.conf").write_text(settings)
         (folder / "pcp.conf").touch()
-        command = [program("pgpool"), "-n", "-f", f"{folder}/pgpool.conf", "-F", f"{folder}/pcp.conf"]
-        self.servers.start("pgpool", command, lambda: accepts_connections(port))
+        command = [servers.program("pgpool"), "-n", f"-f{folder}/pgpool.conf", f"-F{folder}/pcp.conf"]
+        self.servers.start("pgpool", command, lambda: servers.accepts_connections(port))
         # SIGKILL would leave its shared memory behind.
         pgpool = self.servers.processes["pgpool"]
-        self.servers.callback(pgpool.wait, START_TIMEOUT)
+        self.servers.callback(pgpool.wait, servers.START_TIMEOUT)
         self.servers.callback(pgpool.send_signal, signal.SIGINT)
         return with_port(primary, port)
 
