@@ -93,9 +93,10 @@ impl<P: LeaseProvider> Lease<P> {
         }
         let verdict = Box::pin(self.request_verdict(max_outage)).await?;
         self.released.store(true, Ordering::Relaxed);
+        let reported = *self.renewed.outcome.lock();
         Ok(match verdict {
             Verdict::WorkFailed if needs_completion => Verdict::NotCompleted,
-            Verdict::WorkFailed if outcome == Outcome::Succeeded => Verdict::OpenTransaction,
+            Verdict::WorkFailed if reported != Some(outcome) => Verdict::OpenTransaction,
             verdict => verdict,
         })
     }
