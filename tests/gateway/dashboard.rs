@@ -369,7 +369,7 @@ async fn operator_releases_the_confirmed_lease_and_markup_stays_text() {
     confirm().await;
     browser.shows(&format!("Forced by ada: {MARKUP}")).await;
     client.put("billing", MARKUP, &second, "late").await.expect(412);
-    browser.shows(&format!("key {MARKUP} · ada")).await;
+    browser.shows(&format!("key {MARKUP} · from ada")).await;
     assert_eq!(browser.run("return document.images.length").await, 0);
     let width = browser.run("return document.documentElement.scrollWidth").await;
     assert_eq!(width, WIDTH, "nothing is cut off");
