@@ -122,7 +122,7 @@ impl Verdict {
     }
 }
 
-/// The result of [`Fences::end_run`](super::Fences::end_run).
+/// The result of [`Jobs::end_run`](super::Jobs::end_run).
 #[derive(Debug, Clone, Copy)]
 pub struct RunEnd {
     /// The verdict.
