@@ -280,7 +280,7 @@ defects! {
         "scheduled_runs::verdicts::failure_beside_a_reader_that_stays_connected_is_final"
         fails "a failed run was completed";
     "open write is a success" open_access: "then 'write'" => "then 'read'",
-        "scheduled_runs::verdicts::open_transaction_fails_its_job_only_if_it_has_written"
+        "scheduled_runs::verdicts::database_finds_an_open_write_that_the_client_does_not_see"
         fails "a lost write was a success";
     "fast release of a broken lease" release_idle: " and t.server_run = fencegate.server_run()" => "",
         "scheduled_runs::completion::run_whose_write_a_failover_has_lost_is_not_done"

@@ -215,6 +215,21 @@ async fn open_transaction_fails_its_job_only_if_it_has_written() {
 }
 
 #[tokio::test]
+async fn database_finds_an_open_write_that_the_client_does_not_see() {
+    let backend = Backend::postgres().await;
+    let mut writer = backend.session().await;
+    writer.must(CREATE_TABLE).await;
+    let lease = begin(&backend.locks, DAY).await;
+    writer.must("begin").await;
+    writer.enter(lease.fence().as_str(), lease.token()).await.unwrap();
+    writer.must(BILL).await;
+    let finished = lease.finish(Outcome::Succeeded).await;
+    let has_failed = matches!(finished, Err(Error::TransactionLeftOpen(_)));
+    assert!(has_failed, "a lost write was a success");
+    assert_eq!(backend.session().await.text(BILLS).await, "0");
+}
+
+#[tokio::test]
 async fn verdict_is_unknown_until_the_database_is_reachable() {
     let direct = Backend::postgres().await;
     let server = format!("127.0.0.1:{}", direct.postgres.as_ref().unwrap().port());
