@@ -52,6 +52,8 @@ mod connect;
 mod database;
 mod error;
 mod fence;
+#[cfg(feature = "postgres-base")]
+mod fenced_pool;
 #[cfg(feature = "gateway")]
 #[allow(missing_docs, reason = "users of the library do not call it")]
 mod gateway;

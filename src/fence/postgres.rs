@@ -1,9 +1,8 @@
 //! Fences in Postgres: calls of the functions in `sql/`.
 
 mod listing;
-pub(super) mod older_schema;
+pub(crate) mod older_schema;
 pub(crate) mod open_transactions;
-pub(crate) mod pool;
 pub(crate) mod schedule;
 pub(crate) mod session;
 pub(crate) mod transaction;

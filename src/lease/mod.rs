@@ -4,6 +4,8 @@ mod acquisition;
 pub(crate) mod context;
 mod database_request;
 mod external_lock;
+#[cfg(feature = "postgres-base")]
+mod fenced_pools;
 mod force_release;
 mod group;
 mod jobs;
@@ -17,8 +19,6 @@ mod loss;
 mod options;
 mod outages;
 mod outer_leases;
-#[cfg(feature = "postgres-base")]
-mod pool;
 mod renewal;
 mod repeated_request;
 mod slots;

@@ -98,13 +98,13 @@ pub(in crate::fence) fn with_newer_columns(view: &str, columns: &str) -> String 
 }
 
 /// Marks a session of a fenced pool for [`check_each_checkout`].
-pub(super) async fn mark(connection: &mut PgConnection) -> Result<(), DatabaseError> {
+pub(crate) async fn mark(connection: &mut PgConnection) -> Result<(), DatabaseError> {
     connection.execute(MARK).await?;
     Ok(())
 }
 
 /// Only advisory locks fence a session that is not registered, so each checkout checks that it still has them.
-pub(super) fn check_each_checkout(options: PgPoolOptions) -> PgPoolOptions {
+pub(crate) fn check_each_checkout(options: PgPoolOptions) -> PgPoolOptions {
     tracing::warn!(
         "fenced pool on an outdated schema: it skips your before_acquire, and `discard all` leaves a \
          connection unfenced until its next checkout. Run `fencegate migrate`"

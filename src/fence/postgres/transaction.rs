@@ -70,7 +70,7 @@ pub async fn enter(connection: &mut PgConnection, fence: &FenceName, token: &Tok
     entered
 }
 
-pub(super) async fn try_enter(
+pub(crate) async fn try_enter(
     connection: &mut PgConnection,
     fence: &FenceName,
     token: &Token,

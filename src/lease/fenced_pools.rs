@@ -14,8 +14,9 @@ use crate::{
     error::Error,
     fence::{
         claim::{Claims, LeaseState},
-        postgres::{open_transactions::TransactionServer, pool::FencedPool},
+        postgres::open_transactions::TransactionServer,
     },
+    fenced_pool::FencedPool,
 };
 
 impl<P: LeaseProvider> Lease<P> {

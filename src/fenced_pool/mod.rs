@@ -13,10 +13,12 @@ use futures::FutureExt;
 use sqlx::{Connection, Executor, PgConnection, PgPool};
 
 use self::{disconnects::Disconnects, login::FencedLogin};
-use super::{older_schema, session, transaction::find_loss};
 use crate::{
     error::{Error, LEASE_IS_OVER_PARAMETER},
-    fence::claim::Claims,
+    fence::{
+        claim::Claims,
+        postgres::{older_schema, session, transaction::find_loss},
+    },
 };
 
 /// Has Postgres close the session that sqlx has opened, if its replacement takes long. The replacement may be
