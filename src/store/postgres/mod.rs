@@ -1,18 +1,10 @@
 //! Records and rows in Postgres.
 
-mod batch;
 pub mod citus;
-mod connection_share;
-mod group_commit;
-mod idempotency;
-mod queued_write;
+mod pending_transaction;
 mod records;
+mod request;
 mod rows;
-mod runner;
-mod session;
-mod session_marker;
-mod statement;
-mod transaction;
 
 use std::{
     fmt,
@@ -27,10 +19,10 @@ use async_trait::async_trait;
 use sqlx::{Row, postgres::PgRow};
 
 use self::{
-    group_commit::GroupCommit,
+    pending_transaction::PendingTransaction,
+    records::group_commit::GroupCommit,
+    request::runner::Runner,
     rows::{ListRequest, ReadRequest},
-    runner::Runner,
-    transaction::PendingTransaction,
 };
 use super::{
     BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Record, RecordInfo, RowKey, RowPage, RowQuery,
@@ -207,7 +199,7 @@ impl Store for PostgresStore {
     }
 
     async fn delete_expired_keys(&self) -> Result<u64, StoreError> {
-        idempotency::delete_expired(&self.pool).await
+        request::idempotency::delete_expired(&self.pool).await
     }
 
     fn has_group_commit(&self) -> bool {

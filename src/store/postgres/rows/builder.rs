@@ -13,7 +13,7 @@ use crate::{
     name::FenceName,
     store::{
         RowError, RowKey, TableFence, Violation,
-        postgres::statement::{Parameters, RequestRejection, Statement, all_of, constant, literal},
+        postgres::request::statement::{Parameters, RequestRejection, Statement, all_of, constant, literal},
     },
 };
 

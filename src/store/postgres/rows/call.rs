@@ -11,7 +11,7 @@ use super::{
 };
 use crate::store::{
     FunctionCall, FunctionFence, RowError, StoreError, Violation, WriteResult,
-    postgres::statement::Parameters,
+    postgres::request::statement::Parameters,
 };
 
 impl RowWriter<'_> {

@@ -11,8 +11,8 @@ use crate::{
     database::{DatabaseError, SqlClass, SqlState},
     store::{
         RowError, RowKey, StoreError, Version, Violation,
-        postgres::{
-            session::RequestSession,
+        postgres::request::{
+            request_session::RequestSession,
             statement::{RequestRejection, Statement, classify_own},
         },
     },

@@ -19,7 +19,7 @@ use crate::{
     name::FenceName,
     store::{
         RowError, Violation,
-        postgres::statement::{RequestRejection, all_of},
+        postgres::request::statement::{RequestRejection, all_of},
     },
 };
 

@@ -20,9 +20,9 @@ use crate::{
     name::FenceName,
     store::{
         RowError, RowPage, RowQuery, Served, StoreError, Table,
-        postgres::{
+        postgres::request::{
+            request_session::RequestSession,
             runner::{Prepared, Request},
-            session::RequestSession,
             statement::all_of,
         },
         rows::{Filter, Predicate},

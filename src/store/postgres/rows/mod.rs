@@ -25,8 +25,8 @@ pub(super) use self::{
     list::ListRequest,
     read::ReadRequest,
 };
-use super::{
-    session::RequestSession,
+use super::request::{
+    request_session::RequestSession,
     statement::{Parameters, enter_fences},
 };
 use crate::store::{RowKey, StoreError, Transaction};

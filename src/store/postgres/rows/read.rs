@@ -13,9 +13,9 @@ use crate::{
     name::FenceName,
     store::{
         JsonRow, RowError, RowKey, Served, StoreError, Table, Version, Violation,
-        postgres::{
+        postgres::request::{
+            request_session::RequestSession,
             runner::{Prepared, Request},
-            session::RequestSession,
         },
     },
 };

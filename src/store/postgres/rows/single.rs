@@ -16,7 +16,7 @@ use crate::{
     database::SqlState,
     store::{
         Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Version, Violation, WriteResult,
-        postgres::statement::{RequestRejection, Statement, all_of},
+        postgres::request::statement::{RequestRejection, Statement, all_of},
     },
 };
 

@@ -9,7 +9,7 @@
 use super::builder::{ColumnValue, Scope, StatementBuilder};
 use crate::store::{
     RowError, RowKey, Violation,
-    postgres::statement::all_of,
+    postgres::request::statement::all_of,
     rows::{Filter, Predicate, SortColumn},
 };
 

@@ -9,7 +9,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::{store::postgres::session::TimeSettings, text::quote};
+use crate::{store::postgres::request::request_session::TimeSettings, text::quote};
 
 /// Postgres rejects an array with more dimensions.
 const MAX_DIMENSIONS: usize = 6;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use sqlx::Row;
 
 use crate::store::postgres::{
+    request::request_session::RequestSession,
     rows::catalog::{TableDefinition, UniqueIndex, UniqueIndexKind},
-    session::RequestSession,
 };
 
 pub(super) struct ConflictTarget<'a> {

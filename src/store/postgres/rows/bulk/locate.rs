@@ -9,8 +9,8 @@ use crate::{
     store::{
         StoreError,
         postgres::{
+            request::statement::RequestRejection,
             rows::{RowWriter, failure},
-            statement::RequestRejection,
         },
     },
 };

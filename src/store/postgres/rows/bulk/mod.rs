@@ -29,7 +29,7 @@ use crate::{
     database::SqlState,
     store::{
         BulkOperation, Resolution, StoreError, WriteResult, WrittenRows,
-        postgres::statement::{RequestRejection, all_of},
+        postgres::request::statement::{RequestRejection, all_of},
     },
 };
 

@@ -11,8 +11,8 @@ use super::{Bulk, source::RowSource};
 use crate::store::{
     Resolution,
     postgres::{
+        request::statement::{RequestRejection, Statement, all_of},
         rows::{builder::StatementBuilder, catalog::TableDefinition},
-        statement::{RequestRejection, Statement, all_of},
     },
 };
 

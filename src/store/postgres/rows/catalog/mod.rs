@@ -23,7 +23,8 @@ use super::types::Types;
 use crate::{
     database::postgres as database,
     store::{
-        Function, Served, ServedFinding, SessionSettings, StoreError, Table, postgres::session::TimeSettings,
+        Function, Served, ServedFinding, SessionSettings, StoreError, Table,
+        postgres::request::request_session::TimeSettings,
     },
 };
 

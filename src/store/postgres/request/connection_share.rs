@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-use super::session::RequestSession;
+use super::request_session::RequestSession;
 use crate::database::{
     DatabaseError,
     postgres::{PoolShares, PrimaryPool},

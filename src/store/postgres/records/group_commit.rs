@@ -52,14 +52,14 @@ const SLOW_BATCH: Duration = Duration::from_secs(1);
 const MAX_SLOW_BATCHES: usize = 6;
 
 /// Sends writes to the worker. It ends after this is dropped, when its queue is empty.
-pub(super) struct GroupCommit {
+pub(crate) struct GroupCommit {
     pool: PrimaryPool,
     queue: OnceLock<mpsc::Sender<QueuedWrite>>,
     observer: Arc<OnceLock<BatchObserver>>,
 }
 
 impl GroupCommit {
-    pub(super) fn new(pool: PrimaryPool) -> Self {
+    pub(crate) fn new(pool: PrimaryPool) -> Self {
         Self {
             pool,
             queue: OnceLock::new(),
@@ -68,12 +68,12 @@ impl GroupCommit {
     }
 
     /// Sets the observer of batches, unless there is one.
-    pub(super) fn observe(&self, observer: BatchObserver) {
+    pub(crate) fn observe(&self, observer: BatchObserver) {
         let _ = self.observer.set(observer);
     }
 
     /// Number of writes that wait for a batch.
-    pub(super) fn queued_writes(&self) -> usize {
+    pub(crate) fn queued_writes(&self) -> usize {
         self.queue
             .get()
             .map_or(0, |queue| queue.max_capacity() - queue.capacity())
@@ -83,7 +83,7 @@ impl GroupCommit {
     ///
     /// # Cancel safety
     /// The write may or may not happen.
-    pub(super) async fn write(&self, write: Write, timeout: Duration) -> Result<WriteResult, StoreError> {
+    pub(crate) async fn write(&self, write: Write, timeout: Duration) -> Result<WriteResult, StoreError> {
         let queue = self.queue.get_or_init(|| Worker::start(self));
         let (sender, answer) = oneshot::channel();
         let queued = QueuedWrite {

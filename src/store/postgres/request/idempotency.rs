@@ -2,7 +2,7 @@
 
 use sqlx::{AssertSqlSafe, Row};
 
-use super::{session::RequestSession, statement::literal};
+use super::{request_session::RequestSession, statement::literal};
 use crate::{
     database::{DatabaseError, postgres as database},
     store::{
@@ -15,13 +15,13 @@ use crate::{
 const DELETE_BATCH_SIZE: u64 = 1000;
 
 /// Keeps a request from waiting for a running one with the same key. [`insert_key`] resets it.
-pub(super) const SETTINGS: &str = "set local lock_timeout = '300ms'";
+pub(crate) const SETTINGS: &str = "set local lock_timeout = '300ms'";
 
 /// Inserts the key, or returns the answer that is stored under it.
 ///
 /// # Errors
 /// [`StoreError::KeyInFlight`] if another transaction has inserted it and has not ended.
-pub(super) async fn insert_key(
+pub(crate) async fn insert_key(
     session: &mut RequestSession,
     transaction: &Transaction,
     key: &IdempotencyKey,
@@ -85,7 +85,7 @@ fn update_key(scope: &str) -> String {
 }
 
 /// Stores the JSON of the answer, which may be too long for the text of a statement.
-pub(super) async fn store_body(
+pub(crate) async fn store_body(
     session: &mut RequestSession,
     key: &IdempotencyKey,
     body: &str,
@@ -96,7 +96,7 @@ pub(super) async fn store_body(
 
 /// Returns the statement that stores the rest of the answer, which is the row `answer` of a `with` clause. It has
 /// no parameters, so that it can be sent together with the commit.
-pub(super) fn store_answer(key: &IdempotencyKey, written: &[WriteResult]) -> String {
+pub(crate) fn store_answer(key: &IdempotencyKey, written: &[WriteResult]) -> String {
     let existed = database::column(written, |written| written.existed.to_string()).join(", ");
     let keys = database::column(written, |written| {
         literal(written.inserted_key.as_ref().map(RowKey::to_string).as_deref())
@@ -113,7 +113,7 @@ pub(super) fn store_answer(key: &IdempotencyKey, written: &[WriteResult]) -> Str
 }
 
 /// Deletes expired keys, and returns their number.
-pub(super) async fn delete_expired(pool: &database::PrimaryPool) -> Result<u64, StoreError> {
+pub(crate) async fn delete_expired(pool: &database::PrimaryPool) -> Result<u64, StoreError> {
     let mut total = 0;
     loop {
         let mut transaction = database::begin(pool).await?;

@@ -10,15 +10,17 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{
     connection_share::{ConnectionPermit, ConnectionShare},
-    rows::{Catalog, Definitions, PreparedBulk},
-    session::RequestSession,
+    request_session::RequestSession,
     session_marker::STOP_TIMEOUT,
 };
 use crate::{
     database::{DatabaseError, postgres::PrimaryPool},
     name::FenceName,
     retry::Backoff,
-    store::{RowError, Served, StoreError},
+    store::{
+        RowError, Served, StoreError,
+        postgres::rows::{Catalog, Definitions, PreparedBulk},
+    },
 };
 
 /// The first and the longest pause between two attempts. A request holds no connection meanwhile.
@@ -32,11 +34,11 @@ const NO_ANSWER: &str = "the server did not answer in time";
 
 /// The encoded rows of a request that writes many. An error in them waits until the idempotency key and the
 /// token are checked, because those answers come first.
-pub(super) type Prepared<'a> = Option<Result<PreparedBulk<'a>, StoreError>>;
+pub(crate) type Prepared<'a> = Option<Result<PreparedBulk<'a>, StoreError>>;
 
 /// A read or a transaction.
 #[async_trait]
-pub(super) trait Request: Sync {
+pub(crate) trait Request: Sync {
     type Output: Send;
 
     /// Whether it commits anything.
@@ -67,14 +69,14 @@ pub(super) trait Request: Sync {
     }
 }
 
-pub(super) struct Runner {
+pub(crate) struct Runner {
     pool: PrimaryPool,
     connections: ConnectionShare,
     catalog: Catalog,
 }
 
 impl Runner {
-    pub(super) fn new(pool: PrimaryPool) -> Self {
+    pub(crate) fn new(pool: PrimaryPool) -> Self {
         Self {
             connections: ConnectionShare::new(pool.clone()),
             catalog: Catalog::new(pool.clone()),
@@ -82,7 +84,7 @@ impl Runner {
         }
     }
 
-    pub(super) fn catalog(&self) -> &Catalog {
+    pub(crate) fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
@@ -90,7 +92,7 @@ impl Runner {
     ///
     /// # Errors
     /// [`DatabaseError::Overloaded`] if too many requests wait for a connection, or for too long.
-    pub(super) async fn run<R: Request>(
+    pub(crate) async fn run<R: Request>(
         &self,
         request: &R,
         timeout: Duration,

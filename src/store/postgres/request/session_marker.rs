@@ -41,7 +41,7 @@ const QUERY: &str = "
 /// Identifies a session on its server. A trigger cannot remove either kind, whereas `pg_advisory_unlock_all`
 /// would release a session-level lock.
 #[derive(Clone, Copy)]
-pub(super) enum SessionMarker {
+pub(crate) enum SessionMarker {
     /// The server's process, and when it started.
     Process { pid: i32, started: f64 },
     /// The key of a transaction-level advisory lock. Behind a pooler, each transaction may get another process.

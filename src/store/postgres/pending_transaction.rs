@@ -9,10 +9,13 @@ use async_trait::async_trait;
 use sqlx::Row;
 
 use super::{
-    idempotency, records,
+    records,
+    request::{
+        idempotency,
+        request_session::RequestSession,
+        runner::{Prepared, Request},
+    },
     rows::{self, Definitions, PreparedBulk, RowWriter},
-    runner::{Prepared, Request},
-    session::RequestSession,
 };
 use crate::{
     database::{

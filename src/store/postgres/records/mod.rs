@@ -1,16 +1,20 @@
-//! The records of a transaction.
+//! Writes of records: here as a part of a transaction, and in `group_commit` by themselves.
 //!
 //! A transaction checks its tokens in the order of their fences, then locks its records in the order of
 //! theirs, as the batches of group commit do. A batch with conditions leaves that order where another writer
 //! has just inserted a record. It is never the victim of a deadlock, because it waits for a lock for less
 //! time than Postgres takes to look for one.
 
+mod batch;
+pub(super) mod group_commit;
+mod queued_write;
+
 use std::collections::BTreeMap;
 
 use sqlx::Row;
 
-use super::{
-    session::RequestSession,
+use super::request::{
+    request_session::RequestSession,
     statement::{Parameters, classify_own, enter_fences},
 };
 use crate::{

@@ -25,12 +25,12 @@ const SETTINGS: [(&str, &str); 2] = [
 
 /// The settings that psql would have, and that sqlx overrides when it connects. The values are SQL literals.
 #[derive(Debug, Clone, PartialEq, serde::Deserialize)]
-pub(super) struct TimeSettings {
+pub(crate) struct TimeSettings {
     time_zone: String,
     date_style: String,
 }
 
-pub(super) struct RequestSession {
+pub(crate) struct RequestSession {
     session: PgSession,
     marker: SessionMarker,
     is_pooled: bool,
@@ -61,7 +61,7 @@ enum ConnectionFailure {
 
 impl RequestSession {
     /// Takes a connection out of the pool. It is closed afterwards, because its settings are not the pool's.
-    pub(super) async fn open(pool: &PrimaryPool) -> Result<Self, DatabaseError> {
+    pub(crate) async fn open(pool: &PrimaryPool) -> Result<Self, DatabaseError> {
         let mut session = PgSession::dedicated(pool.clone(), WRITE_MAX_IDLE_WITHOUT_PING).await?;
         let is_pooled = pool.is_pooled();
         let marker = match is_pooled {
@@ -81,45 +81,45 @@ impl RequestSession {
 
     /// Returns the session if it can serve another request. One that was idle is pinged, because a write on
     /// a dead connection has an unknown outcome.
-    pub(super) async fn if_alive(mut self) -> Option<Self> {
+    pub(crate) async fn if_alive(mut self) -> Option<Self> {
         self.session = self.session.if_alive().await?;
         Some(self)
     }
 
-    pub(super) fn marker(&self) -> SessionMarker {
+    pub(crate) fn marker(&self) -> SessionMarker {
         self.marker
     }
 
     /// Returns whether a commit was sent whose outcome is not known.
-    pub(super) fn may_have_committed(&self) -> bool {
+    pub(crate) fn may_have_committed(&self) -> bool {
         self.state == TransactionState::Committing
     }
 
     /// Returns whether the server may go on with a statement whose end this client will not learn.
-    pub(super) fn may_be_running(&self) -> bool {
+    pub(crate) fn may_be_running(&self) -> bool {
         self.may_have_committed() || self.failure == Some(ConnectionFailure::Broken)
     }
 
     /// Returns whether `transaction_timeout` has ended the session before its commit.
-    pub(super) fn has_timed_out(&self) -> bool {
+    pub(crate) fn has_timed_out(&self) -> bool {
         self.failure == Some(ConnectionFailure::TimedOut) && !self.may_have_committed()
     }
 
-    pub(super) fn is_in_transaction(&self) -> bool {
+    pub(crate) fn is_in_transaction(&self) -> bool {
         self.state == TransactionState::Open
     }
 
-    pub(super) fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         self.failure.is_none() && !self.may_have_committed()
     }
 
     /// Returns whether the request failed only for this connection, and has changed nothing.
-    pub(super) fn was_stale(&self) -> bool {
+    pub(crate) fn was_stale(&self) -> bool {
         self.failure == Some(ConnectionFailure::Stale) && !self.may_have_committed()
     }
 
     /// Sets the time zone and the date style of the next request.
-    pub(super) fn use_time_settings(&mut self, settings: &TimeSettings) {
+    pub(crate) fn use_time_settings(&mut self, settings: &TimeSettings) {
         if self.time_settings.as_ref() != Some(settings) {
             self.time_settings = Some(settings.clone());
             self.is_set_up = false;
@@ -127,7 +127,7 @@ impl RequestSession {
     }
 
     /// Begins a request whose statements need no common transaction.
-    pub(super) async fn begin_if_pooled(&mut self) -> Result<(), sqlx::Error> {
+    pub(crate) async fn begin_if_pooled(&mut self) -> Result<(), sqlx::Error> {
         match self.is_pooled {
             true => self.begin("begin", &[]).await,
             false => self.set_up().await,
@@ -135,7 +135,7 @@ impl RequestSession {
     }
 
     /// Sends this `begin`, and the first statements of its transaction.
-    pub(super) async fn begin(&mut self, begin: &str, first_statements: &[&str]) -> Result<(), sqlx::Error> {
+    pub(crate) async fn begin(&mut self, begin: &str, first_statements: &[&str]) -> Result<(), sqlx::Error> {
         let mut begin = begin.to_owned();
         let first_statements = first_statements.join("; ");
         match self.is_pooled {
@@ -168,20 +168,20 @@ impl RequestSession {
     }
 
     /// Runs statements without parameters that wait for nothing, such as `savepoint` and `set`.
-    pub(super) async fn control(&mut self, statements: &str) -> Result<(), sqlx::Error> {
+    pub(crate) async fn control(&mut self, statements: &str) -> Result<(), sqlx::Error> {
         let statements = self.session.connection().execute(AssertSqlSafe(statements));
         let result = database::within(STATEMENT_TIMEOUT, statements).await;
         result.map(drop).inspect_err(|error| self.note_failure(error))
     }
 
     /// Runs a query, or a statement of the open transaction.
-    pub(super) async fn fetch(&mut self, statement: PgQuery<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
+    pub(crate) async fn fetch(&mut self, statement: PgQuery<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
         let rows = statement.fetch_all(self.session.connection()).await;
         rows.inspect_err(|error| self.note_failure(error))
     }
 
     /// Runs a statement that writes, and returns a row. Outside a transaction it commits by itself.
-    pub(super) async fn write(&mut self, statement: PgQuery<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
+    pub(crate) async fn write(&mut self, statement: PgQuery<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
         if self.is_in_transaction() {
             return self.fetch(statement).await;
         }
@@ -191,7 +191,7 @@ impl RequestSession {
     }
 
     /// Sends these statements and commits, if a transaction is open. Returns their rows.
-    pub(super) async fn commit(&mut self, last_statements: &[&str]) -> Result<Vec<PgRow>, sqlx::Error> {
+    pub(crate) async fn commit(&mut self, last_statements: &[&str]) -> Result<Vec<PgRow>, sqlx::Error> {
         if !self.is_in_transaction() {
             return Ok(Vec::new());
         }
@@ -223,7 +223,7 @@ impl RequestSession {
     }
 
     /// Rolls back, if a transaction is open. Returns whether the session can go on.
-    pub(super) async fn roll_back(&mut self) -> bool {
+    pub(crate) async fn roll_back(&mut self) -> bool {
         if self.is_usable() && self.is_in_transaction() {
             match Box::pin(self.control("rollback")).await {
                 Ok(()) => self.state = TransactionState::Idle,
@@ -236,12 +236,12 @@ impl RequestSession {
     }
 
     /// Frees the memory of the longest statement and result so far, which sqlx would keep.
-    pub(super) fn shrink_buffers(&mut self) {
+    pub(crate) fn shrink_buffers(&mut self) {
         self.session.connection().shrink_buffers();
     }
 
     /// Rolls back after an error, so that queries can look for its cause. Returns whether they can.
-    pub(super) async fn restart(&mut self) -> bool {
+    pub(crate) async fn restart(&mut self) -> bool {
         self.roll_back().await && self.begin_if_pooled().await.is_ok()
     }
 

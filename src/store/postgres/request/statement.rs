@@ -11,7 +11,7 @@ use crate::{
 
 /// The parameters of a statement that is being built.
 #[derive(Default)]
-pub(super) struct Parameters(Vec<Parameter>);
+pub(crate) struct Parameters(Vec<Parameter>);
 
 enum Parameter {
     Text(Option<String>),
@@ -19,19 +19,19 @@ enum Parameter {
 }
 
 /// A statement and its parameters.
-pub(super) struct Statement {
+pub(crate) struct Statement {
     sql: String,
     parameters: Vec<Parameter>,
 }
 
 impl Parameters {
     /// Adds a `text`, and returns its placeholder.
-    pub(super) fn text(&mut self, text: impl Into<Option<String>>) -> String {
+    pub(crate) fn text(&mut self, text: impl Into<Option<String>>) -> String {
         self.add(Parameter::Text(text.into()))
     }
 
     /// Adds a `text[]`, and returns its placeholder.
-    pub(super) fn list(&mut self, texts: impl IntoIterator<Item = Option<String>>) -> String {
+    pub(crate) fn list(&mut self, texts: impl IntoIterator<Item = Option<String>>) -> String {
         self.add(Parameter::List(texts.into_iter().collect()))
     }
 
@@ -40,7 +40,7 @@ impl Parameters {
         format!("${}", self.0.len())
     }
 
-    pub(super) fn finish(self, sql: String) -> Statement {
+    pub(crate) fn finish(self, sql: String) -> Statement {
         Statement {
             sql,
             parameters: self.0,
@@ -50,11 +50,11 @@ impl Parameters {
 
 impl Statement {
     /// Like [`Statement::query`], and frees the parameters, of which the query has a copy.
-    pub(super) fn into_query(self) -> database::PgQuery<'static> {
+    pub(crate) fn into_query(self) -> database::PgQuery<'static> {
         self.query()
     }
 
-    pub(super) fn query(&self) -> database::PgQuery<'static> {
+    pub(crate) fn query(&self) -> database::PgQuery<'static> {
         let query = sqlx::query(AssertSqlSafe(self.sql.as_str()));
         self.parameters
             .iter()
@@ -67,7 +67,7 @@ impl Statement {
 
 /// Returns a string constant, whose value the planner knows. ASCII other than letters and digits is written as
 /// hexadecimal escapes, so nothing in the text can become SQL, whatever the session's settings are.
-pub(super) fn constant(text: &str) -> String {
+pub(crate) fn constant(text: &str) -> String {
     let mut constant = String::from("E'");
     for character in text.chars() {
         if character.is_ascii_alphanumeric() || !character.is_ascii() {
@@ -80,13 +80,13 @@ pub(super) fn constant(text: &str) -> String {
 }
 
 /// Returns an expression of type `text`, where a statement can have no parameters.
-pub(super) fn literal(text: Option<&str>) -> String {
+pub(crate) fn literal(text: Option<&str>) -> String {
     text.map_or("null".into(), constant) + "::text"
 }
 
 /// Why a statement has rolled itself back with `fencegate.reject_request`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RequestRejection {
+pub(crate) enum RequestRejection {
     /// A token may not write.
     Token,
     /// The table differs from its cached definition.
@@ -140,18 +140,18 @@ impl RequestRejection {
     }
 
     /// Returns a condition that rejects the request. `subject` is a list of expressions of type `text`.
-    pub(super) fn raise(self, subject: &str) -> String {
+    pub(crate) fn raise(self, subject: &str) -> String {
         let code = self.sqlstate();
         format!("fencegate.reject_request('{code}', array[{subject}]::text[])")
     }
 
     /// Returns a condition that is true if this one is, and otherwise rejects the request.
-    pub(super) fn unless(self, condition: &str, subject: &str) -> String {
+    pub(crate) fn unless(self, condition: &str, subject: &str) -> String {
         format!("case when {condition} then true else {} end", self.raise(subject))
     }
 
     /// Returns the rejection that an error stands for, and its subject.
-    pub(super) fn of(error: &sqlx::Error) -> Option<(Self, Vec<String>)> {
+    pub(crate) fn of(error: &sqlx::Error) -> Option<(Self, Vec<String>)> {
         let error: &PgDatabaseError = error.as_database_error()?.try_downcast_ref()?;
         let rejection = Self::ALL
             .into_iter()
@@ -168,7 +168,7 @@ impl RequestRejection {
 ///
 /// Rows must not call `admits` directly. Those triggers call it under another `search_path`, and Postgres
 /// plans a function's statements again whenever the path changes.
-pub(super) fn enter_fences(parameters: &mut Parameters, transaction: &Transaction) -> String {
+pub(crate) fn enter_fences(parameters: &mut Parameters, transaction: &Transaction) -> String {
     let conditions = transaction.tokens.iter().map(|(fence, digest)| {
         let name = parameters.text(fence.to_string());
         match transaction.whole_tokens.get(fence) {
@@ -183,13 +183,13 @@ pub(super) fn enter_fences(parameters: &mut Parameters, transaction: &Transactio
 }
 
 /// Returns the condition that all of these hold.
-pub(super) fn all_of(conditions: impl IntoIterator<Item = String>) -> Cow<'static, str> {
+pub(crate) fn all_of(conditions: impl IntoIterator<Item = String>) -> Cow<'static, str> {
     let joined = conditions.into_iter().reduce(|all, next| all + " and " + &next);
     joined.map_or("true".into(), Cow::Owned)
 }
 
 /// Returns the error of a statement that touches only fencegate's tables.
-pub(super) fn classify_own(error: sqlx::Error) -> StoreError {
+pub(crate) fn classify_own(error: sqlx::Error) -> StoreError {
     match RequestRejection::of(&error) {
         // The transaction looks the refusal up. If there is none, the lease has just been renewed, and the
         // next attempt succeeds.

@@ -1,0 +1,8 @@
+//! How a request runs: its session, its share of the connections, its statements, and its timeout.
+
+mod connection_share;
+pub(super) mod idempotency;
+pub(super) mod request_session;
+pub(super) mod runner;
+mod session_marker;
+pub(super) mod statement;
