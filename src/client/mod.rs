@@ -51,8 +51,9 @@ mod rejections;
 mod request;
 mod row_list;
 mod rows;
-mod transaction;
+mod transaction_request;
 
+pub use self::transaction_request::TransactionRequest;
 pub use crate::http_api::{
     DependencyHealth, FailedLine, FenceInfo, FenceStatus, GatewayHealth, HistoryEntry, HolderInfo,
     OperationResult, ProblemDetails, RecordEntry, RejectionInfo, ScheduledTimeInfo, ServerHealth,
@@ -63,7 +64,6 @@ pub use error::ClientError;
 pub use request::WriteOptions;
 pub use row_list::{RowFilter, RowList};
 pub use rows::{ReturningClient, Row, TableClient};
-pub use transaction::TransactionRequest;
 
 use std::{sync::Arc, time::Duration};
 

@@ -5,9 +5,10 @@
 //! a transaction of an old one. In Postgres both are SQL functions, in `sql/`; [`sqlite`] has the same rule in Rust.
 
 pub(crate) mod claim;
-#[cfg(feature = "postgres-base")]
-mod group_commit;
+mod fenced_transaction;
 mod history;
+#[cfg(feature = "postgres-base")]
+mod lease_batches;
 mod listing;
 #[cfg(feature = "postgres-base")]
 mod notifications;
@@ -19,7 +20,6 @@ mod run;
 mod scheduled_time;
 #[cfg(feature = "sqlite-base")]
 pub mod sqlite;
-mod transaction;
 
 use std::{fmt, time::Duration};
 
@@ -28,11 +28,11 @@ use futures::stream::{self, BoxStream};
 use serde::Serialize;
 use time::OffsetDateTime;
 
+pub use self::fenced_transaction::{Database, FencedTransaction, Isolation};
 pub use history::{Ending, ForceNote, Holding, Outcome, TroubledFence};
 pub use listing::{JobStatus, Listing, NameFilter};
 pub use run::{JobTransaction, RunEnd, RunRequest, RunState, Verdict};
 pub use scheduled_time::{ScheduledTime, ScheduledTimeError};
-pub use transaction::{Database, FencedTransaction, Isolation};
 
 use crate::{
     database::DatabaseId,

@@ -1,11 +1,11 @@
 //! Fences in Postgres: calls of the functions in `sql/`.
 
+pub(crate) mod enter_session;
+pub(crate) mod fenced_transaction;
 mod listing;
 pub(crate) mod older_schema;
 pub(crate) mod open_transactions;
 pub(crate) mod schedule;
-pub(crate) mod session;
-pub(crate) mod transaction;
 
 use std::{fmt, time::Duration};
 
@@ -19,12 +19,12 @@ use sqlx::{
 use time::OffsetDateTime;
 use tokio::sync::OnceCell;
 
-pub use self::transaction::enter;
+pub use self::fenced_transaction::enter;
 use super::{
     AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding,
     JobStatus, Jobs, Listing, NameFilter, Outcome, ProtectedTable, Refusal, RefusalReason, Release, RunEnd,
     RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence,
-    group_commit::{LeaseBatches, Replacement},
+    lease_batches::{LeaseBatches, Replacement},
     notifications::Notifications,
     recent_times::{self, TimeOutcome},
     rejections::{Rejection, StoredRejection},

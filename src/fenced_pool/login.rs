@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     fence::{
         claim::Claims,
-        postgres::{older_schema, session, transaction::try_enter},
+        postgres::{enter_session, fenced_transaction::try_enter, older_schema},
     },
 };
 
@@ -144,7 +144,7 @@ impl FencedLogin {
         for (fence, token) in self.claims.tokens() {
             try_enter(&mut transaction, fence, token, false).await?;
         }
-        session::enter(&mut transaction, &self.claims, false).await?;
+        enter_session::enter(&mut transaction, &self.claims, false).await?;
         if self.has_older_schema {
             older_schema::mark(&mut transaction).await?;
         }

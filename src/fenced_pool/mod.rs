@@ -17,7 +17,7 @@ use crate::{
     error::{Error, LEASE_IS_OVER_PARAMETER},
     fence::{
         claim::Claims,
-        postgres::{older_schema, session, transaction::find_loss},
+        postgres::{enter_session, fenced_transaction::find_loss, older_schema},
     },
 };
 
@@ -37,7 +37,7 @@ impl FencedPool {
     pub(crate) async fn open(source: &PgPool, claims: Claims) -> Result<Arc<Self>, Error> {
         let (login, mut first) = FencedLogin::first(source, claims).await?;
         // Or its row would stay, and name a process id that another session may get.
-        let _ = session::leave(&mut first, &login.claims).await;
+        let _ = enter_session::leave(&mut first, &login.claims).await;
         let _ = first.close().await;
         Ok(Arc::new_cyclic(|this| Self {
             pool: pool_with_hooks(&login, this.clone()),

@@ -5,16 +5,16 @@
 //! | is sent to the pool | begins a transaction for it, enters the fences, and commits: `autocommit.rs` |
 //! | is a query, and a lease is lost | runs it in a read-only transaction |
 //! | runs on a standby | checks no token, because its transaction cannot write: `enter.rs` |
-//! | may span transactions, or allows none | lets the session enter the fences: `session.rs` |
-//! | is part of a transaction | refuses it if it would end the transaction: `transaction.rs` |
+//! | may span transactions, or allows none | lets the session enter the fences: `fenced_session.rs` |
+//! | is part of a transaction | refuses it if it would end the transaction: `guarded_transaction.rs` |
 
 mod autocommit;
 mod completion;
 mod enter;
+mod fenced_session;
+mod guarded_transaction;
 mod query;
-mod session;
 mod statement;
-mod transaction;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream::BoxStream};
 use sqlx::{
@@ -22,8 +22,8 @@ use sqlx::{
     postgres::{PgQueryResult, PgRow, PgStatement, PgTypeInfo},
 };
 
+pub use self::guarded_transaction::{GuardedConnection, GuardedTransaction};
 use self::query::GuardedQuery;
-pub use self::transaction::{GuardedConnection, GuardedTransaction};
 use crate::{
     error::{Error, before_commit},
     fence::{Isolation, claim::Claims},

@@ -8,13 +8,13 @@ pub(crate) mod commit;
 mod connection_errors;
 mod connection_shortage;
 pub(crate) mod direct_session;
+mod pg_session;
 mod pool_shares;
 mod pooler;
 mod primary_pool;
 pub mod schema;
 mod server_group;
 mod server_list;
-mod session;
 mod session_setup;
 mod sqlx_gaps;
 mod statements;
@@ -23,9 +23,9 @@ mod timeouts;
 pub(crate) use self::{
     commit::{commit, commit_within_deadline},
     connection_errors::{is_dead_connection, is_from_read_only_server, is_usable_after},
+    pg_session::PgSession,
     pool_shares::PoolShares,
     primary_pool::connect_with,
-    session::PgSession,
     sqlx_gaps::{
         dropped_begin::begin_on,
         replication_warning::replicated,

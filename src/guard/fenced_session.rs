@@ -11,7 +11,7 @@ use crate::{
     background_release,
     database::postgres::{direct_session::is_direct, is_usable_after, replicated},
     error::{Error, after_commit},
-    fence::postgres::{session, transaction::loss_behind},
+    fence::postgres::{enter_session, fenced_transaction::loss_behind},
 };
 
 const BEHIND_POOLER: &str = "fencegate cannot guard a statement that commits by itself or cannot run in a \
@@ -97,7 +97,7 @@ impl GuardedPool {
             }
             let connection = Some(connection);
             let mut entered = FencedSession { connection, delays };
-            session::enter(entered.connection(), &self.claims, true).await?;
+            enter_session::enter(entered.connection(), &self.claims, true).await?;
             Ok(Some(entered))
         };
         self.claims.admit(enter).await.map_err(|error| self.refuse(error))
@@ -139,7 +139,7 @@ impl GuardedPool {
             }
         }
         // The statement is over, so a failure here only costs the connection.
-        let left = session::leave(entered.connection(), &self.claims).await;
+        let left = enter_session::leave(entered.connection(), &self.claims).await;
         entered.connection.take_if(|_| left.is_ok());
         Ok(())
     }

@@ -20,8 +20,8 @@ use crate::{
     fence::{
         claim::{Claims, LeaseState, PendingCommit},
         postgres::{
+            fenced_transaction::{ABORT, BLOCK_COMMITS, blocking_commits, commit, explain, require_open},
             open_transactions::TransactionServer,
-            transaction::{ABORT, BLOCK_COMMITS, blocking_commits, commit, explain, require_open},
         },
     },
 };
