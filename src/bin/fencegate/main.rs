@@ -1,11 +1,166 @@
-//! The program `fencegate`.
+//! The program `fencegate`. `commands` has a file for each command, and `args` the groups of arguments.
+//!
+//! An error ends in one line on standard error that names the next step, and in an exit status of its kind.
+//! URLs may contain passwords, so they are never printed, and neither are tokens, unless a verb is there to
+//! print them.
 
 #![forbid(unsafe_code)]
 
-mod cli;
+mod args;
+mod backend;
+mod commands;
 mod demo;
+mod error_messages;
+mod exit_status;
+mod help;
+mod input;
+mod logging;
+mod opentelemetry;
+mod output;
+mod run;
+mod settings;
 
+use std::{process::ExitCode, sync::LazyLock};
+
+use clap::{
+    Command, CommandFactory, FromArgMatches, Parser,
+    error::{ContextKind, ContextValue},
+};
+
+use commands::Verb;
+use exit_status::ExitStatus;
+use settings::Settings;
+
+static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
+    let features = [
+        ("etcd", cfg!(feature = "etcd")),
+        ("zookeeper", cfg!(feature = "zookeeper")),
+        ("redis", cfg!(feature = "redis")),
+        ("postgres", cfg!(feature = "postgres")),
+        ("sqlite", cfg!(feature = "sqlite")),
+        ("otel", cfg!(feature = "otel")),
+    ];
+    let enabled: Vec<_> = features
+        .iter()
+        .filter(|feature| feature.1)
+        .map(|feature| feature.0)
+        .collect();
+    format!("{}\nfeatures: {}", env!("CARGO_PKG_VERSION"), enabled.join(", "))
+});
+
+/// Makes Postgres refuse the writes of a process that has lost its lock
+#[derive(Parser)]
+#[command(version, long_version = LONG_VERSION.as_str(), max_term_width = 100)]
+struct Cli {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+/// Returns the command line. A flag that `env` marks as a setting has a variable with its name: `FENCEGATE_MAX_VALUE` for `--max-value`.
+fn command() -> Command {
+    fn name_variables(command: Command) -> Command {
+        let command = command.mut_args(|arg| match (arg.get_env(), arg.get_long()) {
+            (Some(_), Some(flag)) => {
+                let variable = format!("FENCEGATE_{}", flag.to_uppercase().replace('-', "_"));
+                arg.env(variable)
+            }
+            _ => arg,
+        });
+        command.mut_subcommands(name_variables)
+    }
+    name_variables(Cli::command())
+}
+
+/// Exit status after an invalid command line.
+const USAGE_STATUS: u8 = 2;
+
+/// Runs the verb that the command line names.
 #[tokio::main]
-async fn main() -> std::process::ExitCode {
-    cli::run().await
+async fn main() -> ExitCode {
+    let line: Vec<_> = std::env::args_os().collect();
+    let words: Vec<_> = line.iter().skip(1).map(|word| word.to_string_lossy()).collect();
+    match &words[..] {
+        [] => {
+            let steps = help::FIRST_STEPS;
+            eprintln!(
+                "See it in five seconds:\n  fencegate demo\n\nThen protect a table of yours:\n{steps}\n\nAll \
+                 commands: fencegate --help"
+            );
+            return ExitCode::from(USAGE_STATUS);
+        }
+        [help, topic] if help == "help" => {
+            if let Some(text) = help::topic(topic) {
+                println!("{text}");
+                return ExitCode::SUCCESS;
+            }
+        }
+        _ => {}
+    }
+    let settings = Settings::read(help::command(), &line).unwrap_or_else(|mut error| {
+        let has_separator = words.iter().any(|word| word == "--");
+        let names_fence = words
+            .iter()
+            .any(|word| word.starts_with("--fence") || word.starts_with("--column"));
+        // An address may contain a password.
+        let is_address =
+            matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(word)) if word.contains("://"));
+        if is_address {
+            error.insert(ContextKind::InvalidArg, ContextValue::String("URL".into()));
+        }
+        let tip = match words.first().map(|verb| &**verb) {
+            Some("run") if !has_separator => {
+                "write -- before the command: fencegate run billing -- ./bill.sh"
+            }
+            Some("prove") if !has_separator => "write -- before the command: fencegate prove -- ./bill.sh",
+            Some("protect") if !names_fence => "name the fence: fencegate protect invoice --fence billing",
+            Some("lock" | "exec") => {
+                "to run a command while a lock is held: fencegate run billing -- ./bill.sh"
+            }
+            Some("unlock" | "release" | "force-release") => {
+                error.remove(ContextKind::SuggestedSubcommand);
+                "to free a fence that another client holds: fencegate lease release billing --force --reason TEXT"
+            }
+            _ if is_address => "name the database in DATABASE_URL, or with --store",
+            _ => "",
+        };
+        if !tip.is_empty() {
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
+        error.exit()
+    });
+    if let Some(fence) = settings.fence()
+        && let Some(usual) = fence.usual_spelling()
+    {
+        output::note(&format!(
+            "{:?} and {usual:?} are different locks: the names differ in surrounding spaces or in Unicode \
+             form",
+            fence.as_str()
+        ));
+    }
+    let cli = Cli::from_arg_matches(&settings.matches).unwrap_or_else(|error| error.exit());
+    let _traces = logging::start(cli.verb.log_filter());
+    match cli.verb.run(&settings).await {
+        Ok(status) => status,
+        Err(error) => {
+            output::note(&error_messages::explain(&error, &settings).await);
+            ExitStatus::of(&error).into()
+        }
+    }
+}
+
+/// Ends the program as an invalid command line does. The message says what to write.
+fn usage_error(message: &str) -> ! {
+    let kind = clap::error::ErrorKind::MissingRequiredArgument;
+    clap::Error::raw(kind, format!("{message}\n")).exit()
+}
+
+/// Returns the user and the host, for logs.
+fn user_and_host() -> String {
+    let user =
+        std::env::var("USER").unwrap_or_else(|_| format!("user {}", rustix::process::geteuid().as_raw()));
+    format!("{user} on {}", host())
+}
+
+fn host() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -1,0 +1,98 @@
+//! Where the locks are: one rule for all verbs.
+
+use clap::Args;
+use fencegate::internal::connect;
+
+use super::{GatewayArgs, ServerArgs, unread_database_hint};
+use crate::{
+    backend::Backend,
+    exit_status::{ExitStatus, Failure},
+};
+
+/// A process that holds one fence may run beside hundreds of others.
+const CONNECTIONS: u32 = 1;
+
+/// A write keeps its connection. The second one is only opened to cancel it, or to explain or record its
+/// failure.
+const WRITE_CONNECTIONS: u32 = 2;
+
+/// `--gateway` or FENCEGATE_GATEWAY, else `--store` or FENCEGATE_STORE, else DATABASE_URL, else an SQLite
+/// file of this user. `settings` lets a `--store` on the command line beat a FENCEGATE_GATEWAY.
+#[derive(Args)]
+pub struct BackendArgs {
+    #[command(flatten)]
+    servers: ServerArgs,
+    #[command(flatten)]
+    gateway: GatewayArgs,
+}
+
+impl BackendArgs {
+    /// Connects to this database, whichever database or gateway the settings name.
+    pub async fn connect_existing_store(mut self, url: connect::UrlSource) -> anyhow::Result<Backend> {
+        self.servers.set_store(url);
+        self.require_sqlite_file()?;
+        self.connect_servers(CONNECTIONS).await
+    }
+
+    /// Returns whether neither arguments nor environment say where the locks are.
+    pub fn is_default(&self) -> anyhow::Result<bool> {
+        Ok(self.gateway.client()?.is_none() && !self.servers.are_given())
+    }
+
+    /// Returns whether the locks are in a file of this machine, and no `--store` has chosen that: DATABASE_URL is missing, or names a file.
+    pub fn is_local_by_default(&self) -> anyhow::Result<bool> {
+        Ok(self.gateway.client()?.is_none() && self.servers.is_local_by_default()?)
+    }
+
+    /// Connects. Creates an SQLite file that does not exist.
+    pub async fn connect(&self) -> anyhow::Result<Backend> {
+        if let Some(client) = self.gateway.client()? {
+            return Ok(Backend::Gateway(client));
+        }
+        self.connect_servers(CONNECTIONS).await
+    }
+
+    async fn connect_servers(&self, connections: u32) -> anyhow::Result<Backend> {
+        let (locks, store) = self.servers.open(connections).await?;
+        Ok(Backend::Servers { locks, store })
+    }
+
+    /// Connects, for a verb that needs a fence which was acquired before. Creates no file: its name may
+    /// be a typo.
+    pub async fn connect_existing(&self) -> anyhow::Result<Backend> {
+        self.connect_existing_with(CONNECTIONS).await
+    }
+
+    /// Like [`Self::connect_existing`], to write a record.
+    pub async fn connect_to_write(&self) -> anyhow::Result<Backend> {
+        self.connect_existing_with(WRITE_CONNECTIONS).await
+    }
+
+    async fn connect_existing_with(&self, connections: u32) -> anyhow::Result<Backend> {
+        if let Some(client) = self.gateway.client()? {
+            return Ok(Backend::Gateway(client));
+        }
+        self.require_sqlite_file()?;
+        self.connect_servers(connections).await
+    }
+
+    /// Fails if the database is an SQLite file that does not exist.
+    fn require_sqlite_file(&self) -> anyhow::Result<()> {
+        let file = connect::sqlite_file(&self.servers.urls()?.0);
+        if let Some(file) = file.filter(|file| !file.exists()) {
+            let hint = match self.servers.are_given() {
+                true => String::new(),
+                false => format!(
+                    ". If the fences are in Postgres, set DATABASE_URL{}",
+                    unread_database_hint()
+                ),
+            };
+            let message = format!(
+                "{} does not exist: no lease was ever acquired there{hint}",
+                file.display()
+            );
+            return Err(Failure::error(ExitStatus::NotFound, message));
+        }
+        Ok(())
+    }
+}

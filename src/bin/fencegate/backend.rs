@@ -1,0 +1,516 @@
+//! The backend of a verb: a gateway, or the database and the lock service themselves.
+
+use std::{sync::Arc, time::Duration};
+
+use fencegate::{
+    AcquireOptions, DatabaseError, Error, FenceName, Locks, Outcome, RecordKey, ScheduledTime, Token,
+    client::{
+        Client, FenceInfo, FenceStatus, HistoryEntry, RecordEntry, RejectionInfo, ScheduledTimeInfo,
+        WriteOptions,
+    },
+    internal::{
+        fence::{
+            ForceNote, NameFilter, ProtectedTable, Verdict,
+            rejections::{RejectionLog, RejectionSource},
+        },
+        lease::{LeaseGrant, LeaseKind, LeaseProvider},
+        lock::Term,
+        overview::{Overview, check_lock_service, describe_servers},
+        store::{Change, IdempotencyKey, Record, Store, StoreError, Transaction, Version, Write},
+    },
+};
+use futures::{StreamExt, TryFutureExt, TryStreamExt, future::ready};
+
+use crate::exit_status::{ExitStatus, database_error};
+
+/// Entries that are read from the database at once.
+pub const PAGE_SIZE: u32 = 1000;
+
+/// How long the lock service has to pass its health check, including the time to connect.
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the database remembers the idempotency key of a write.
+const IDEMPOTENCY_TTL: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, Clone)]
+pub enum Backend {
+    Gateway(Client),
+    Servers { locks: Locks, store: Arc<dyn Store> },
+}
+
+impl Backend {
+    /// Describes the address, without credentials.
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Gateway(client) => format!("gateway {}", client.url()),
+            Self::Servers { locks, store } if store.describe().starts_with(locks.service_name()) => {
+                store.describe()
+            }
+            Self::Servers { locks, store } => format!("{} and {}", locks.service_name(), store.describe()),
+        }
+    }
+
+    /// Returns whether this database can protect tables. Of a gateway's database that is not known.
+    pub fn can_protect_tables(&self) -> bool {
+        matches!(self, Self::Servers { locks, .. } if locks.fences().service_name() == "postgres")
+    }
+
+    /// Returns the tables that fences protect. A gateway does not tell.
+    pub async fn protected_tables(&self) -> anyhow::Result<Vec<ProtectedTable>> {
+        let Self::Servers { locks, .. } = self else {
+            return Ok(Vec::new());
+        };
+        self.answer(locks.fences().protected_tables()).await
+    }
+
+    /// Acquires a lease. If the run of a job is skipped, the error is a [`fencegate::Skip`]. `is_retry`: an
+    /// earlier call with the same nonce has failed.
+    pub async fn acquire(
+        &self,
+        fence: &FenceName,
+        kind: LeaseKind,
+        options: AcquireOptions,
+        is_retry: bool,
+    ) -> anyhow::Result<LeaseGrant> {
+        match self {
+            Self::Gateway(client) => {
+                let granted = client.acquire_grant_as(fence, kind, &options, is_retry).await;
+                granted.map_err(|error| error.skip().map_or_else(|| error.into(), anyhow::Error::from))
+            }
+            Self::Servers { locks, .. } => Ok(self
+                .answer(locks.acquire_grant_as(fence, kind, options))
+                .await??),
+        }
+    }
+
+    /// Releases the lease that a request with these options has got, if any.
+    pub async fn undo_acquisition(
+        &self,
+        fence: &FenceName,
+        kind: LeaseKind,
+        options: &AcquireOptions,
+    ) -> anyhow::Result<()> {
+        match self {
+            Self::Gateway(client) => Ok(client.undo_acquisition(fence, kind, options).await?),
+            Self::Servers { locks, .. } => Ok(locks.undo_acquisition(fence, kind, options).await?),
+        }
+    }
+
+    /// Returns whether each request to the database costs a new connection.
+    pub fn is_short_of_connections(&self) -> bool {
+        matches!(self, Self::Servers { locks, .. } if locks.fences().is_short_of_connections())
+    }
+
+    /// Renews a lease, and returns its TTL.
+    pub async fn renew(&self, fence: &FenceName, token: &Token) -> anyhow::Result<Duration> {
+        match self {
+            Self::Gateway(client) => Ok(client.renew(fence, token).await?.term.ttl),
+            Self::Servers { locks, .. } => Ok(self.answer(locks.renew(fence, token)).await?.ttl),
+        }
+    }
+
+    /// Releases a lease. Returns whether the token was current until then, as far as this client may see
+    /// that.
+    pub async fn release(&self, fence: &FenceName, token: &Token) -> anyhow::Result<bool> {
+        match self {
+            Self::Gateway(client) => {
+                let is_current = client.is_current(fence, token).await;
+                client.release(fence, token).await?;
+                Ok(is_current.unwrap_or(true))
+            }
+            Self::Servers { locks, .. } => self.answer(locks.release(fence, token)).await,
+        }
+    }
+
+    /// Releases a lease under which no work has begun. So the fence does not stay reserved.
+    pub async fn release_unused(&self, fence: &FenceName, token: &Token) -> anyhow::Result<()> {
+        match self {
+            Self::Gateway(client) => client.release_as(fence, token, true).await?,
+            Self::Servers { locks, .. } => drop(locks.release_as(fence, token, true).await?),
+        }
+        Ok(())
+    }
+
+    /// Ends a lease without its token. Returns the lock service in which the holder's lock may remain.
+    pub async fn force_release(
+        &self,
+        fence: &FenceName,
+        reason: Option<&str>,
+    ) -> anyhow::Result<Option<String>> {
+        match self {
+            Self::Gateway(client) => Ok(client.force_release_with(fence, reason).await?),
+            Self::Servers { locks, .. } => {
+                let note = ForceNote {
+                    by: crate::user_and_host(),
+                    reason: reason.map(str::to_owned),
+                };
+                self.answer(locks.force_release_with(fence, None, note)).await
+            }
+        }
+    }
+
+    /// Lets a job run again for a scheduled time. Returns `false` if that time is due anyway.
+    pub async fn reopen(&self, fence: &FenceName, time: ScheduledTime) -> anyhow::Result<bool> {
+        let Self::Servers { locks, .. } = self else {
+            anyhow::bail!(
+                "{} cannot reopen a time: give its database with --store",
+                self.describe()
+            )
+        };
+        self.answer(locks.fences().reopen(fence, time)).await
+    }
+
+    /// Deletes free fences that were last acquired longer ago than `idle`, and returns their number.
+    pub async fn delete_idle_fences(&self, idle: Duration) -> anyhow::Result<u64> {
+        let Self::Servers { locks, .. } = self else {
+            anyhow::bail!(
+                "{} deletes idle fences by itself: see its setting fence_keep",
+                self.describe()
+            )
+        };
+        let mut total = 0;
+        loop {
+            match self.answer(locks.fences().delete_idle(idle)).await? {
+                0 => return Ok(total),
+                deleted => total += deleted,
+            }
+        }
+    }
+
+    /// Returns whether a token is current. This is no attempt to write, so no refusal is stored as with [`Backend::check`].
+    pub async fn is_current(&self, fence: &FenceName, token: &Token) -> anyhow::Result<bool> {
+        match self {
+            Self::Gateway(client) => Ok(client.is_current(fence, token).await?),
+            Self::Servers { locks, .. } => self.answer(locks.is_current(fence, token)).await,
+        }
+    }
+
+    /// Fails if a token may not write.
+    pub async fn check(&self, fence: &FenceName, token: &Token) -> anyhow::Result<()> {
+        match self {
+            Self::Gateway(client) => Ok(client.check(fence, token).await?),
+            Self::Servers { locks, .. } => self.answer(locks.fences().check(fence, &token.digest())).await,
+        }
+    }
+
+    /// Returns whether a lease has to be renewed before the next regular renewal: another client has the fence, it was released by force, or the
+    /// database was restarted. After an error that is not known.
+    pub async fn has_changed(&self, fence: &FenceName, token: &Token) -> bool {
+        match self {
+            Self::Gateway(client) => {
+                let is_other =
+                    |found: FenceStatus| found.info.number != token.to_string() || !found.info.held;
+                let found = client.fence(fence).await;
+                found.is_ok_and(|found| found.is_none_or(is_other))
+            }
+            // On a server that runs short of connections, the regular renewals have to do.
+            _ if self.is_short_of_connections() => false,
+            Self::Servers { locks, .. } => {
+                let checked = locks.fences().check(fence, &token.digest()).await;
+                matches!(checked, Err(Error::Refused(_)))
+            }
+        }
+    }
+
+    /// Returns a fence and its holder, or `None` if the fence was never acquired.
+    pub async fn fence(&self, fence: &FenceName) -> anyhow::Result<Option<FenceStatus>> {
+        match self {
+            Self::Gateway(client) => Ok(client.fence(fence).await?),
+            Self::Servers { locks, .. } => {
+                let stored = self.answer(locks.fences().fence(fence)).await?;
+                let lock = locks.status(fence).await.ok();
+                Ok(stored.map(|stored| FenceStatus::new(stored, lock)))
+            }
+        }
+    }
+
+    /// Returns up to `limit` fences, with those that a client can acquire now or without.
+    pub async fn fences(
+        &self,
+        prefix: &str,
+        with_free: bool,
+        limit: usize,
+    ) -> anyhow::Result<Vec<FenceInfo>> {
+        let is_shown = |fence: &FenceInfo| with_free || fence.held || fence.reserved_for_ms.is_some();
+        let (locks, mut fences) = match self {
+            Self::Gateway(client) => {
+                let fences = client.fences(prefix).try_filter(|fence| ready(is_shown(fence)));
+                return Ok(fences.take(limit).try_collect().await?);
+            }
+            Self::Servers { locks, .. } => (locks, Vec::<FenceInfo>::new()),
+        };
+        let mut last = String::new();
+        while fences.len() < limit {
+            let page = match with_free {
+                true => locks.fences().fences(prefix, &last, PAGE_SIZE),
+                false => locks.fences().fences_in_use(prefix, &last, PAGE_SIZE),
+            };
+            let mut page = self.answer(page).await?;
+            let Some(end) = page.last() else {
+                break;
+            };
+            last = end.name.to_string();
+            locks.update_locks(&mut page).await;
+            fences.extend(page.into_iter().map(FenceInfo::from).filter(is_shown));
+        }
+        fences.truncate(limit);
+        Ok(fences)
+    }
+
+    /// Returns the overview of the fences with a prefix, or `None` if the gateway or the schema is too old. A
+    /// gateway returns at most [`PAGE_SIZE`] entries of each list.
+    pub async fn overview(&self, prefix: &str, limit: u32) -> anyhow::Result<Option<Overview>> {
+        let locks = match self {
+            Self::Gateway(client) => return Ok(client.overview(prefix, limit.min(PAGE_SIZE)).await?),
+            Self::Servers { locks, .. } => locks,
+        };
+        // Without the database there is no overview, but an error.
+        let servers =
+            async { describe_servers(locks, None, check_lock_service(locks, HEALTH_CHECK_TIMEOUT).await) };
+        match Overview::read(locks, &NameFilter::prefix(prefix), limit, servers).await {
+            Err(Error::Database(DatabaseError::NotMigrated(_))) => Ok(None),
+            overview => self.answer(ready(overview.map(Some))).await,
+        }
+    }
+
+    /// Reads a record, with a token only if that is current.
+    pub async fn read(
+        &self,
+        fence: &FenceName,
+        key: &RecordKey,
+        token: Option<&Token>,
+    ) -> anyhow::Result<Option<Record>> {
+        match (self, token) {
+            (Self::Gateway(client), None) => Ok(client.read(fence, key).await?),
+            (Self::Gateway(client), Some(token)) => Ok(client.read_with(fence, token, key).await?),
+            (Self::Servers { store, .. }, token) => {
+                let record = self.answer(store.read(fence, key)).await?;
+                if let Some(token) = token {
+                    // If it is still current after the read, no other holder had written.
+                    self.check(fence, token).await?;
+                }
+                Ok(record)
+            }
+        }
+    }
+
+    pub async fn records(&self, fence: &FenceName, prefix: &str) -> anyhow::Result<Vec<RecordEntry>> {
+        let (store, mut records) = match self {
+            Self::Gateway(client) => return Ok(client.records(fence, prefix).try_collect().await?),
+            Self::Servers { store, .. } => (store, Vec::<RecordEntry>::new()),
+        };
+        loop {
+            let last = records
+                .last()
+                .map(|record| record.key.clone())
+                .unwrap_or_default();
+            let page = self
+                .answer(store.records(fence, prefix, &last, PAGE_SIZE))
+                .await?;
+            if page.is_empty() {
+                return Ok(records);
+            }
+            records.extend(page.into_iter().map(RecordEntry::from));
+        }
+    }
+
+    /// Writes a record once, however often it is called with the same idempotency key. Returns the new
+    /// version, or `None` after a delete.
+    pub async fn write(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        key: &RecordKey,
+        change: Change,
+        options: WriteOptions,
+    ) -> anyhow::Result<Option<Version>> {
+        let store = match self {
+            Self::Gateway(client) => {
+                return Ok(match change {
+                    Change::Put(value) => Some(client.put(fence, token, key, &value, &options).await?),
+                    Change::Merge(patch) => {
+                        let patch = serde_json::from_str(patch.text())?;
+                        Some(client.patch(fence, token, key, &patch, &options).await?)
+                    }
+                    Change::Delete => {
+                        client.delete(fence, token, key, &options).await?;
+                        None
+                    }
+                });
+            }
+            Self::Servers { store, .. } => store,
+        };
+        let write = Write {
+            fence: fence.clone(),
+            token: token.digest(),
+            key: key.clone(),
+            change,
+            condition: options.condition,
+        };
+        let idempotency_key = options.idempotency_key.map(|text| {
+            IdempotencyKey::new(
+                "fencegate write",
+                "",
+                &[fence.as_str(), key.as_str()],
+                &text,
+                IDEMPOTENCY_TTL,
+            )
+        });
+        let write = Transaction::from(write);
+        let written = store.transact(&write, idempotency_key.as_ref());
+        let written = written.map_err(|error| match error {
+            StoreError::Operation { error, .. } => *error,
+            error => error,
+        });
+        let outcome = self.answer(written).await?;
+        Ok(outcome.written.first().and_then(|written| written.version))
+    }
+
+    /// Returns the newest rejections, of one fence or of all.
+    pub async fn rejections(
+        &self,
+        fence: Option<&FenceName>,
+        limit: u32,
+    ) -> anyhow::Result<Vec<RejectionInfo>> {
+        match self {
+            Self::Gateway(client) => Ok(client
+                .rejections(fence)
+                .take(limit as usize)
+                .try_collect()
+                .await?),
+            Self::Servers { locks, .. } => {
+                let rejections = self.answer(locks.fences().rejections(fence, None, limit)).await?;
+                Ok(rejections.into_iter().map(RejectionInfo::from).collect())
+            }
+        }
+    }
+
+    /// Returns the newest leases of a fence, beginning with the present one.
+    pub async fn history(&self, fence: &FenceName, limit: u32) -> anyhow::Result<Vec<HistoryEntry>> {
+        match self {
+            Self::Gateway(client) => Ok(client.history(fence).take(limit as usize).try_collect().await?),
+            Self::Servers { locks, .. } => {
+                let history = self.answer(locks.history(fence, limit)).await?;
+                Ok(history.into_iter().map(HistoryEntry::from).collect())
+            }
+        }
+    }
+
+    /// Returns the latest scheduled times of a job, oldest first.
+    pub async fn scheduled_times(&self, fence: &FenceName) -> anyhow::Result<Vec<ScheduledTimeInfo>> {
+        match self {
+            Self::Gateway(client) => Ok(client.scheduled_times(fence).await?),
+            Self::Servers { locks, .. } => {
+                let times = self.answer(locks.fences().recent_times(fence)).await?;
+                Ok(times.into_iter().map(ScheduledTimeInfo::from).collect())
+            }
+        }
+    }
+
+    /// Returns the time since the last successful run, by the clock of the database.
+    pub async fn last_success(&self, fence: &FenceName) -> anyhow::Result<Option<Duration>> {
+        match self {
+            Self::Gateway(client) => Ok(client.last_success(fence).await?),
+            Self::Servers { locks, .. } => self.answer(locks.fences().last_success(fence)).await,
+        }
+    }
+
+    /// Returns what the servers answer. Stores a refusal, as a gateway would.
+    async fn answer<T, E: Into<anyhow::Error>>(
+        &self,
+        answer: impl Future<Output = Result<T, E>>,
+    ) -> anyhow::Result<T> {
+        let error = match answer.await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error.into(),
+        };
+        let refusal = match (error.downcast_ref(), error.downcast_ref()) {
+            (Some(Error::Refused(refusal)), _) | (_, Some(StoreError::Refused(refusal))) => Some(refusal),
+            _ => None,
+        };
+        if let (Some(refusal), Self::Servers { locks, .. }) = (refusal, self) {
+            let log = RejectionLog::new(locks.fences().clone(), RejectionSource::Guard);
+            log.record(refusal, &crate::user_and_host());
+            log.flush().await;
+        }
+        Err(self.name_database(error))
+    }
+
+    /// Adds the address to errors of the database.
+    fn name_database(&self, error: anyhow::Error) -> anyhow::Error {
+        match database_error(&error).is_some() {
+            true => error.context(self.describe()),
+            false => error,
+        }
+    }
+}
+
+/// Renews the leases of `fencegate run`.
+impl LeaseProvider for Backend {
+    type Error = anyhow::Error;
+
+    fn spreads_renewals(&self) -> bool {
+        self.is_short_of_connections()
+    }
+
+    fn min_renewal_timeout(&self, ttl: Duration) -> Duration {
+        match self {
+            Self::Gateway(client) => client.min_renewal_timeout(ttl),
+            Self::Servers { locks, .. } => locks.min_renewal_timeout(ttl),
+        }
+    }
+
+    async fn renew_lease(&self, fence: &FenceName, token: &Token, ttl: Duration) -> anyhow::Result<Term> {
+        Ok(match self {
+            Self::Gateway(client) => client.renew_lease(fence, token, ttl).await?,
+            Self::Servers { locks, .. } => locks.renew_lease(fence, token, ttl).await?,
+        })
+    }
+
+    async fn resume_lease(&self, fence: &FenceName, token: &Token, ttl: Duration) -> anyhow::Result<Term> {
+        Ok(match self {
+            Self::Gateway(client) => client.resume_lease(fence, token, ttl).await?,
+            Self::Servers { locks, .. } => locks.resume_lease(fence, token, ttl).await?,
+        })
+    }
+
+    async fn release_lease(&self, fence: &FenceName, token: &Token) -> anyhow::Result<()> {
+        match self {
+            Self::Gateway(client) => client.release_lease(fence, token).await?,
+            Self::Servers { locks, .. } => locks.release_lease(fence, token).await?,
+        }
+        Ok(())
+    }
+
+    async fn finish_lease(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> anyhow::Result<()> {
+        match self {
+            Self::Gateway(client) => client.finish_lease(fence, token, outcome).await?,
+            Self::Servers { locks, .. } => locks.finish_lease(fence, token, outcome).await?,
+        }
+        Ok(())
+    }
+
+    async fn finish_scheduled_run(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        outcome: Outcome,
+    ) -> anyhow::Result<Verdict> {
+        Ok(match self {
+            Self::Gateway(client) => client.finish_scheduled_run(fence, token, outcome).await?,
+            Self::Servers { locks, .. } => locks.finish_scheduled_run(fence, token, outcome).await?,
+        })
+    }
+
+    fn run_error(error: Error) -> anyhow::Error {
+        error.into()
+    }
+
+    fn is_lost(error: &anyhow::Error) -> bool {
+        ExitStatus::of(error) == ExitStatus::LeaseLost
+    }
+
+    fn lost() -> anyhow::Error {
+        Error::LeaseLost.into()
+    }
+}

@@ -1,0 +1,73 @@
+//! Checks of a gateway.
+
+use std::time::Duration;
+
+use fencegate::client::Client;
+use time::{OffsetDateTime, format_description::well_known::Rfc2822};
+
+use super::report::{
+    Report,
+    Severity::{Down, Note, Unsafe, Warning},
+};
+use crate::error_messages::gateway_advice;
+
+pub async fn check(report: &mut Report, client: &Client) {
+    report.server(format!("gateway: {}", client.url()));
+    let health = match client.health().await {
+        Ok(health) => health,
+        Err(error) => {
+            let remedy = gateway_advice(&error).unwrap_or_else(|| format!("curl {}/readyz", client.url()));
+            return report
+                .add(Down, error.to_string())
+                .why("it cannot be used")
+                .remedy(remedy);
+        }
+    };
+    if client.url().starts_with("http://") && !client.is_loopback() {
+        report
+            .add(Warning, "the connection is not encrypted")
+            .why("tokens and API keys are credentials, and can be read on the network")
+            .remedy("give the gateway a certificate, and use its https URL");
+    }
+    if let Ok(true) = client.is_behind_merged_slashes().await {
+        report
+            .add(Unsafe, "a proxy in front of it merges slashes")
+            .why("a write to the record a//b changes a/b")
+            .remedy(
+                "switch that off in the proxy: merge_slashes off in nginx, sanitizePath: false in Traefik",
+            );
+    }
+    for (name, dependency) in [
+        ("database", &health.store),
+        ("lock service", &health.lock_service),
+    ] {
+        match dependency.as_ref().map(|found| (&found.name, &found.problem)) {
+            None => {
+                let hidden = report.add(Note, format!("its {name} is hidden"));
+                hidden.why("only clients with the right admin see it");
+            }
+            Some((server, None)) => report.ok(format!("its {name} works: {server}")),
+            Some((server, Some(problem))) => report
+                .add(Down, format!("its {name} does not work: {server}: {problem}"))
+                .why("requests that need it are refused")
+                .remedy("run fencegate doctor with the gateway's --store and --locks"),
+        }
+    }
+    match health.status.as_str() {
+        "ready" => report.ok("ready for requests from a load balancer"),
+        "draining" => {
+            let draining = report.add(Note, "it is shutting down");
+            draining.why("it stops accepting connections in a moment");
+        }
+        status => report
+            .add(Down, status)
+            .why("requests are refused")
+            .remedy("read the gateway's log"),
+    }
+    if let Some(date) = health
+        .date
+        .and_then(|date| OffsetDateTime::parse(&date, &Rfc2822).ok())
+    {
+        report.clock(date, Duration::from_secs(1));
+    }
+}

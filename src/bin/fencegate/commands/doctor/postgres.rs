@@ -1,0 +1,437 @@
+//! Checks of Postgres.
+
+use std::time::Instant;
+
+use fencegate::{
+    DatabaseError,
+    internal::{
+        database::{
+            postgres::{PoolSize, PrimaryPool, begin_to_read, connect},
+            schema::{check_migrated, replaced_functions},
+        },
+        store::Table,
+    },
+};
+use sqlx::{
+    Connection, PgConnection, Row,
+    postgres::{PgConnectOptions, PgSslMode},
+};
+
+use super::{
+    citus, misplaced_objects, pgpool, publications,
+    report::{
+        Report,
+        Severity::{Down, Note, Unsafe, Warning},
+    },
+    roles, served_tables,
+    server_version::{KnownBug, check_version},
+};
+use crate::{commands::migrate::outdated_protections, error_messages::describe};
+
+const POSTGRES_BUGS: &[KnownBug] = &[KnownBug {
+    severity: Unsafe,
+    fixed_in: &[[14, 0, 0]],
+    effect: "fencegate's functions need a newer version",
+}];
+
+const SETTINGS_QUERY: &str = "
+    select current_setting('server_version') as version, current_setting('fsync') as fsync,
+           current_setting('full_page_writes') as full_page_writes, current_setting('synchronous_commit') as synchronous_commit,
+           current_setting('synchronous_standby_names') as standbys, pg_is_in_recovery() as is_standby,
+           (select count(*) from pg_stat_replication r join pg_stat_activity a using (pid)
+             where a.datname is null and (r.replay_lsn is not null or not sees_standbys)) as replicas,
+           sees_standbys and not exists (select from pg_stat_replication r where r.sync_state in ('sync', 'quorum')) as lacks_synchronous,
+           (select count(*) from pg_prepared_xacts where database = current_database()) as prepared,
+           current_setting('log_parameter_max_length') <> '0' and
+               (current_setting('log_statement') = 'all' or current_setting('log_min_duration_statement') = '0') as logs_parameters,
+           current_setting('default_transaction_read_only') = 'on' as is_read_only,
+           current_setting('neon.timeline_id', true) <> '' is true as is_neon,
+           quote_ident(session_user) as login, clock_timestamp() as now
+      from pg_has_role('pg_read_all_stats', 'usage') as sees_standbys";
+
+/// Tables to protect again, with the arguments of `fencegate protect`: their protection is broken, the column
+/// that names the fence is gone, or they have a new partition.
+const PROTECTIONS_QUERY: &str = "
+    select format('%I.%I', p.schema_name, p.table_name) as protected_table,
+           case when not renamed.is_watched then b.problem end,
+           case when renamed.is_watched or c.oid is not null and not fencegate.is_fence_column(c.oid, p.fence_column)
+                then p.fence_column end::text as lost_column,
+           concat_ws(' ', '--fence ' || quote_literal(p.fence), '--column ' || quote_literal(p.fence_column),
+                     case p.mode when 'report' then '--mode report' end,
+                     case when cardinality(p.operations) < 3 then '--operations ' || array_to_string(p.operations, ',') end) as arguments
+      from fencegate.protected_table p
+      left join fencegate.broken_protections() b on b.protected_table = format('%I.%I', p.schema_name, p.table_name)
+           and b.problem not like '%renew_protections%'
+      left join (pg_namespace n join pg_class c on c.relnamespace = n.oid) on (n.nspname, c.relname) = (p.schema_name, p.table_name)
+     cross join lateral (
+          select exists (select from fencegate.own_triggers(c.oid) t
+                          where fencegate.condition_column(c.oid, t.tgname) not in ('', p.fence_column))
+      ) renamed (is_watched)
+     where b.problem is not null
+        or c.oid is not null and p.fence is null and not fencegate.is_fence_column(c.oid, p.fence_column)
+        or exists (select from pg_partition_tree(c.oid) part
+                    where not exists (select from fencegate.own_triggers(part.relid)))
+    union all
+    -- Detached partitions, whose arguments are not stored.
+    select b.protected_table, b.problem, null, '...' from fencegate.broken_protections() b
+     where b.problem not like '%renew_protections%' and b.protected_table not in (
+         select format('%I.%I', p.schema_name, p.table_name) from fencegate.protected_table p)";
+
+/// Roles that can replace the triggers of protected tables.
+const TRIGGER_PRIVILEGES_QUERY: &str = "
+    select c.oid::regclass::text as protected_table,
+           string_agg(case a.grantee when 0 then 'public' else a.grantee::regrole::text end, ', ') as roles
+      from pg_trigger t join pg_class c on c.oid = t.tgrelid, aclexplode(c.relacl) a
+     where t.tgname = 'fencegate_statement' and a.privilege_type = 'TRIGGER' and a.grantee <> c.relowner
+     group by c.oid order by 1";
+
+/// `tables` are those of a gateway that connects with this URL.
+pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::Result<()> {
+    let size = PoolSize {
+        connections: 1,
+        ..PoolSize::default()
+    };
+    let pool = connect(url, &size)?;
+    pool.find_primary().await;
+    let options = pool.connect_options();
+    let (host, port) = (options.get_host(), options.get_port());
+    report.server(format!(
+        "database: postgres {} at {host}:{port}",
+        options.get_database().unwrap_or_default()
+    ));
+    if let Some(error) = pool.problem().await {
+        let remedy = match &error {
+            DatabaseError::Url(_) => "name another server in --store, or change its URL".into(),
+            DatabaseError::Unavailable(_) if pool.names_standby().await => {
+                "name the primary in --store".into()
+            }
+            _ => format!("pg_isready -h {host} -p {port}; then check user, password and pg_hba.conf"),
+        };
+        report
+            .add(Down, error.to_string())
+            .why("no lease is granted, and nothing is read or written")
+            .remedy(remedy);
+        return Ok(());
+    }
+    // With or without TLS, as the server has accepted it.
+    let options = pool.connect_options();
+    check_one_primary(report, &pool).await;
+    check_encryption(report, &options).await;
+    let mut results = vec![
+        pgpool::check(report, &pool).await,
+        check_settings(report, &pool).await,
+        citus::check(report, &pool).await,
+        publications::check(report, &pool).await,
+    ];
+    if pool.forgets_statements() {
+        report
+            .add(
+                Note,
+                "connected through a pooler that does not keep prepared statements",
+            )
+            .why("each statement takes up to five round trips instead of one")
+            .remedy("PgBouncer 1.21 or newer with max_prepared_statements");
+    }
+    check_connection_options(report, &options).await;
+    results.extend(check_schema(report, &pool, url, tables).await);
+    for error in results.into_iter().filter_map(Result::err) {
+        report
+            .add(Down, format!("a check has failed: {}", describe(&error)))
+            .why("this report may lack other problems")
+            .remedy("fix the cause, and run fencegate doctor again");
+    }
+    Ok(())
+}
+
+/// Runs the checks that need fencegate's schema, as far as this role may. Returns the result of each, because
+/// one that fails must not hide the findings of the others.
+async fn check_schema(
+    report: &mut Report,
+    pool: &PrimaryPool,
+    url: &str,
+    tables: &[Table],
+) -> Vec<anyhow::Result<()>> {
+    let may_go_on = roles::check_lease_functions(report, pool).await;
+    if !matches!(may_go_on, Ok(true)) {
+        return vec![may_go_on.map(drop)];
+    }
+    let mut results = match check_migrated(pool).await {
+        Ok(()) => vec![
+            check_protections(report, pool).await,
+            misplaced_objects::check(report, pool).await,
+            served_tables::check(report, url, tables).await,
+        ],
+        Err(DatabaseError::NotPermitted(error)) => {
+            let may_go_on = roles::check_limited_role(report, pool, &error, !tables.is_empty()).await;
+            if !matches!(may_go_on, Ok(true)) {
+                return vec![may_go_on.map(drop)];
+            }
+            vec![check_protections_as_application(report, pool).await]
+        }
+        Err(error) => {
+            report
+                .add(Down, describe(&error.into()))
+                .why("no lease is granted, and nothing is written")
+                .remedy("fencegate migrate, as the owner of this database");
+            return Vec::new();
+        }
+    };
+    results.extend([
+        check_functions_and_triggers(report, pool).await,
+        roles::check_disconnection(report, pool).await,
+        roles::check_trial_lease(report, pool).await,
+    ]);
+    results
+}
+
+/// Checks that the servers of the URL are a primary and its standbys.
+async fn check_one_primary(report: &mut Report, pool: &PrimaryPool) {
+    let (servers, unreachable) = tokio::join!(pool.writable_servers(), pool.unreachable_servers());
+    for (address, error) in unreachable {
+        report
+            .add(
+                Warning,
+                format!("the server {address} in the URL accepts no connection: {error}"),
+            )
+            .why("fencegate cannot use it after a failover")
+            .remedy("start that server and check its pg_hba.conf, or remove it from --store");
+    }
+    if servers.len() > 1 {
+        report
+            .add(
+                Unsafe,
+                format!("several servers accept writes: {}", servers.join(", ")),
+            )
+            .why("each of them grants the same fence, and a client uses the one that answers first")
+            .remedy("name only one primary and its standbys in --store; of Citus, name the coordinator");
+    }
+}
+
+/// Reports a server that offers TLS which this program cannot use.
+async fn check_encryption(report: &mut Report, options: &PgConnectOptions) {
+    if matches!(options.get_ssl_mode(), PgSslMode::Allow)
+        && let Err(error @ sqlx::Error::Io(_)) =
+            PgConnection::connect_with(&options.clone().ssl_mode(PgSslMode::Prefer)).await
+    {
+        report
+            .add(Warning, "connections are not encrypted, because TLS fails")
+            .why("anyone who can read the network traffic can write with the tokens in it")
+            .remedy(match error.into() {
+                DatabaseError::Unavailable(cause_and_remedy) => cause_and_remedy,
+                other => other.to_string(),
+            });
+    }
+}
+
+/// Checks whether a program under `fencegate run` reaches Postgres with its token. PgBouncer refuses PGOPTIONS, or drops them.
+async fn check_connection_options(report: &mut Report, options: &PgConnectOptions) {
+    let with_token = options.clone().options([("fencegate.token", "doctor")]);
+    let connected = async {
+        let mut connection = PgConnection::connect_with(&with_token).await?;
+        let row = sqlx::raw_sql("select current_setting('fencegate.token', true)")
+            .fetch_one(&mut connection)
+            .await?;
+        row.try_get::<Option<String>, _>(0)
+    };
+    let finding = match connected.await {
+        Ok(Some(token)) if token == "doctor" => return,
+        Ok(_) => "a connection pooler drops PGOPTIONS".to_owned(),
+        // Poolers have no common error code for it.
+        Err(sqlx::Error::Database(error)) if PgConnection::connect_with(options).await.is_ok() => {
+            format!("a connection pooler refuses PGOPTIONS: {}", error.message())
+        }
+        // The other checks report it.
+        Err(_) => return,
+    };
+    report
+        .add(Note, finding)
+        .why(
+            "`fencegate run` passes the token on in this variable, so its commands cannot connect, or not write to \
+                protected tables",
+        )
+        .remedy(
+            "let the command connect to Postgres itself; or start it with `env -u PGOPTIONS`, and call \
+                fencegate.enter in it",
+        );
+}
+
+/// Checks that the schema has what its revision promises.
+async fn check_functions_and_triggers(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let replaced = replaced_functions(pool).await?.join(", ");
+    if replaced.is_empty() {
+        report.ok("its tables and functions have the version of this program, or a newer one");
+    } else {
+        report
+            .add(
+                Unsafe,
+                format!("these functions are not those of the schema's version: {replaced}"),
+            )
+            .why("an older fencegate or a user has replaced them, so they may accept stale writes")
+            .remedy("fencegate migrate, as the owner of the schema fencegate");
+    }
+    for (table, owner) in outdated_protections(pool).await? {
+        report
+            .add(Unsafe, format!("{table} has the triggers of an earlier version"))
+            .why("stale holders can write to it, for example with merge")
+            .remedy(format!("as {owner}: call fencegate.renew_protections()"));
+    }
+    Ok(())
+}
+
+/// Finds broken protections with the public function, for a role that may not read fencegate's tables.
+async fn check_protections_as_application(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let broken = sqlx::query_as(
+        "select protected_table, problem from fencegate.broken_protections()
+          where problem not like '%renew_protections%'",
+    );
+    let broken: Vec<(String, String)> = broken.fetch_all(&mut *begin_to_read(pool).await?).await?;
+    for (table, problem) in broken {
+        let protect = format!("fencegate protect {table} --fence ...");
+        report_broken_protection(report, &table, &problem, &protect);
+    }
+    Ok(())
+}
+
+async fn check_settings(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let sent = Instant::now();
+    let row = sqlx::query(SETTINGS_QUERY)
+        .fetch_one(&mut *begin_to_read(pool).await?)
+        .await?;
+    let duration = sent.elapsed();
+    let text = |name| row.try_get::<String, _>(name);
+    check_version(report, "PostgreSQL", &text("version")?, POSTGRES_BUGS);
+    // Neon keeps its log on a quorum of storage servers, which appear as one standby, and not on the local
+    // disk.
+    let is_neon: bool = row.try_get("is_neon")?;
+    for (setting, severity, reason) in [
+        (
+            "fsync",
+            Unsafe,
+            "a crash of the machine can lose or corrupt everything that was committed",
+        ),
+        (
+            "full_page_writes",
+            Unsafe,
+            "a crash of the machine can corrupt pages that were half written",
+        ),
+        (
+            "synchronous_commit",
+            Warning,
+            "fencegate turns it on for fenced transactions; a crash can lose other commits that were \
+                acknowledged",
+        ),
+    ] {
+        match text(setting)?.as_str() {
+            "off" if is_neon && setting != "synchronous_commit" => {
+                report.ok(format!("{setting} is off, which Neon's storage does not need"));
+            }
+            "off" => {
+                report
+                    .add(severity, format!("{setting} is off"))
+                    .why(reason)
+                    .remedy(format!(
+                        "alter system set {setting} = on; select pg_reload_conf();"
+                    ));
+            }
+            value => report.ok(format!("{setting} is {value}")),
+        }
+    }
+    if row.try_get("is_standby")? {
+        report
+            .add(Unsafe, "it is a standby")
+            .why("it accepts no writes")
+            .remedy("name the primary in --store");
+    }
+    if row.try_get("is_read_only")? {
+        report
+            .add(Down, "default_transaction_read_only is on")
+            .why("no lease is granted, and nothing is written")
+            .remedy(format!(
+                "alter role {} set default_transaction_read_only = off",
+                text("login")?
+            ));
+    }
+    let replicas: i64 = row.try_get("replicas")?;
+    if !is_neon && !text("standbys")?.is_empty() && (replicas == 0 || row.try_get("lacks_synchronous")?) {
+        report
+            .add(
+                Down,
+                "commits wait for a synchronous standby, and none is connected",
+            )
+            .why("no lease is granted, and nothing is written")
+            .remedy("start the standby, or change synchronous_standby_names");
+    }
+    if replicas > 0 && text("standbys")?.is_empty() {
+        report
+            .add(Warning, "its replication is asynchronous")
+            .why("a failover ends all leases, and can lose the last acknowledged writes")
+            .remedy("set synchronous_standby_names");
+    }
+    if row.try_get("logs_parameters")? {
+        report
+            .add(Warning, "it logs the bind parameters of all statements")
+            .why("readers of the log can write with the tokens in it, until their leases end")
+            .remedy("alter system set log_parameter_max_length = 0; select pg_reload_conf();");
+    }
+    let prepared: i64 = row.try_get("prepared")?;
+    if prepared > 0 {
+        report
+            .add(Warning, format!("{prepared} prepared transactions are open"))
+            .why("a prepared transaction with a token blocks all later holders, and fencegate cannot end it")
+            .remedy("select * from pg_prepared_xacts; then commit prepared or rollback prepared");
+    }
+    report.clock(row.try_get("now")?, duration);
+    Ok(())
+}
+
+fn report_broken_protection(report: &mut Report, table: &str, problem: &str, protect: &str) {
+    report
+        .add(Unsafe, format!("{table} is not protected any more: {problem}"))
+        .why("stale holders can write to it")
+        .remedy(format!(
+            "{protect}; or, if that is intended, fencegate unprotect {table}"
+        ));
+}
+
+async fn check_protections(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let mut transaction = begin_to_read(pool).await?;
+    let protections: Vec<(String, Option<String>, Option<String>, String)> =
+        sqlx::query_as(PROTECTIONS_QUERY)
+            .fetch_all(&mut *transaction)
+            .await?;
+    for (table, problem, lost_column, arguments) in protections {
+        let protect = format!("fencegate protect {table} {arguments}");
+        match (problem, lost_column) {
+            (Some(problem), _) => report_broken_protection(report, &table, &problem, &protect),
+            (None, Some(column)) => report
+                .add(
+                    Down,
+                    format!("the column \"{column}\" of {table}, which named the fence of each row, is gone, replaced or has another type"),
+                )
+                .why("writes to the table can be refused, even with the token")
+                .remedy(format!("fencegate protect {table} --column ...")),
+            (None, None) => report
+                .add(
+                    Note,
+                    format!("{table} has a new partition: protect it again"),
+                )
+                .why(
+                    "until then, the partition can be truncated by itself, and loses its protection when it is detached",
+                )
+                .remedy(protect),
+        }
+    }
+    let privileges: Vec<(String, String)> = sqlx::query_as(TRIGGER_PRIVILEGES_QUERY)
+        .fetch_all(&mut *transaction)
+        .await?;
+    for (table, roles) in privileges {
+        report
+            .add(
+                Warning,
+                format!("the privilege TRIGGER on {table} is granted to {roles}"),
+            )
+            .why("these roles can replace the triggers that protect the table")
+            .remedy(format!("revoke trigger on {table} from {roles}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,318 @@
+//! `fencegate lease`: leases step by step, for scripts. Around a single command, `run` is simpler.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use fencegate::{
+    AcquireOptions, DEFAULT_TTL, FenceName, Token, client::FenceStatus, internal::lease::LeaseKind,
+};
+use serde_json::{Value, json};
+
+use super::status::format_fences;
+use crate::{
+    args::{BackendArgs, NO_TOKEN, TokenArgs, values},
+    exit_status::{ExitStatus, Failure, is_outcome_unknown},
+    output::{OutputArgs, describe_holder, fields, format_milliseconds, format_time, note, write_stdout},
+    run::acquisition::RELEASE_TIMEOUT,
+    usage_error, user_and_host,
+};
+
+#[derive(Subcommand)]
+pub enum LeaseVerb {
+    /// Acquire a lease, and print its token
+    Acquire(AcquireCommand),
+    /// Renew a lease: it lasts for its TTL from now
+    Renew {
+        /// Name of the fence
+        fence: FenceName,
+        #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
+        token: TokenArgs,
+        #[command(flatten)]
+        backend: BackendArgs,
+    },
+    /// Release a lease: its token stops writing, and the fence is free for others
+    Release(ReleaseCommand),
+    /// List the fences that are held, with their holders
+    List {
+        /// Only fences with names that begin with this
+        #[arg(long, value_name = "TEXT", default_value = "")]
+        prefix: String,
+        /// Include free fences
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
+        backend: BackendArgs,
+    },
+    /// Show the holder of a fence, and how many clients wait
+    Show {
+        /// Name of the fence
+        fence: FenceName,
+        #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
+        backend: BackendArgs,
+    },
+    /// Delete free fences that were last acquired long ago, as a gateway does by itself
+    Prune {
+        /// Minimum time since the last acquisition
+        #[arg(long, value_name = "DURATION", default_value = "30days", value_parser = values::duration)]
+        idle: Duration,
+        #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
+        backend: BackendArgs,
+    },
+}
+
+#[derive(Args)]
+pub struct AcquireCommand {
+    /// Name of the fence
+    fence: FenceName,
+    /// How long the lease lasts. Only `fencegate lease renew` renews it
+    #[arg(long, value_name = "DURATION", default_value = values::format_duration(DEFAULT_TTL),
+          value_parser = values::duration)]
+    ttl: Duration,
+    /// How long to wait while another client holds the fence
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = values::duration)]
+    wait: Duration,
+    /// Description of the holder, shown to other clients [default: your name and this host]
+    #[arg(long, value_name = "TEXT")]
+    label: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    backend: BackendArgs,
+}
+
+#[derive(Args)]
+pub struct ReleaseCommand {
+    /// Name of the fence
+    fence: FenceName,
+    /// End the lease without its token, for operators. A gateway has to allow it
+    #[arg(long, conflicts_with_all = ["token", "token_file"])]
+    force: bool,
+    /// Why you force the release. The history keeps it with your name
+    #[arg(long, value_name = "TEXT", requires = "force")]
+    reason: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    token: TokenArgs,
+    #[command(flatten)]
+    backend: BackendArgs,
+}
+
+impl LeaseVerb {
+    pub async fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Acquire(verb) => verb.run().await,
+            Self::Release(verb) => verb.run().await,
+            Self::Renew {
+                fence,
+                token,
+                backend,
+                output,
+            } => {
+                let token = token.read()?;
+                let ttl = backend.connect_existing().await?.renew(&fence, &token).await?;
+                output.print(&lease_json(&fence, &token, ttl), || {
+                    format!("{fence} is held for {} from now", humantime::format_duration(ttl))
+                })
+            }
+            Self::List {
+                prefix,
+                all,
+                backend,
+                output,
+            } => {
+                let backend = backend.connect_existing().await?;
+                let mut fences = backend.fences(&prefix, all, usize::MAX).await?;
+                fences.retain(|fence| all || fence.held);
+                if fences.is_empty() {
+                    note(&format!("no fence is held in {}", backend.describe()));
+                }
+                output.print(&fences, || format_fences(&fences))
+            }
+            Self::Show {
+                fence,
+                backend,
+                output,
+            } => match backend.connect_existing().await?.fence(&fence).await? {
+                Some(status) => output.print(&status, || format_status(&status)),
+                None => Err(Failure::error(
+                    ExitStatus::NotFound,
+                    format!("there is no fence {fence}"),
+                )),
+            },
+            Self::Prune {
+                idle,
+                backend,
+                output,
+            } => {
+                let deleted = backend.connect_existing().await?.delete_idle_fences(idle).await?;
+                output.print(&json!({"deleted": deleted}), || {
+                    format!("{deleted} idle fences are deleted")
+                })
+            }
+        }
+    }
+}
+
+impl AcquireCommand {
+    /// Prints only the token on standard output, so that a script can store it in a variable.
+    async fn run(self) -> anyhow::Result<()> {
+        let (fence, backend) = (&self.fence, self.backend.connect().await?);
+        let options = AcquireOptions {
+            ttl: self.ttl,
+            wait: self.wait,
+            label: self.label.unwrap_or_else(user_and_host),
+            nonce: None,
+        };
+        let grant = backend.acquire(fence, LeaseKind::Plain, options, false).await;
+        if grant.as_ref().is_err_and(is_outcome_unknown) {
+            // The library undoes the request in the background.
+            let _ = tokio::time::timeout(RELEASE_TIMEOUT, fencegate::wait_for_releases()).await;
+        }
+        let grant = grant?;
+        let (token, ttl) = (&grant.token, grant.term.ttl);
+        let text = self
+            .output
+            .render(&lease_json(fence, token, ttl), || token.expose())?;
+        if let Err(error) = write_stdout(format!("{text}\n").as_bytes()) {
+            // Without its token the lease is of no use.
+            backend.release(fence, token).await?;
+            return Err(anyhow::Error::new(error)
+                .context(format!("{fence} is released: its token could not be printed")));
+        }
+        if !self.output.is_json() {
+            let ttl = humantime::format_duration(ttl);
+            note(&format!(
+                "{fence} is held for {ttl}, unless it is renewed ({})",
+                backend.describe()
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl ReleaseCommand {
+    async fn run(self) -> anyhow::Result<()> {
+        let fence = &self.fence;
+        let token = match self.force {
+            true => None,
+            false => self.token.read_if_given()?,
+        };
+        let backend = self.backend.connect_existing().await?;
+        if let Some(token) = &token
+            && backend.release(fence, token).await?
+        {
+            return self.print_released();
+        }
+        let found = backend.fence(fence).await;
+        let is_unknown = matches!(found, Ok(None));
+        let holder = found.ok().flatten().and_then(|found| found.holder);
+        let holder = holder.as_ref().map(describe_holder);
+        if self.force {
+            // Its lock may be held all the same, if the holder died before it had a token.
+            let other_service = backend.force_release(fence, self.reason.as_deref()).await?;
+            if is_unknown {
+                let message = format!("there is no fence {fence}");
+                return Err(Failure::error(ExitStatus::NotFound, message));
+            }
+            // The lock of another database's client stays.
+            let next = backend
+                .fence(fence)
+                .await
+                .ok()
+                .flatten()
+                .and_then(|found| found.holder);
+            if let Some(holder) =
+                holder.filter(|holder| next.as_ref().map(describe_holder).as_ref() != Some(holder))
+            {
+                note(&format!(
+                    "{holder} can write no more. `fencegate run` stops its command within seconds. Other \
+                     programs notice at their next renewal or write"
+                ));
+            }
+            return match other_service {
+                Some(service) => self.print_remaining_lock(&service),
+                None => self.print_released(),
+            };
+        }
+        let hint = holder.map_or_else(String::new, |holder| {
+            format!("; {fence} is held by {holder}: --force ends that lease without its token")
+        });
+        let Some(token) = token else {
+            usage_error(&format!("{NO_TOKEN}{hint}"))
+        };
+        let message = format!("the lease of {fence} with token {token} was over already{hint}");
+        Err(Failure::error(ExitStatus::LeaseLost, message))
+    }
+
+    fn print_remaining_lock(&self, service: &str) -> anyhow::Result<()> {
+        let fence = self.fence.as_str();
+        let result = json!({"fence": fence, "released": true, "lock_may_remain": service});
+        self.output.print(&result, || {
+            format!(
+                "the token of {fence} is revoked, but its lock in {service} may still block other clients until \
+                 it expires. To delete the lock, repeat this command with the holder's --store and --locks"
+            )
+        })
+    }
+
+    fn print_released(&self) -> anyhow::Result<()> {
+        let released = json!({"fence": self.fence.as_str(), "released": true});
+        self.output
+            .print(&released, || format!("{} is released", self.fence))
+    }
+}
+
+fn lease_json(fence: &FenceName, token: &Token, ttl: Duration) -> Value {
+    json!({
+        "fence": fence.as_str(),
+        "token": token.expose(),
+        "number": token.to_string(),
+        "ttl": humantime::format_duration(ttl).to_string(),
+    })
+}
+
+fn format_status(status: &FenceStatus) -> String {
+    let holder = match &status.holder {
+        None if !status.lock_service_answers => "unknown: the lock service does not answer".into(),
+        None if status.info.reserved_for_ms.is_some() => "(reserved)".into(),
+        None => "(free)".into(),
+        Some(holder) => describe_holder(holder),
+    };
+    // Without a token, the fence's row still describes an earlier lease.
+    let lease = (!status.holder_lacks_token).then_some(&status.info);
+    let token = lease.map_or(
+        "none: only a lock in the lock service blocks the fence",
+        |lease| &lease.number,
+    );
+    let granted_at = status
+        .holder
+        .as_ref()
+        .and(lease)
+        .map(|lease| lease.granted_at.as_deref());
+    let expires_in = status.holder.as_ref().and_then(|holder| holder.expires_in_ms);
+    fields([
+        ("fence", Some(status.info.fence.clone())),
+        ("token", Some(token.into())),
+        ("held by", Some(holder)),
+        ("since", granted_at.map(format_time)),
+        (
+            "expires in",
+            expires_in.map(|ms| format!("{}, unless it is renewed", format_milliseconds(ms))),
+        ),
+        (
+            "reserved for",
+            status.info.reserved_for_ms.map(format_milliseconds),
+        ),
+        ("waiting", status.info.waiting.map(|waiting| waiting.to_string())),
+        ("lock service", lease.map(|lease| lease.lock_service.clone())),
+    ])
+}

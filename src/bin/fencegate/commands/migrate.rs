@@ -1,0 +1,112 @@
+//! `fencegate migrate`.
+
+#[cfg(feature = "postgres")]
+use std::{ops::RangeInclusive, time::Duration};
+
+use anyhow::Context;
+use clap::Args;
+#[cfg(feature = "postgres")]
+use fencegate::internal::database::{
+    postgres::{self, PoolSize, PrimaryPool, begin_to_read},
+    schema,
+};
+use fencegate::internal::{connect, store::Store};
+
+use crate::{
+    args::{StoreArgs, values},
+    output::print_line,
+};
+
+#[cfg(feature = "postgres")]
+const MAX_PAUSE_RANGE: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(3600);
+
+#[derive(Args)]
+pub struct MigrateCommand {
+    /// Database, in place of --store
+    #[arg(value_name = "URL", value_parser = values::secret, conflicts_with = "store")]
+    database: Option<String>,
+    #[command(flatten)]
+    store: StoreArgs,
+    /// Print the SQL for Postgres instead, as one script for psql
+    #[cfg(feature = "postgres")]
+    #[arg(long)]
+    print: bool,
+    /// Let an upgrade pause all jobs for this long, while it waits for their open transactions
+    ///
+    /// Choose more than the longest transaction under a lock, and less than two thirds of the shortest TTL:
+    /// renewals wait, too. Without it, a pause lasts for less than two seconds.
+    #[cfg(feature = "postgres")]
+    #[arg(long, value_name = "DURATION", conflicts_with = "print",
+          value_parser = values::in_range(MAX_PAUSE_RANGE, values::duration, values::format_duration))]
+    max_pause: Option<Duration>,
+}
+
+impl MigrateCommand {
+    pub async fn run(self) -> anyhow::Result<()> {
+        #[cfg(feature = "postgres")]
+        if self.print {
+            return crate::output::print_bytes(schema::SCRIPT.as_bytes());
+        }
+        let url = match &self.database {
+            Some(url) => url.clone(),
+            None => self.store.required_url()?,
+        };
+        let (_, store) = connect::open(&url, None).await?;
+        self.migrate(&url, &*store)
+            .await
+            .with_context(|| store.describe())?;
+        print_line(&format!(
+            "fencegate's tables are up to date in {}",
+            store.describe()
+        ))?;
+        #[cfg(feature = "postgres")]
+        if !url.starts_with("sqlite:") {
+            note_remaining_steps(&url).await?;
+        }
+        Ok(())
+    }
+
+    #[cfg_attr(
+        not(feature = "postgres"),
+        allow(unused_variables, reason = "SQLite pauses no jobs")
+    )]
+    async fn migrate(&self, url: &str, store: &dyn Store) -> anyhow::Result<()> {
+        #[cfg(feature = "postgres")]
+        if self.max_pause.is_some() && !url.starts_with("sqlite:") {
+            let pool = postgres::connect(url, &PoolSize::default())?;
+            return Ok(schema::migrate_with(&pool, self.max_pause).await?);
+        }
+        Ok(store.migrate().await?)
+    }
+}
+
+/// Returns the tables that have the triggers of an earlier version, each with its owner.
+#[cfg(feature = "postgres")]
+pub async fn outdated_protections(pool: &PrimaryPool) -> anyhow::Result<Vec<(String, String)>> {
+    let query = sqlx::query_as(
+        "select format('%s.%I', c.relnamespace::regnamespace, c.relname), c.relowner::regrole::text
+           from fencegate.outdated_protections() o join pg_class c on c.oid = o.relation order by 1",
+    );
+    Ok(query.fetch_all(&mut *begin_to_read(pool).await?).await?)
+}
+
+/// Tells what the migration has left to other roles.
+#[cfg(feature = "postgres")]
+async fn note_remaining_steps(url: &str) -> anyhow::Result<()> {
+    use crate::output::note;
+
+    let pool = postgres::connect(url, &PoolSize::default())?;
+    pool.find_primary().await;
+    let warnings = sqlx::query_scalar("select fencegate.setup_warnings()");
+    let warnings: Vec<String> = warnings.fetch_all(&mut *begin_to_read(&pool).await?).await?;
+    for warning in warnings {
+        note(&warning);
+    }
+    for (table, owner) in outdated_protections(&pool).await? {
+        note(&format!(
+            "{table} keeps the triggers of an earlier version, which stale writes can get past. \
+             As {owner}, run: call fencegate.renew_protections()"
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,256 @@
+//! `fencegate protect` and `unprotect`: they call the SQL functions of the same names.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::{Args, ValueEnum};
+use fencegate::{
+    DatabaseError, FenceName,
+    internal::database::{SqlState, postgres},
+};
+use serde_json::json;
+use sqlx::{
+    PgConnection, Postgres, Row,
+    postgres::{PgArguments, PgDatabaseError, PgRow, types::Oid},
+    query::Query,
+};
+
+use crate::{
+    args::{StoreArgs, values},
+    output::{OutputArgs, note},
+};
+
+const ALL_OPERATIONS: &str = "insert,update,delete";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum ProtectionMode {
+    /// Refuse the write
+    Enforce,
+    /// Allow the write, and report it in `fencegate rejections`
+    Report,
+}
+
+#[derive(Args)]
+#[command(
+    after_help = "Only the owner of the table may protect it. Protecting it again replaces the previous \
+        protection.\n\nTABLE is quoted as in SQL, or written as it is: invoice, billing.invoice, \
+        '\"Invoice\"', Invoice."
+)]
+pub struct ProtectCommand {
+    /// The fence: only its current token may write to the table
+    #[arg(
+        long,
+        value_name = "NAME",
+        required_unless_present = "column",
+        conflicts_with = "column"
+    )]
+    fence: Option<FenceName>,
+    /// The column that names the fence of each row
+    #[arg(long, value_name = "COLUMN")]
+    column: Option<String>,
+    /// What happens to writes without the current token
+    #[arg(long, value_name = "MODE", default_value = "enforce")]
+    mode: ProtectionMode,
+    /// Protected operations: with update,delete every client may insert
+    #[arg(long, value_name = "OPERATION,...", default_value = ALL_OPERATIONS)]
+    operations: String,
+    #[command(flatten)]
+    table: TableArgs,
+}
+
+#[derive(Args)]
+pub struct UnprotectCommand {
+    #[command(flatten)]
+    table: TableArgs,
+}
+
+#[derive(Args)]
+struct TableArgs {
+    /// The table, with its partitions
+    #[arg(value_name = "TABLE")]
+    table: String,
+    /// How long to wait for transactions that use the table. Other writers wait meanwhile, too
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
+    lock_timeout: Duration,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl ProtectCommand {
+    pub async fn run(self) -> anyhow::Result<()> {
+        let fence = self.fence.as_ref().map(FenceName::as_str);
+        let mode = match self.mode {
+            ProtectionMode::Enforce => "enforce",
+            ProtectionMode::Report => "report",
+        };
+        // Quoted as in SQL, or written as it is, like the table.
+        let unquote = |name: &String| match name.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            Some(name) => name.replace("\"\"", "\""),
+            None => name.clone(),
+        };
+        let column = self.column.as_ref().map(unquote);
+        let protect = |table| {
+            sqlx::query("select fencegate.protect($1::oid, $2, $3::name, $4, $5)")
+                .bind(table)
+                .bind(fence)
+                .bind(column.as_deref())
+                .bind(mode)
+                .bind(&self.operations)
+        };
+        let (table, protected_by) = self.table.execute(protect).await?;
+        let is_other = |old: &String| ![fence, self.column.as_deref()].contains(&Some(old));
+        if let Some(old) = protected_by.filter(is_other) {
+            note(&format!("until now, {table} was protected by {old}"));
+        }
+        let protected = json!({
+            "table": table, "fence": fence, "column": self.column, "mode": mode, "operations": self.operations,
+        });
+        self.table.output.print(&protected, || {
+            let fence = match (fence, &self.column) {
+                (Some(fence), _) => fence.to_owned(),
+                (None, column) => format!(
+                    "the fence in the column {}",
+                    column.as_deref().unwrap_or_default()
+                ),
+            };
+            let operations = match self.operations.as_str() {
+                ALL_OPERATIONS => "writes",
+                some => some,
+            };
+            match self.mode {
+                ProtectionMode::Enforce => {
+                    format!("{table} accepts {operations} only with the current token of {fence}")
+                }
+                ProtectionMode::Report => format!(
+                    "{table} accepts {operations} without the current token of {fence}, and reports them: \
+                        fencegate rejections"
+                ),
+            }
+        })
+    }
+}
+
+impl UnprotectCommand {
+    pub async fn run(self) -> anyhow::Result<()> {
+        let unprotect = |table| sqlx::query("select fencegate.unprotect($1::oid)").bind(table);
+        let (table, protected_by) = self.table.execute(unprotect).await?;
+        let was_protected = protected_by.is_some();
+        self.table
+            .output
+            .print(
+                &json!({"table": table, "was_protected": was_protected}),
+                || match was_protected {
+                    true => format!("{table} is no longer protected"),
+                    false => format!("{table} was not protected"),
+                },
+            )
+    }
+}
+
+/// Finds a table by its name as SQL reads it, or else as it is written.
+const TABLE_QUERY: &str = r#"
+    select c.oid, format('%I.%I', n.nspname, c.relname) as name,
+           -- The arguments are what names the fence, the fence and the mode, each with a zero byte behind it.
+           (select split_part(encode(t.tgargs, 'escape'), '\000', 2) from pg_trigger t
+             where t.tgrelid = c.oid and t.tgname = 'fencegate_statement') as protected_by
+      from pg_class c join pg_namespace n on n.oid = c.relnamespace
+     where c.oid = coalesce(
+               case when $1 ~ '^("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)(\.("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*))*$'
+                    then to_regclass($1) end,
+               to_regclass((select string_agg(quote_ident(part), '.' order by place)
+                              from unnest(string_to_array($1, '.')) with ordinality as p (part, place))))"#;
+
+/// Lists tables of this name in all schemas.
+const SAME_NAME_QUERY: &str = r#"
+    select string_agg(c.oid::regclass::text, ' or ')
+      from pg_class c join pg_namespace n on n.oid = c.relnamespace
+     where c.relkind in ('r', 'p') and c.relname in ($1, lower($1), trim('"' from $1)) and n.nspname !~ '^pg_'"#;
+
+/// Returns the error for a role that lacks access to fencegate's schema. Postgres' own error names no role.
+const MISSING_GRANT_QUERY: &str = "
+    select format(
+        'the role %1$I may not use fencegate. As %2$s, run: grant usage on schema fencegate to %1$I',
+        current_user, n.nspowner::regrole)
+      from pg_namespace n where n.nspname = 'fencegate' and not has_schema_privilege(n.oid, 'usage')";
+
+impl TableArgs {
+    /// Executes a statement on the table. Returns the table's full name, and the fence that protected it before, or the
+    /// column that named it.
+    async fn execute<'q>(
+        &self,
+        statement: impl FnOnce(Oid) -> Query<'q, Postgres, PgArguments>,
+    ) -> anyhow::Result<(String, Option<String>)> {
+        let url = self.store.required_url()?;
+        if url.starts_with("sqlite:") {
+            bail!("only tables in Postgres can be protected, and the database is SQLite");
+        }
+        let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
+        let mut transaction = postgres::begin(&pool).await?;
+        let timeout = self.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
+        let set_timeout = sqlx::query("select set_config('lock_timeout', $1, true)");
+        let set_timeout = set_timeout.bind(format!("{timeout}ms"));
+        set_timeout.execute(&mut *transaction).await.map_err(explain)?;
+        let missing_grant = sqlx::query_scalar::<_, String>(MISSING_GRANT_QUERY);
+        if let Some(error) = missing_grant
+            .fetch_optional(&mut *transaction)
+            .await
+            .map_err(explain)?
+        {
+            bail!(error);
+        }
+        let row = find_table(&mut transaction, &self.table).await?;
+        statement(row.try_get("oid")?)
+            .execute(&mut *transaction)
+            .await
+            .map_err(explain)?;
+        transaction.commit().await.map_err(explain)?;
+        Ok((row.try_get("name")?, row.try_get("protected_by")?))
+    }
+}
+
+/// Returns the columns of `TABLE_QUERY`.
+pub async fn find_table(connection: &mut PgConnection, name: &str) -> anyhow::Result<PgRow> {
+    let query = sqlx::query(TABLE_QUERY).bind(name);
+    if let Some(row) = query.fetch_optional(&mut *connection).await.map_err(explain)? {
+        return Ok(row);
+    }
+    let query = sqlx::query_scalar(SAME_NAME_QUERY).bind(name);
+    match query.fetch_one(connection).await.map_err(explain)? {
+        Some::<String>(tables) => bail!("there is no table {name} in the search path. Do you mean {tables}?"),
+        None => bail!("there is no table {name} in this database"),
+    }
+}
+
+/// Returns the message of a database error together with its hint.
+pub fn explain(error: sqlx::Error) -> anyhow::Error {
+    let postgres_error = error
+        .as_database_error()
+        .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
+    match SqlState::of(&error).zip(postgres_error) {
+        Some((SqlState::LockNotAvailable, _)) => {
+            anyhow::anyhow!(
+                "other transactions used the table for longer than --lock-timeout: nothing was changed, try \
+                    again"
+            )
+        }
+        // Errors that fencegate's functions raise.
+        Some((
+            SqlState::InvalidParameterValue
+            | SqlState::InsufficientPrivilege
+            | SqlState::UndefinedColumn
+            | SqlState::WrongObjectType
+            | SqlState::SyntaxError
+            | SqlState::InvalidName
+            | SqlState::DependentObjectsStillExist
+            | SqlState::ObjectInUse
+            | SqlState::MalformedTokenOrName,
+            cause,
+        )) => {
+            let hint = cause.hint().map(|hint| format!(". {hint}")).unwrap_or_default();
+            anyhow::anyhow!("{}{hint}", cause.message())
+        }
+        _ => DatabaseError::from(error).into(),
+    }
+}

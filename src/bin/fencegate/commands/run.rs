@@ -1,0 +1,312 @@
+//! `fencegate run`: a command that runs while a fence is held, as with `flock` and `consul lock`.
+
+use std::{
+    ffi::OsString,
+    io::{IsTerminal, stderr},
+    os::unix::process::ExitStatusExt,
+    process::{self, ExitCode},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, bail};
+use clap::Args;
+use fencegate::{
+    AcquireOptions, DEFAULT_TTL, FenceName, Nonce, Skip, SkipReason,
+    internal::{
+        fence::RunRequest,
+        lease::{LEASES_VARIABLE, LeaseKind, OuterLeases},
+    },
+};
+use signal_hook::low_level::signal_name;
+use tokio::process::Command;
+
+use crate::{
+    args::{BackendArgs, WrittenTime, unread_database_hint, values},
+    backend::Backend,
+    exit_status::{ExitStatus, Failure, is_outcome_unknown},
+    host,
+    output::note,
+    run::{
+        acquisition::{Acquired, RunAcquisition},
+        signals::{exit_code, signals},
+        supervisor::{JobEnd, Supervisor},
+    },
+    settings::Settings,
+    usage_error,
+};
+
+#[derive(Args)]
+#[command(
+    override_usage = "fencegate run [OPTIONS] <FENCE> -- <COMMAND>...",
+    after_help = "The command finds its token in FENCING_TOKEN, and the fence in FENCEGATE_FENCE. PGOPTIONS \
+        contains the token, too, so that an unchanged program that uses Postgres can write to protected \
+        tables. All processes that can read its environment can write as the holder.\n\nExit status: that \
+        of the command, or 128 plus the number of the signal that terminated it; 75 if the lock could not be \
+        acquired in time; 76 if the lease was lost, or --max-hold was over, before the command ended; 69 if \
+        a server is unreachable; 126 if the command cannot be executed, and 127 if it is not found; 1 and 2 \
+        for other errors before the command was started. With --once-for, after a command that exited with \
+        0: 1 if the database recorded the run as failed, and 74 if its outcome is unknown.\n\n\
+        If the command cannot \
+        connect to Postgres through PgBouncer (unsupported startup parameter: options), start it without \
+        PGOPTIONS: fencegate run billing -- env -u PGOPTIONS ./bill.sh. It then needs fencegate.enter() to \
+        write to protected tables."
+)]
+pub struct RunCommand {
+    /// Name of the fence
+    #[arg(required_unless_present = "fence_flag")]
+    fence: Option<FenceName>,
+    /// The same as FENCE, as for `protect`
+    #[arg(long = "fence", value_name = "FENCE", hide = true, conflicts_with = "fence")]
+    fence_flag: Option<FenceName>,
+    /// The command and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+    /// How long the lease lasts after its last renewal, and so how long others wait if this machine dies
+    #[arg(long, value_name = "DURATION", default_value = values::format_duration(DEFAULT_TTL),
+          value_parser = values::duration)]
+    ttl: Duration,
+    /// How long to wait while another client holds the fence, or a server does not answer [default: as long as it takes for a holder, and 1h for a server. With --once-for: not at all for a holder, and 30s for a server]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration, alias = "timeout")]
+    wait: Option<Duration>,
+    /// Run the command unless a run for this scheduled time, or a later one, has succeeded: "$(date -I)", a time with its zone, or seconds since 1970. A skip exits with 0. With --wait, wait for a run elsewhere, repeat it if it fails, and exit with 0 only if this time is done
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with_all = ["once", "lead", "limit"])]
+    once_for: Option<WrittenTime>,
+    /// With --once-for: also run the command if a later time has succeeded, unless this time has
+    #[arg(long, requires = "once_for")]
+    backfill: bool,
+    /// With --once-for: the run succeeds only if the command commits a transaction that calls fencegate.complete
+    #[arg(long, requires = "once_for", conflicts_with_all = ["once", "lead", "limit"])]
+    exactly_once: bool,
+    /// Start the command at most once in this period across all machines, even if it fails. A skip exits
+    /// with 0
+    #[arg(long, value_name = "DURATION", value_parser = values::positive_duration, allow_hyphen_values = true,
+          conflicts_with = "wait")]
+    once: Option<Duration>,
+    /// Print nothing if the job is skipped because it is done or running elsewhere. Useful under cron,
+    /// which mails all output. With --once, report only a skip after a failed run
+    #[arg(long)]
+    quiet: bool,
+    /// Leader election: if the lease is lost, terminate the command, wait for the fence, and start the
+    /// command again
+    #[arg(long, conflicts_with_all = ["once", "wait"])]
+    lead: bool,
+    /// Let up to NUMBER commands run at once. Each holds a fence of its own: FENCE.slot-1, FENCE.slot-2, ...
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, conflicts_with = "once",
+          value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: Option<u32>,
+    /// Terminate the command and release the fence after this long, in case the job hangs
+    #[arg(long, value_name = "DURATION", value_parser = values::positive_duration, allow_hyphen_values = true)]
+    max_hold: Option<Duration>,
+    /// Time between SIGTERM and SIGKILL for the command if the lease is lost. After a signal has ended the command, its other processes get this time, too
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
+    grace: Duration,
+    #[command(flatten)]
+    backend: BackendArgs,
+}
+
+impl RunCommand {
+    pub async fn run(self, settings: &Settings) -> anyhow::Result<ExitCode> {
+        // Before the fence is held, so that no signal ends this process and leaves the command running.
+        let mut supervisor = Supervisor {
+            signals: signals()?,
+            grace: self.grace,
+            max_hold: self.max_hold,
+            restarts: self.lead,
+            is_scheduled_run: self.once_for.is_some(),
+        };
+        if let Some(warning) = self.once_for.as_ref().and_then(WrittenTime::warning) {
+            note(&warning);
+        }
+        if self.lease_kind().is_job() && self.backend.is_local_by_default()? {
+            let flag = if self.once.is_some() {
+                "--once"
+            } else {
+                "--once-for"
+            };
+            usage_error(&format!(
+                "{flag} needs a lock that all machines share: set DATABASE_URL to their Postgres{}. A crontab does not have the \
+                    variables of your shell. To lock on this machine only, give --store sqlite:FILE",
+                unread_database_hint()
+            ));
+        }
+        let backend = self.backend.connect().await?;
+        loop {
+            match self.acquire_and_run(&backend, &mut supervisor, settings).await? {
+                Some(code) => return Ok(code),
+                None => note(&format!(
+                    "the command has ended, and starts again when {} is free",
+                    self.fence()
+                )),
+            }
+        }
+    }
+
+    /// Acquires the fence, and runs the command. Returns the exit status, or `None` if a leader stands again.
+    async fn acquire_and_run(
+        &self,
+        backend: &Backend,
+        supervisor: &mut Supervisor,
+        settings: &Settings,
+    ) -> anyhow::Result<Option<ExitCode>> {
+        let (fence, mut leases) = (self.fence(), OuterLeases::from_environment());
+        let program = self.command.first().map(|program| program.to_string_lossy());
+        let acquisition = RunAcquisition {
+            backend,
+            fence,
+            options: AcquireOptions {
+                ttl: self.ttl,
+                label: lease_label(&program.unwrap_or_default()),
+                nonce: Some(Nonce::random()),
+                ..AcquireOptions::default()
+            },
+            give_up: self.wait.map(|wait| Instant::now() + wait),
+            kind: self.lease_kind(),
+            outlasts_outages: self.lead,
+            outer: &leases,
+            settings,
+        };
+        let acquired = tokio::select! {
+            biased;
+            Some(signal) = supervisor.signals.recv() => {
+                let name = signal_name(signal.as_raw()).unwrap_or_default();
+                note(&format!("{name} while waiting for {fence}: the command was not started"));
+                acquisition.abandon().await;
+                return Ok(Some(exit_code(ExitStatusExt::from_raw(signal.as_raw()))));
+            }
+            acquired = acquisition.acquire() => acquired,
+        };
+        let end = match acquired {
+            Ok(Acquired::Own(lease)) => {
+                self.note_default_store(backend)?;
+                leases.add(lease.fence(), lease.token());
+                supervisor
+                    .run(self.command(lease.fence(), &leases)?, lease)
+                    .await?
+            }
+            Ok(Acquired::Outer(fence)) if self.once_for.is_some() => {
+                bail!(
+                    "an outer `fencegate run` holds {fence}: give --once-for to that one, which releases it"
+                )
+            }
+            Ok(Acquired::Outer(fence)) => {
+                supervisor
+                    .run_in_outer_lease(self.command(&fence, &leases)?)
+                    .await?
+            }
+            Err(error) if self.lease_kind().is_job() && ExitStatus::of(&error) == ExitStatus::Held => {
+                return self.skip(error).map(Some);
+            }
+            Err(error) => {
+                if is_outcome_unknown(&error) {
+                    acquisition.abandon().await;
+                }
+                return Err(error);
+            }
+        };
+        Ok(match end {
+            // A scheduler takes 0 to mean that the time is done.
+            JobEnd::Interrupted(signal) if self.once_for.is_some() => {
+                note(&format!(
+                    "the command was interrupted, so this run of {fence} has not succeeded"
+                ));
+                Some(exit_code(ExitStatusExt::from_raw(signal.as_raw())))
+            }
+            JobEnd::Interrupted(_) => Some(ExitCode::SUCCESS),
+            JobEnd::Exited(status) => Some(exit_code(status)),
+            JobEnd::LeaseLost { may_restart: true } if self.lead => None,
+            JobEnd::LeaseLost { .. } => Some(ExitStatus::LeaseLost.into()),
+        })
+    }
+
+    /// The flags exclude each other.
+    fn lease_kind(&self) -> LeaseKind {
+        let run = self.once_for.as_ref().map(|written| RunRequest {
+            time: written.time,
+            backfill: self.backfill,
+            exactly_once: self.exactly_once,
+        });
+        let job = self.once.map(LeaseKind::Once).or(run.map(LeaseKind::OnceFor));
+        job.or(self.limit.map(LeaseKind::Slot))
+            .unwrap_or(LeaseKind::Plain)
+    }
+
+    /// Says why the command of a job was not started, and returns the exit status.
+    fn skip(&self, error: anyhow::Error) -> anyhow::Result<ExitCode> {
+        let reason = error.downcast_ref().map(Skip::reason);
+        match reason {
+            _ if self.wait.is_none() => {}
+            Some(SkipReason::Done) => {}
+            // Not the status for a held lock, which invites a retry.
+            Some(SkipReason::Superseded) => {
+                return Err(Failure::error(ExitStatus::Failed, error.to_string()));
+            }
+            _ => return Err(error),
+        }
+        let is_quiet = match self.once {
+            // cron mails all output, and with --once most machines skip most runs.
+            Some(_) => (self.quiet || !stderr().is_terminal()) && reason != Some(SkipReason::Failed),
+            // The machine that runs the job reports its failure.
+            None => self.quiet && matches!(reason, Some(SkipReason::Done | SkipReason::Running)),
+        };
+        if !is_quiet {
+            note(&format!("skipped: {error}"));
+        } else {
+            tracing::info!(fence = %self.fence(), "skipped: {error}");
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Says that other machines are not excluded, if the user has named no database.
+    fn note_default_store(&self, backend: &Backend) -> anyhow::Result<()> {
+        if self.backend.is_default()? {
+            let (fence, place, hint) = (self.fence(), backend.describe(), unread_database_hint());
+            note(&format!(
+                "{fence} is held in {place}, which only processes of this user share: other machines are not excluded. \
+                    For a lock that all machines share, and to write to protected tables, set DATABASE_URL{hint}"
+            ));
+        } else if self.lead && self.backend.is_local_by_default()? {
+            note(&format!(
+                "{} is held in {}, so each machine or container elects a leader of its own. For a single \
+                 leader, set DATABASE_URL to a Postgres that they share. If this is intended, name the file \
+                 with --store",
+                self.fence(),
+                backend.describe()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the name of the fence. clap has made sure that there is one.
+    fn fence(&self) -> &FenceName {
+        let fence = self.fence.as_ref().or(self.fence_flag.as_ref());
+        fence.expect("FENCE is required")
+    }
+
+    /// Returns the command, with the token of the fence in its environment.
+    fn command(&self, fence: &FenceName, leases: &OuterLeases) -> anyhow::Result<Command> {
+        let token = leases.token(fence).context("no token")?;
+        let (program, arguments) = self.command.split_first().context("no command")?;
+        let mut command = Command::new(program);
+        command
+            .args(arguments)
+            .env("FENCING_TOKEN", token.expose())
+            .env("FENCEGATE_FENCE", fence.as_str())
+            .env(
+                "PGOPTIONS",
+                leases.add_to_pgoptions(&std::env::var("PGOPTIONS").unwrap_or_default()),
+            )
+            .env(LEASES_VARIABLE, leases.expose());
+        Ok(command)
+    }
+}
+
+/// Returns the text that tells people what holds the fence, and which process to end.
+fn lease_label(program: &str) -> String {
+    let name = program.rsplit('/').next().unwrap_or_default();
+    let program: String = name.chars().filter(|c| !c.is_control()).take(25).collect();
+    format!(
+        "{program} on {} (fencegate run, process {})",
+        host(),
+        process::id()
+    )
+}

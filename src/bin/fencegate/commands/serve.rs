@@ -1,0 +1,306 @@
+//! `fencegate serve`.
+
+use std::{
+    collections::HashSet, io, net::SocketAddr, ops::RangeInclusive, path::Path, sync::Arc, time::Duration,
+};
+
+use anyhow::Context;
+use clap::Args;
+use fencegate::{
+    DatabaseError, FenceName,
+    internal::{
+        connect, gateway,
+        gateway::Config,
+        store::{FindingEffect, Function, ServedFinding, SessionSettings, Store, StoreError, Table},
+    },
+};
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::{
+    net::{TcpListener, TcpSocket},
+    signal::unix::{SignalKind, signal},
+};
+
+use crate::{
+    args::{
+        AuthenticationArgs, LimitArgs, ServerArgs, unread_database_hint,
+        values::{format_number, in_range, number},
+    },
+    output::write_stdout,
+};
+
+/// The most connections that wait to be accepted. The default of 128 is too short when all clients of a gateway that was restarted connect
+/// again: the system drops the others, and their next attempt comes a second later.
+const LISTEN_BACKLOG: u32 = 4096;
+
+/// How long the database may take to answer before the start goes on without it.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A request for rows keeps its connection. A second one renews leases meanwhile, and can cancel the request.
+const STORE_CONNECTIONS: RangeInclusive<u32> = 2..=1000;
+
+#[derive(Args)]
+pub struct ServeCommand {
+    /// Address to listen on; port 0 chooses a free one
+    #[arg(long, value_name = "ADDRESS", env, default_value = "127.0.0.1:7411",
+          value_parser = address)]
+    listen: SocketAddr,
+    #[arg(long, value_name = "URL", env, hide_short_help = true, help = Config::help("advertise"))]
+    advertise: Option<String>,
+    /// Create or upgrade fencegate's schema before starting
+    #[arg(long, env)]
+    migrate: bool,
+    /// Export the time of this job's last success as a metric; repeat it for more jobs
+    #[arg(long, value_name = "FENCE,...", env, value_delimiter = ',')]
+    monitor_job: Vec<FenceName>,
+    /// Serve the rows of this table in Postgres; repeat it for more tables
+    ///
+    /// A protected table needs only its name. For another one, add the fence that guards it, or the column
+    /// that names the fence of each row: invoice:fence=billing, account:fence-column=ledger. A view is
+    /// served for reading, and needs its key: unpaid:key=id:fence=billing.
+    #[arg(long, value_name = "TABLE,...", env, value_delimiter = ',')]
+    table: Vec<Table>,
+    /// Let the holder of a fence call this function in Postgres: pay_invoice:fence=billing, or with a fence for
+    /// each tenant, claim:fence-argument=tenant
+    #[arg(long, value_name = "FUNCTION,...", env, value_delimiter = ',')]
+    function: Vec<Function>,
+    /// Time zone of defaults, triggers and functions, such as Europe/Berlin
+    ///
+    /// The default is the setting of the role or the database, or else UTC.
+    #[arg(long, value_name = "ZONE", env, hide_short_help = true)]
+    time_zone: Option<String>,
+    /// DateStyle of Postgres for rows and functions, such as "ISO, DMY"
+    ///
+    /// The default is the setting of the role or the database, or else "ISO, MDY".
+    #[arg(long, value_name = "STYLE", env, hide_short_help = true)]
+    date_style: Option<String>,
+    #[command(flatten)]
+    servers: ServerArgs,
+    /// Size of the pool of connections to Postgres, from 2 to 1000
+    ///
+    /// With more connections, more requests for rows run at the same time.
+    #[arg(long, value_name = "NUMBER", env, hide_short_help = true, default_value_t = connect::MAX_CONNECTIONS,
+          value_parser = in_range(STORE_CONNECTIONS, number, format_number))]
+    store_connections: u32,
+    #[command(flatten)]
+    authentication: AuthenticationArgs,
+    #[command(flatten)]
+    limits: LimitArgs,
+}
+
+fn address(text: &str) -> Result<SocketAddr, String> {
+    text.parse().map_err(|_| {
+        "the address must be an IP address and a port, such as 127.0.0.1:7411 or [::1]:7411".into()
+    })
+}
+
+impl ServeCommand {
+    /// Returns the gateway's configuration, and loads the files that it names.
+    fn config(&self) -> anyhow::Result<Config> {
+        let mut config = Config::default();
+        self.authentication.apply(&mut config)?;
+        self.limits.apply(&mut config);
+        self.check_served_names()?;
+        config.monitored_jobs.clone_from(&self.monitor_job);
+        config.tables = self.table.iter().cloned().map(Arc::new).collect();
+        config.functions = self.function.iter().cloned().map(Arc::new).collect();
+        // An empty variable counts as unset. Parsed here, since clap's error would show the value, which may
+        // contain a password.
+        let url = self.advertise.as_deref().filter(|url| !url.is_empty());
+        config.advertise = url
+            .map(str::parse)
+            .transpose()
+            .map_err(|error| anyhow::anyhow!("--advertise: {error}"))?;
+        config.may_advertise()?;
+        config.may_listen(self.listen)?;
+        Ok(config)
+    }
+
+    fn check_served_names(&self) -> anyhow::Result<()> {
+        let tables = self.table.iter().map(|table| ("--table", &table.name));
+        let functions = self
+            .function
+            .iter()
+            .map(|function| ("--function", &function.name));
+        let mut names = HashSet::new();
+        for (flag, name) in tables.chain(functions) {
+            anyhow::ensure!(
+                names.insert((flag, name)),
+                "{flag} names {name} twice: name it once"
+            );
+            anyhow::ensure!(
+                connect::sqlite_file(&self.servers.urls()?.0).is_none(),
+                "{flag} needs Postgres, and the store is SQLite: give --store postgres://user@host/database{}",
+                unread_settings_hint()
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks the settings without connecting to servers.
+    pub async fn check(&self) -> anyhow::Result<()> {
+        self.config()?;
+        let (store, locks) = self.servers.urls()?;
+        Ok(connect::check(&store, locks.as_deref()).await?)
+    }
+
+    pub async fn run(self) -> anyhow::Result<()> {
+        let config = self.config()?;
+        reload_on_sighup(&config)?;
+        raise_file_limit();
+        // Before the servers are connected, so that no signal ends the process halfway.
+        let shutdown = shutdown_signal()?;
+        let (locks, store) = self.servers.open(self.store_connections).await?;
+        if !self.servers.are_given() {
+            warn_of_default_store(&*store);
+        }
+        if self.migrate {
+            let migrated = store.migrate().await;
+            migrated.with_context(|| format!("migrating {}", store.describe()))?;
+        }
+        check_store(&*store).await?;
+        // An empty variable counts as unset.
+        store.set_session_settings(SessionSettings {
+            time_zone: self.time_zone.filter(|zone| !zone.is_empty()),
+            date_style: self.date_style.filter(|style| !style.is_empty()),
+        });
+        check_served(&*store, &config).await?;
+        let listener = listen(self.listen).with_context(|| {
+            format!(
+                "cannot listen on {} (--listen chooses another address)",
+                self.listen
+            )
+        })?;
+        let (address, scheme) = (
+            listener.local_addr()?,
+            if config.tls.is_some() { "https" } else { "http" },
+        );
+        tracing::info!(%address, store = store.describe(), lock_service = locks.service_name(), "listening");
+        // For programs that wait for it. A closed standard output does not matter.
+        let _ = write_stdout(format!("listening on {scheme}://{address}\n").as_bytes());
+        gateway::serve(listener, shutdown, locks, store, config).await?;
+        tracing::info!("stopped");
+        Ok(())
+    }
+}
+
+fn warn_of_default_store(store: &dyn Store) {
+    tracing::warn!(
+        store = store.describe(),
+        "no database is named, so the gateway uses SQLite, which other machines do not share: for Postgres, \
+         set DATABASE_URL or give --store{}",
+        unread_settings_hint()
+    );
+}
+
+/// Returns a hint at the places where the URL of a database may be, and fencegate does not look.
+fn unread_settings_hint() -> String {
+    let file = match Path::new(".env").is_file() {
+        true => ". fencegate does not read the file .env: export its variables first",
+        false => "",
+    };
+    format!("{}{file}", unread_database_hint())
+}
+
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(LISTEN_BACKLOG)
+}
+
+/// Allows as many open files as the system permits: the usual limit of 1024 is for programs that use
+/// `select`.
+fn raise_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "the limit of open files was not raised");
+    }
+}
+
+/// Logs a warning if the database cannot be used. The gateway starts all the same, because the database may
+/// come back.
+///
+/// # Errors
+/// If it can never be used with this URL.
+async fn check_store(store: &dyn Store) -> anyhow::Result<()> {
+    match tokio::time::timeout(CHECK_TIMEOUT, store.check()).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error @ StoreError::Database(DatabaseError::Url(_)))) => {
+            return Err(anyhow::Error::from(error).context(store.describe()));
+        }
+        Ok(Err(error)) => tracing::warn!(%error, store = store.describe(), "the database cannot be used yet"),
+        Err(_) => tracing::warn!(
+            store = store.describe(),
+            "the database does not answer yet: run `fencegate doctor` with the settings of this gateway"
+        ),
+    }
+    Ok(())
+}
+
+/// Returns an error if a table or a function cannot be served. While the database cannot tell, the gateway
+/// starts all the same, and checks each one with its first request.
+async fn check_served(store: &dyn Store, config: &Config) -> anyhow::Result<()> {
+    match store.check_served(&config.tables, &config.functions).await {
+        Ok(findings) => {
+            let is_unusable = |finding: &&ServedFinding| finding.effect == FindingEffect::Unusable;
+            let (unusable, others): (Vec<_>, Vec<_>) = findings.iter().partition(is_unusable);
+            others.into_iter().for_each(ServedFinding::log);
+            let errors: Vec<_> = unusable.iter().map(ToString::to_string).collect();
+            anyhow::ensure!(errors.is_empty(), errors.join("\n"));
+        }
+        Err(StoreError::Database(
+            error @ (DatabaseError::Unavailable(_)
+            | DatabaseError::TransactionTimeout
+            | DatabaseError::NotMigrated(_)),
+        )) => {
+            tracing::warn!(%error, "the tables cannot be checked yet");
+        }
+        Err(error) => {
+            return Err(error).context("checking --table, --function, --time-zone and --date-style");
+        }
+    }
+    Ok(())
+}
+
+/// Reloads clients, keys and certificates on SIGHUP. After an error the old ones stay.
+fn reload_on_sighup(config: &Config) -> anyhow::Result<()> {
+    let mut hangups = signal(SignalKind::hangup())?;
+    let (authentication, tls) = (config.authentication.clone(), config.tls.clone());
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            let clients = authentication.as_ref().map(|files| anyhow::Ok(files.reload()?));
+            let certificates = tls.as_ref().map(|files| anyhow::Ok(files.reload()?));
+            for (files, reloaded) in [("clients", clients), ("certificates", certificates)] {
+                match reloaded {
+                    Some(Ok(())) => tracing::info!("{files} reloaded"),
+                    Some(Err(error)) => tracing::error!(%error, "{files} not reloaded: the old ones stay"),
+                    None => {}
+                }
+            }
+        }
+    });
+    Ok(())
+}
+
+/// Completes with the first SIGTERM or SIGINT. A second one ends the process at once.
+fn shutdown_signal() -> anyhow::Result<impl Future<Output = ()> + Send + 'static> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut next = async move || {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    Ok(async move {
+        next().await;
+        tokio::spawn(async move {
+            next().await;
+            tracing::warn!("second signal: stopping at once");
+            std::process::exit(1);
+        });
+    })
+}

@@ -1,0 +1,298 @@
+//! `fencegate status`: servers, jobs, holders and refused writes on one screen.
+
+use std::time::Duration;
+
+use clap::Args;
+use fencegate::{
+    FenceName,
+    client::{ClientError, FenceInfo, ServerHealth},
+    internal::{
+        connect::UrlSource,
+        fence::ProtectedTable,
+        overview::{JobInfo, Overview},
+    },
+};
+use serde_json::json;
+use time::OffsetDateTime;
+
+use super::{
+    history::{format_strip, parse_time},
+    rejections::{PROTECTED_TABLES_NOTE, format_rejections},
+};
+use crate::{
+    args::{BackendArgs, values},
+    backend::{Backend, PAGE_SIZE},
+    error_messages::{describe, is_not_permitted},
+    exit_status::ExitStatus,
+    output::{
+        OutputArgs, format_milliseconds, format_time, note, print_bytes, print_line, table,
+        table_without_empty,
+    },
+    usage_error,
+};
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_REJECTIONS: u32 = 10;
+const NO_JOB_LIST: &str = "not shown: that needs Postgres, with the schema and gateway of 0.1.6 or later";
+
+/// Moves the cursor to the first line of the terminal, and clears all from there.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+
+#[derive(Args)]
+pub struct StatusCommand {
+    /// Show only this fence, even if it is free. A URL names the database instead, like --store
+    #[arg(value_name = "FENCE")]
+    subject: Option<String>,
+    /// Maximum number of fences, and of jobs, to show
+    #[arg(long, value_name = "NUMBER", default_value_t = 1000, allow_negative_numbers = true,
+          value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// Update the output every second, until Ctrl-C
+    #[arg(long)]
+    watch: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    backend: BackendArgs,
+}
+
+impl StatusCommand {
+    pub async fn run(self) -> anyhow::Result<()> {
+        let (fence, url) = parse_subject(self.subject.as_deref()).unwrap_or_else(|error| usage_error(&error));
+        let backend = match url {
+            Some(url) => self.backend.connect_existing_store(url).await?,
+            None => self.backend.connect_existing().await?,
+        };
+        let report = StatusReport {
+            fence,
+            limit: self.limit,
+            output: self.output,
+        };
+        if !self.watch {
+            return print_line(&report.render(&backend).await?);
+        }
+        let clear_screen = if report.output.is_json() { "" } else { CLEAR_SCREEN };
+        loop {
+            match report.render(&backend).await {
+                Err(error) if ExitStatus::of(&error) == ExitStatus::Unavailable => note(&describe(&error)),
+                rendered => {
+                    print_bytes(clear_screen.as_bytes())?;
+                    print_line(&rendered?)?;
+                }
+            }
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        }
+    }
+}
+
+/// Reads the argument as a fence or as a database. No fence has a slash in its name.
+fn parse_subject(subject: Option<&str>) -> Result<(Option<FenceName>, Option<UrlSource>), String> {
+    match subject {
+        None => Ok((None, None)),
+        Some(url) if url.contains('/') => Ok((None, Some(values::url_source(url)?))),
+        Some(name) => match name.parse::<FenceName>() {
+            Ok(fence) => Ok((Some(fence), None)),
+            Err(error) => Err(error.to_string()),
+        },
+    }
+}
+
+struct StatusReport {
+    fence: Option<FenceName>,
+    limit: u32,
+    output: OutputArgs,
+}
+
+impl StatusReport {
+    /// Returns the overview of all fences, with one more fence than the limit if there are that many.
+    async fn read_all(&self, backend: &Backend) -> anyhow::Result<Overview> {
+        let limit = self.limit.saturating_add(1);
+        let overview = backend.overview("", limit).await?;
+        let is_cut_short = |found: &Overview| limit > PAGE_SIZE && found.fences.len() == PAGE_SIZE as usize;
+        let lacks_fences = overview.as_ref().is_none_or(is_cut_short);
+        let mut overview = overview.unwrap_or_default();
+        if lacks_fences {
+            let mut fences = backend.fences("", false, usize::MAX).await?;
+            fences.sort_by_cached_key(|fence| (!fence.held, parse_time(fence.granted_at.as_deref())));
+            set_fences(&mut overview, fences);
+        }
+        if let Some(jobs) = &mut overview.jobs {
+            jobs.truncate(self.limit as usize);
+        }
+        Ok(overview)
+    }
+
+    async fn render(&self, backend: &Backend) -> anyhow::Result<String> {
+        let mut overview = match &self.fence {
+            Some(fence) => read_one(backend, fence).await?,
+            None => self.read_all(backend).await?,
+        };
+        let has_more = overview.fences.len() > self.limit as usize;
+        overview.fences.truncate(self.limit as usize);
+        let rejections = match backend.rejections(self.fence.as_ref(), MAX_REJECTIONS).await {
+            Err(error) if is_not_permitted(&error) || is_forbidden(&error) => None,
+            rejections => Some(rejections?),
+        };
+        let tables = match backend.protected_tables().await {
+            Err(error) if is_not_permitted(&error) => None,
+            tables => Some(tables?),
+        };
+        let mut json = json!(overview);
+        json["protected_tables"] = json!(tables);
+        json["rejections"] = json!(rejections);
+        self.output.render(&json, || {
+            let section = |heading: &str, text: Option<String>| match text.as_deref() {
+                None => format!("\n\n{heading}\nnot shown: only operators may see them"),
+                Some("") => format!("\n\n{heading}\nnone"),
+                Some(text) => format!("\n\n{heading}\n{text}"),
+            };
+            let mut text = backend.describe();
+            for outage in overview.servers.iter().filter_map(format_outage) {
+                text += &section("DOWN", Some(outage));
+            }
+            match overview.jobs.as_deref() {
+                None => text += &section("JOBS", Some(NO_JOB_LIST.into())),
+                Some([]) => {}
+                Some(jobs) => text += &section("JOBS", Some(format_jobs(jobs, overview.job_count))),
+            }
+            text += &section("HELD FENCES", Some(format_fences(&overview.fences)));
+            if has_more {
+                text += &format!("\n(the first {}: `fencegate lease list` has all)", self.limit);
+            }
+            if tables.as_ref().is_none_or(|tables| !tables.is_empty()) {
+                text += &section("PROTECTED TABLES", tables.as_deref().map(format_tables));
+            }
+            let rejections = rejections.as_deref().map(format_rejections);
+            text += &section("REFUSED AND REPORTED WRITES", rejections);
+            if backend.can_protect_tables() {
+                text += &format!("\n({PROTECTED_TABLES_NOTE})");
+            }
+            text
+        })
+    }
+}
+
+/// Returns the overview of one fence, which it lists even if it is free.
+async fn read_one(backend: &Backend, fence: &FenceName) -> anyhow::Result<Overview> {
+    let name = fence.as_str();
+    let mut overview = backend.overview(name, PAGE_SIZE).await?.unwrap_or_default();
+    overview.troubles.retain(|trouble| trouble.fence == name);
+    if let Some(jobs) = &mut overview.jobs {
+        jobs.retain(|job| job.fence == name);
+        overview.job_count = jobs.len() as u64;
+    }
+    let found = match overview.fences.iter().find(|found| found.fence == name) {
+        Some(found) => Some(found.clone()),
+        None => backend.fence(fence).await?.map(|status| status.info),
+    };
+    set_fences(&mut overview, Vec::from_iter(found));
+    Ok(overview)
+}
+
+fn set_fences(overview: &mut Overview, fences: Vec<FenceInfo>) {
+    overview.held_count = fences.iter().filter(|fence| fence.held).count() as u64;
+    overview.fences = fences;
+}
+
+fn format_outage(server: &ServerHealth) -> Option<String> {
+    let problem = server.problem.as_ref()?;
+    let since = match server.down_since.as_deref() {
+        None => String::new(),
+        time => format!(", since {}", format_time(time)),
+    };
+    let impact = server.impact.as_deref().unwrap_or_default();
+    Some(format!(
+        "the {} {}{since}\n{problem}\n{impact}",
+        server.role, server.name
+    ))
+}
+
+fn format_jobs(jobs: &[JobInfo], total: u64) -> String {
+    let row = |job: &JobInfo| {
+        let last_success = match job.last_success_at.as_deref() {
+            None => "none".into(),
+            time => format_time(time),
+        };
+        [
+            job.fence.clone(),
+            job.state.clone(),
+            last_success,
+            format_strip(&job.times),
+        ]
+    };
+    let headings = ["JOB", "STATE", "LAST SUCCESS", "TIMES"];
+    let mut text = table_without_empty(headings, &["TIMES"], jobs.iter().map(row));
+    if total > jobs.len() as u64 {
+        text += &format!("\n(the first {})", jobs.len());
+    }
+    text
+}
+
+/// Formats how long a fence has been held, in the two largest units.
+fn format_held_for(fence: &FenceInfo) -> Option<String> {
+    let granted_at = parse_time(fence.granted_at.as_deref()).filter(|_| fence.held)?;
+    let age = (OffsetDateTime::now_utc() - granted_at).whole_milliseconds();
+    let text = format_milliseconds(age.try_into().unwrap_or(0));
+    Some(text.split(' ').take(2).collect::<Vec<_>>().join(" "))
+}
+
+/// Returns the table of fences that `fencegate lease list` prints, too.
+pub fn format_fences(fences: &[FenceInfo]) -> String {
+    let row = |fence: &FenceInfo| {
+        let label = if fence.label.is_empty() {
+            "(no label)"
+        } else {
+            &fence.label
+        };
+        [
+            fence.fence.clone(),
+            fence.number.clone(),
+            match (fence.held, fence.waiting) {
+                (false, _) if fence.reserved_for_ms.is_some() => "(reserved)".into(),
+                (false, _) => "(free)".into(),
+                (true, None | Some(0)) => label.into(),
+                (true, Some(waiting)) => format!("{label}, {waiting} waiting"),
+            },
+            format_time(fence.granted_at.as_deref()),
+            format_held_for(fence).unwrap_or_default(),
+            fence
+                .expires_in_ms
+                .filter(|_| fence.held)
+                .max(fence.reserved_for_ms)
+                .map(format_milliseconds)
+                .unwrap_or_default(),
+            format_time(fence.scheduled_for.as_deref()),
+        ]
+    };
+    table_without_empty(
+        [
+            "FENCE",
+            "TOKEN",
+            "HELD BY",
+            "SINCE",
+            "FOR",
+            "EXPIRES IN",
+            "SCHEDULED FOR",
+        ],
+        &["SCHEDULED FOR"],
+        fences.iter().map(row),
+    )
+}
+
+fn format_tables(tables: &[ProtectedTable]) -> String {
+    let rows = tables.iter().map(|protected| {
+        let column = protected
+            .column
+            .as_ref()
+            .map(|column| format!("(in column {column})"));
+        let fence = protected.fence.clone().or(column).unwrap_or_default();
+        [protected.table.clone(), fence, protected.mode.clone()]
+    });
+    table(["TABLE", "FENCE", "MODE"], rows)
+}
+
+/// Returns whether the client lacks a right at the gateway.
+fn is_forbidden(error: &anyhow::Error) -> bool {
+    let problem = error.downcast_ref().and_then(ClientError::problem);
+    problem.is_some_and(|problem| problem.name() == "forbidden")
+}

@@ -1,0 +1,70 @@
+//! `fencegate uninstall`: it calls the SQL procedure of the same name.
+
+use anyhow::bail;
+use clap::Args;
+use fencegate::{
+    DatabaseError,
+    internal::{
+        connect,
+        database::{postgres, schema::source_file},
+    },
+};
+
+use sqlx::AssertSqlSafe;
+
+use super::protect::explain;
+use crate::{args::StoreArgs, output::print_line};
+
+#[derive(Args)]
+#[command(
+    after_help = "You can uninstall while jobs are running. The command waits for their transactions, and \
+        lists the leases that are still held. `fencegate run` terminates a command whose lease is gone."
+)]
+pub struct UninstallCommand {
+    /// Delete the records that gateways have stored, too
+    #[arg(long)]
+    delete_records: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl UninstallCommand {
+    pub async fn run(self) -> anyhow::Result<()> {
+        let url = self.store.required_url()?;
+        if let Some(file) = connect::sqlite_file(&url) {
+            bail!(
+                "fencegate has nothing but this file there: delete {}",
+                file.display()
+            );
+        }
+        let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
+        let mut connection = postgres::acquire(&pool).await?;
+        // A schema from an older version lacks these. A newer one keeps its own list of objects.
+        let create = sqlx::raw_sql(AssertSqlSafe(format!(
+            "do $create$ begin
+                 {}
+                 if to_regproc('fencegate.schema_objects') is null then {} end if;
+             end $create$",
+            source_file("install/uninstall.sql"),
+            source_file("install/schema_objects.sql"),
+        )));
+        match create
+            .execute(&mut *connection)
+            .await
+            .map_err(DatabaseError::from)
+        {
+            Err(DatabaseError::NotMigrated(_)) => {
+                return print_line("there is no fencegate in this database");
+            }
+            Err(DatabaseError::NotPermitted(_)) => bail!(
+                "this role may not remove fencegate: connect as a superuser, or as the owner of the schema fencegate and of the protected tables"
+            ),
+            created => created?,
+        };
+        // The procedure commits by itself, so it cannot be called in a transaction, where poolers keep prepared statements.
+        let call = format!("call fencegate.uninstall({})", self.delete_records);
+        let call = sqlx::raw_sql(AssertSqlSafe(call));
+        call.execute(&mut *connection).await.map_err(explain)?;
+        print_line("fencegate is removed from this database, and no table is protected any more")
+    }
+}

@@ -1,0 +1,126 @@
+//! Errors as people read them: the message with its causes, and the next step.
+
+use fencegate::{ConnectError, DatabaseError, Error, client::ClientError};
+
+use crate::{
+    exit_status::{ExitStatus, database_error},
+    settings::{Settings, read_text_variable},
+};
+
+/// Returns an error's message with those of its causes, each once: some messages contain their cause already.
+pub fn describe(error: &anyhow::Error) -> String {
+    let mut text = String::new();
+    for cause in error.chain().map(ToString::to_string) {
+        if text.is_empty() {
+            text = cause;
+        } else if !text.ends_with(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    // The environment names the database for the next command, too.
+    let names_store = |name| read_text_variable(name).is_some();
+    match names_store("FENCEGATE_STORE") || names_store("DATABASE_URL") {
+        true => text.replace(" --store URL", ""),
+        false => text,
+    }
+}
+
+/// Returns whether the role lacks a right in the database.
+pub fn is_not_permitted(error: &anyhow::Error) -> bool {
+    matches!(database_error(error), Some(DatabaseError::NotPermitted(_)))
+}
+
+/// Returns an error's message, and in parentheses the setting that names the database and the next step, if there are any.
+pub async fn explain(error: &anyhow::Error, settings: &Settings) -> String {
+    let connect_error = error.chain().find_map(|cause| cause.downcast_ref());
+    let concerns_database = match connect_error {
+        Some(
+            ConnectError::Locks(_)
+            | ConnectError::LocksScheme(_)
+            | ConnectError::MissingFeature(_)
+            | ConnectError::OtherDatabase,
+        ) => false,
+        Some(_) => true,
+        None => database_error(error).is_some(),
+    };
+    let source = settings.database_source().filter(|_| concerns_database);
+    let source = source.map(|source| format!("{source} names this database"));
+    let next_step = next_step(error, settings).await;
+    let advice: Vec<_> = source.into_iter().chain(next_step).collect();
+    match advice.is_empty() {
+        true => describe(error),
+        false => format!("{} ({})", describe(error), advice.join("; ")),
+    }
+}
+
+async fn next_step(error: &anyhow::Error, settings: &Settings) -> Option<String> {
+    let client_error: Option<&ClientError> = error.chain().find_map(|cause| cause.downcast_ref());
+    if let Some(advice) = client_error.and_then(gateway_advice) {
+        return Some(advice);
+    }
+    let problem = client_error.and_then(ClientError::problem);
+    if problem.is_some_and(|problem| problem.name() == "unauthenticated") {
+        return Some("set FENCEGATE_API_KEY, or name a file with --api-key-file".into());
+    }
+    #[cfg(feature = "postgres")]
+    if is_not_permitted(error) {
+        return Some(privilege_advice(&settings.database_url()?).await.into());
+    }
+    match ExitStatus::of(error) {
+        // Gateways give this advice themselves.
+        ExitStatus::Held if error.downcast_ref::<Error>().is_some() => Some("--wait 5m waits longer".into()),
+        ExitStatus::Unavailable => Some(format!("find out more with: {}", settings.doctor_command())),
+        _ => None,
+    }
+}
+
+/// Asks Postgres which privilege the role lacks, because all of them have the same error code.
+#[cfg(feature = "postgres")]
+async fn privilege_advice(url: &str) -> &'static str {
+    use fencegate::internal::database::postgres::{PoolSize, begin_to_read, connect};
+
+    let may_use_schema = async {
+        let pool = connect(url, &PoolSize::default())?;
+        let query = sqlx::query_scalar("select has_schema_privilege(to_regnamespace('fencegate'), 'usage')");
+        Ok(query.fetch_one(&mut *begin_to_read(&pool).await?).await?)
+    };
+    match may_use_schema.await {
+        Ok(Some(false)) => {
+            "as the role that ran `fencegate migrate`, run: grant usage on schema fencegate to <this role>"
+        }
+        // It may not create the schema, or not connect.
+        Ok(None) | Err(DatabaseError::NotPermitted(_)) => "connect as the owner of the database",
+        _ => "connect as the role that ran `fencegate migrate`, or as a member of it",
+    }
+}
+
+/// Returns the next step if a gateway does not answer. These variants are public, and have their cause only
+/// as text.
+pub fn gateway_advice(error: &ClientError) -> Option<String> {
+    let (ClientError::Unreachable { gateway, detail } | ClientError::NoAnswer { gateway, detail }) = error
+    else {
+        return None;
+    };
+    let contains = |texts: &[&str]| texts.iter().any(|text| detail.contains(text));
+    Some(if contains(&["CaUsedAsEndEntity"]) {
+        "the gateway presents a CA certificate: make its certificate with `openssl req -x509 -addext \
+         basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST ...`, and name that with --ca FILE"
+            .into()
+    } else if contains(&["UnknownIssuer"]) {
+        "this machine does not trust the gateway's certificate: name its authority with --ca FILE".into()
+    } else if contains(&["NotValidForName", "not valid for name"]) {
+        "the certificate is for another host name: use the name in the certificate".into()
+    } else if contains(&["invalid HTTP version"]) && gateway.starts_with("http://") {
+        format!(
+            "the server may expect TLS: try {}",
+            gateway.replacen("http", "https", 1)
+        )
+    } else if contains(&["InvalidContentType"]) {
+        format!(
+            "the server may not use TLS: try {}",
+            gateway.replacen("https", "http", 1)
+        )
+    } else {
+        format!("check that it runs with: curl {gateway}/readyz")
+    })
+}

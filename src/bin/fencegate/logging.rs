@@ -1,0 +1,80 @@
+//! Logs on standard error: text, and JSON for `serve` if there is no terminal.
+
+use std::io::IsTerminal;
+
+use tracing_subscriber::{EnvFilter, Layer, fmt, layer::SubscriberExt, registry, util::SubscriberInitExt};
+
+use crate::{opentelemetry, output::note};
+
+/// Default filter of `serve`. sqlx's pool logs each attempt to connect that fails; fencegate logs the reason once.
+pub const SERVICE_FILTER: &str = "info,sqlx=warn,sqlx_core::pool=off";
+
+/// Default filter of other verbs. rustls_platform_verifier logs what the error message says, too.
+/// ZooKeeper's client logs each attempt to connect, dozens during an election.
+pub const COMMAND_FILTER: &str =
+    "warn,sqlx=error,sqlx_core::pool=off,rustls_platform_verifier=off,zookeeper_client=error";
+
+/// Default filter of verbs that pass on the warnings of SQL functions.
+#[cfg(feature = "postgres")]
+pub const NOTICE_FILTER: &str =
+    "warn,sqlx=error,sqlx::postgres::notice=warn,sqlx_core::pool=off,rustls_platform_verifier=off";
+
+/// Default filter of the demo, which shows expired leases on purpose.
+pub const DEMO_FILTER: &str = "off";
+
+/// Starts logging with the filter in FENCEGATE_LOG or RUST_LOG, or else the default one. `serve` also exports
+/// traces, if the environment names a collector, until the returned value is dropped.
+pub fn start(default_filter: &str) -> Option<opentelemetry::TraceExport> {
+    let variables = ["FENCEGATE_LOG", "RUST_LOG"];
+    let variable = variables
+        .iter()
+        .find_map(|name| std::env::var(name).ok().filter(|filter| !filter.is_empty()));
+    let mut filter =
+        EnvFilter::try_new(variable.as_deref().unwrap_or(default_filter)).unwrap_or_else(|error| {
+            note(&format!(
+                "the log filter is invalid, so \"{default_filter}\" is used: {error}"
+            ));
+            EnvFilter::new(default_filter)
+        });
+    // Reporting a write error on a closed standard error would panic.
+    let log = fmt::layer()
+        .with_writer(std::io::stderr)
+        .log_internal_errors(false);
+    let (is_service, is_terminal) = (default_filter == SERVICE_FILTER, std::io::stderr().is_terminal());
+    let log = match (is_service, is_terminal) {
+        (true, false) => log
+            .json()
+            .flatten_event(true)
+            .with_current_span(false)
+            .with_span_list(false)
+            .boxed(),
+        // Warnings among the output of a command.
+        (false, _) if variable.is_none() => log
+            .with_ansi(is_terminal)
+            .without_time()
+            .with_target(false)
+            .compact()
+            .boxed(),
+        _ => log.with_ansi(is_terminal).compact().boxed(),
+    };
+    if is_service {
+        // The text of a statement on a user's table has the keys of rows and the values of filters.
+        filter = filter.add_directive("sqlx::query=off".parse().expect("the directive is valid"));
+    }
+    let is_traced = is_service && opentelemetry::is_configured();
+    let (traces, problem) = match is_traced.then(opentelemetry::layer).transpose() {
+        Ok(traces) => (traces, None),
+        Err(error) => (None, Some(error)),
+    };
+    let (layer, export) = traces.unzip();
+    if export.is_some() {
+        // One filter for both: with a filter for each layer, sqlx's check whether it has to log costs each event
+        // more.
+        filter = filter.add_directive(opentelemetry::span_directive());
+    }
+    registry().with(filter).with(log).with(layer).init();
+    if let Some(error) = problem {
+        tracing::warn!(%error, "traces are not exported");
+    }
+    export
+}

@@ -1,0 +1,165 @@
+//! Output: tables for people, JSON for programs, notes on standard error.
+
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+use anyhow::Context;
+use clap::{Args, ValueEnum};
+use comfy_table::Table;
+use fencegate::{client::HolderInfo, internal::text::for_terminal};
+use serde::Serialize;
+
+use crate::args::values::format_duration;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OutputFormat {
+    /// For people
+    Table,
+    /// One JSON document
+    Json,
+}
+
+#[derive(Args)]
+pub struct OutputArgs {
+    /// Format of the output
+    #[arg(
+        short = 'o',
+        long = "output",
+        value_name = "FORMAT",
+        env,
+        default_value = "table"
+    )]
+    format: OutputFormat,
+    /// The same as --output json
+    #[arg(long)]
+    json: bool,
+}
+
+impl OutputArgs {
+    /// Prints a value in the chosen format.
+    pub fn print(&self, json: &impl Serialize, text: impl FnOnce() -> String) -> anyhow::Result<()> {
+        print_line(&self.render(json, text)?)
+    }
+
+    pub fn render(&self, json: &impl Serialize, text: impl FnOnce() -> String) -> anyhow::Result<String> {
+        match self.is_json() {
+            true => Ok(serde_json::to_string_pretty(json)?),
+            false => Ok(text()),
+        }
+    }
+
+    pub fn is_json(&self) -> bool {
+        self.json || self.format == OutputFormat::Json
+    }
+}
+
+/// Prints a text and a line break; nothing for an empty text. Control characters in it do not reach the terminal.
+pub fn print_line(text: &str) -> anyhow::Result<()> {
+    match text {
+        "" => Ok(()),
+        text => print_bytes(format!("{}\n", for_terminal(text)).as_bytes()),
+    }
+}
+
+/// Prints bytes. If the reader has closed the pipe, as `head` does, it has what it needs, and the program
+/// ends.
+pub fn print_bytes(bytes: &[u8]) -> anyhow::Result<()> {
+    match write_stdout(bytes) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
+        written => written.context("writing to standard output"),
+    }
+}
+
+pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes)?;
+    stdout.flush()
+}
+
+/// Prints a line on standard error. An error, such as a closed terminal, does not matter.
+pub fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "fencegate: {}", for_terminal(text));
+}
+
+/// Formats rows under their headings; without rows the text is empty.
+pub fn table<const N: usize>(headings: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    table_without_empty(headings, &[], rows)
+}
+
+/// Like [`table`], without the columns with these headings if no row has a value in them.
+pub fn table_without_empty<const N: usize>(
+    headings: [&str; N],
+    optional: &[&str],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let rows: Vec<_> = rows.into_iter().collect();
+    let is_shown = |&index: &usize| {
+        !optional.contains(&headings[index]) || rows.iter().any(|row| !row[index].is_empty())
+    };
+    let shown: Vec<_> = (0..N).filter(is_shown).collect();
+    let mut table = Table::new();
+    table.set_header(shown.iter().map(|&index| headings[index]));
+    table.add_rows(
+        rows.iter()
+            .map(|row| shown.iter().map(|&index| &row[index]).collect::<Vec<_>>()),
+    );
+    match table.is_empty() {
+        true => String::new(),
+        false => format_table(table),
+    }
+}
+
+/// Formats names and values, without those that are `None`.
+pub fn fields<const N: usize>(fields: [(&str, Option<String>); N]) -> String {
+    let mut table = Table::new();
+    table.add_rows(
+        fields
+            .into_iter()
+            .filter_map(|(name, value)| Some([name.to_owned(), value?])),
+    );
+    format_table(table)
+}
+
+/// Shortens a time of RFC 3339 to whole seconds; without a time the text is empty.
+pub fn format_time(time: Option<&str>) -> String {
+    let time = time.unwrap_or_default();
+    time.split_once('.')
+        .map_or(time.into(), |(seconds, _)| format!("{seconds}Z"))
+}
+
+fn format_table(mut table: Table) -> String {
+    table.load_style(comfy_table::presets::NOTHING);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.trim_fmt()
+}
+
+/// Returns the holder's label, or what else is known of it.
+pub fn describe_holder(holder: &HolderInfo) -> String {
+    match (holder.label.as_str(), holder.external) {
+        ("", true) => "a program that does not use fencegate".into(),
+        ("", false) => "a client without a label".into(),
+        (label, _) => label.into(),
+    }
+}
+
+/// Formats whole seconds, or milliseconds below one second.
+pub fn format_milliseconds(ms: u64) -> String {
+    format_truncated(Duration::from_millis(ms), Duration::from_secs(1))
+}
+
+/// Formats a measured time, whose milliseconds matter for the first ten seconds.
+pub fn format_span(span: Duration) -> String {
+    format_truncated(span, Duration::from_secs(10))
+}
+
+fn format_truncated(duration: Duration, whole_seconds_from: Duration) -> String {
+    let mut truncated = Duration::from_secs(duration.as_secs());
+    if duration < whole_seconds_from {
+        truncated += Duration::from_millis(duration.subsec_millis().into());
+    }
+    format_duration(truncated)
+}

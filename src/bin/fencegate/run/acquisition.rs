@@ -1,0 +1,257 @@
+//! Acquiring the fence for `fencegate run`. It waits for the holder, and for servers that are full, slow or restarting.
+
+use std::{
+    convert::Infallible,
+    sync::atomic::{AtomicBool, Ordering},
+    time::{Duration, Instant},
+};
+
+use fencegate::{
+    AcquireOptions, DatabaseError, FenceName, Lease, Outcome,
+    internal::{
+        lease::{LeaseKind, OuterLeases},
+        retry::Backoff,
+    },
+};
+
+use crate::{
+    args::values,
+    backend::Backend,
+    error_messages::explain,
+    exit_status::{ExitStatus, database_error},
+    output::{describe_holder, format_milliseconds, note},
+    settings::Settings,
+};
+
+/// How long no server may answer, unless the user says how long to wait.
+const MAX_OUTAGE: Duration = Duration::from_secs(3600);
+
+/// The same for a run with `--once-for`, which can be repeated later. Its release waits as long.
+pub const MAX_OUTAGE_OF_SCHEDULED_RUN: Duration = Duration::from_secs(30);
+
+/// How long an outage lasts before a run with `--once` reports it.
+const MAX_SILENT_OUTAGE: Duration = Duration::from_secs(60);
+
+/// Pauses between attempts while a server does not answer: the first one, and the longest. A full server answers nobody if hundreds of jobs ask
+/// it all the time.
+const FIRST_OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_OUTAGE_PAUSE: Duration = Duration::from_secs(30);
+
+/// A request that took longer had answers in between: other clients held the fence.
+const MAX_SILENCE_OF_A_REQUEST: Duration = Duration::from_secs(60);
+
+/// After this time of waiting for the fence, the holder is shown.
+const SILENT_WAIT: Duration = Duration::from_secs(2);
+
+/// The same while the server runs short of connections: hundreds of jobs would each open one to ask.
+const SILENT_WAIT_IN_SHORTAGE: Duration = Duration::from_secs(60);
+
+/// How long the process waits for releases before it exits.
+pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub enum Acquired {
+    Own(Lease<Backend>),
+    /// A run around this one holds this fence.
+    Outer(FenceName),
+}
+
+pub struct RunAcquisition<'a> {
+    pub backend: &'a Backend,
+    pub fence: &'a FenceName,
+    /// Its nonce is that of all attempts, so that a repeated one returns the lease of a lost answer.
+    pub options: AcquireOptions,
+    /// The end of the wait, for the holder and for servers.
+    pub give_up: Option<Instant>,
+    /// Without `give_up`, a job does not wait for the holder.
+    pub kind: LeaseKind,
+    /// Waits for servers however long they do not answer, as a candidate for leader does.
+    pub outlasts_outages: bool,
+    /// The leases of the runs around this one.
+    pub outer: &'a OuterLeases,
+    pub settings: &'a Settings,
+}
+
+impl RunAcquisition<'_> {
+    /// Acquires the fence or one of its slots, unless a run around this one holds it.
+    pub async fn acquire(&self) -> anyhow::Result<Acquired> {
+        let fences = match self.kind {
+            LeaseKind::Slot(limit) => self.fence.slots(limit)?,
+            _ => vec![self.fence.clone()],
+        };
+        for fence in fences {
+            if let Some(token) = self.outer.token(&fence)
+                && self
+                    .until_answered(|| self.backend.is_current(&fence, token))
+                    .await?
+            {
+                return Ok(Acquired::Outer(fence));
+            }
+        }
+        let is_outage = AtomicBool::new(false);
+        let is_retry = AtomicBool::new(false);
+        let attempt = || async {
+            let wait = match self.give_up {
+                None if self.kind.is_job() => Duration::ZERO,
+                _ => self.remaining(),
+            };
+            let options = AcquireOptions {
+                wait,
+                ..self.options.clone()
+            };
+            let is_retry = is_retry.swap(true, Ordering::Relaxed);
+            let acquired = self
+                .backend
+                .acquire(self.fence, self.kind, options, is_retry)
+                .await;
+            is_outage.store(
+                acquired.as_ref().is_err_and(|error| !is_conflict(error)),
+                Ordering::Relaxed,
+            );
+            acquired
+        };
+        tokio::select! {
+            acquired = self.until_answered(attempt) => {
+                let lease = Lease::start(self.backend.clone(), acquired?);
+                // If an error drops the lease, the job has not succeeded.
+                lease.set_outcome(Outcome::FAILED);
+                Ok(Acquired::Own(lease))
+            }
+            never = self.show_holder(&is_outage) => match never {},
+        }
+    }
+
+    /// Releases the fence if an attempt has acquired it that was dropped, or whose answer was lost.
+    pub async fn abandon(&self) {
+        let undo = self
+            .backend
+            .undo_acquisition(self.fence, self.kind, &self.options);
+        let _ = tokio::time::timeout(RELEASE_TIMEOUT, undo).await;
+    }
+
+    fn remaining(&self) -> Duration {
+        let remaining = |end: Instant| end.saturating_duration_since(Instant::now());
+        self.give_up.map_or(values::MAX_DURATION, remaining)
+    }
+
+    /// Repeats a request while no server answers it, and says so once.
+    async fn until_answered<T, F: Future<Output = anyhow::Result<T>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> anyhow::Result<T> {
+        let max_outage = match self.kind {
+            LeaseKind::Once(period) => period.min(MAX_OUTAGE),
+            LeaseKind::OnceFor(_) => MAX_OUTAGE_OF_SCHEDULED_RUN,
+            LeaseKind::Plain | LeaseKind::Slot(_) => MAX_OUTAGE,
+        };
+        // A job that runs regularly does not report each short outage: cron would mail that.
+        let silent_outage = if self.kind.is_job() {
+            MAX_SILENT_OUTAGE
+        } else {
+            Duration::ZERO
+        };
+        // There are few candidates, and the next leader has to begin soon after an outage.
+        let longest_pause = match self.outlasts_outages {
+            true => FIRST_OUTAGE_PAUSE,
+            false => LONGEST_OUTAGE_PAUSE.min(max_outage / 6).max(FIRST_OUTAGE_PAUSE),
+        };
+        let mut pauses = Backoff::new(FIRST_OUTAGE_PAUSE, longest_pause);
+        let (mut silent_since, mut has_told) = (None, false);
+        loop {
+            let sent = Instant::now();
+            let error = match request().await {
+                Err(error) if is_temporary(&error) => error,
+                answer => return answer,
+            };
+            if is_conflict(&error) || sent.elapsed() > MAX_SILENCE_OF_A_REQUEST {
+                silent_since = None;
+            }
+            let outage = silent_since.get_or_insert(sent).elapsed();
+            let is_too_long = self.give_up.is_none() && !self.outlasts_outages && outage > max_outage;
+            if self.remaining().is_zero() || is_too_long {
+                return Err(error);
+            }
+            if !has_told && outage >= silent_outage {
+                let error = explain(&error, self.settings).await;
+                note(&format!("still waiting for {}: {error}", self.fence));
+                has_told = true;
+            }
+            let pause = pauses.next_pause();
+            tokio::time::sleep(pause.min(self.remaining())).await;
+        }
+    }
+
+    /// Says once what this process waits for, if the wait takes long, and what it holds meanwhile. Never returns.
+    async fn show_holder(&self, is_outage: &AtomicBool) -> Infallible {
+        let cause = match self.kind {
+            LeaseKind::Slot(limit) => {
+                tokio::time::sleep(SILENT_WAIT).await;
+                format!("which has no free slot (--limit {limit})")
+            }
+            _ => self.find_holder(is_outage).await,
+        };
+        let held = match self.outer.fences().as_str() {
+            "" => String::new(),
+            outer => format!(
+                ". Meanwhile it holds {outer}: if the other job waits for that, they deadlock. All jobs must \
+                 acquire their fences in the same order"
+            ),
+        };
+        note(&format!("waiting for {}, {cause}{held}", self.fence));
+        std::future::pending().await
+    }
+
+    /// Describes what keeps this process from the fence, after a silent wait. `is_outage`: the last attempt
+    /// got no answer from a server.
+    async fn find_holder(&self, is_outage: &AtomicBool) -> String {
+        let (fence, begun, mut was_free) = (self.fence, Instant::now(), false);
+        loop {
+            tokio::time::sleep(SILENT_WAIT).await;
+            if self.backend.is_short_of_connections() && begun.elapsed() < SILENT_WAIT_IN_SHORTAGE {
+                continue;
+            }
+            let status = match self.backend.fence(fence).await {
+                Ok(Some(status)) => status,
+                Ok(None) => continue,
+                // The acquisition reports the error. More questions would add to the load of a slow server.
+                Err(_) => {
+                    tokio::time::sleep(LONGEST_OUTAGE_PAUSE).await;
+                    continue;
+                }
+            };
+            return match (&status.holder, status.info.reserved_for_ms) {
+                (Some(holder), _) => {
+                    let expires_in = holder.expires_in_ms.map(|ms| {
+                        let expires_in = format_milliseconds(ms);
+                        format!(", whose lease expires in {expires_in} unless it is renewed")
+                    });
+                    let holder = describe_holder(holder);
+                    format!("which is held by {holder}{}", expires_in.unwrap_or_default())
+                }
+                (None, Some(ms)) => format!("which is reserved for another {}", format_milliseconds(ms)),
+                // The acquisition reports that, and may pause for a while after the service is back.
+                (None, None) if !status.lock_service_answers || is_outage.load(Ordering::Relaxed) => {
+                    was_free = false;
+                    continue;
+                }
+                (None, None) if was_free => {
+                    "which is free, but a transaction of its last holder is still open".into()
+                }
+                (None, None) => {
+                    // It may just change hands.
+                    was_free = true;
+                    continue;
+                }
+            };
+        }
+    }
+}
+
+/// Returns whether the same request may succeed later.
+fn is_temporary(error: &anyhow::Error) -> bool {
+    [ExitStatus::Unavailable, ExitStatus::OutcomeUnknown].contains(&ExitStatus::of(error))
+}
+
+/// Returns whether the database answers, and the last holder's transaction is still open.
+fn is_conflict(error: &anyhow::Error) -> bool {
+    matches!(database_error(error), Some(DatabaseError::Conflict(_)))
+}

@@ -1,0 +1,352 @@
+//! The command of `fencegate run` or `prove`, as a child process.
+//!
+//! It leads a process group of its own, so that all its processes can be ended with it. On a terminal that
+//! group is the foreground group, as if a shell had started it: it reads the keyboard, and gets Ctrl-C and
+//! Ctrl-Z. In a pipeline, or in the background of a script, other programs need the terminal, too. There the
+//! command stays in the group of this process.
+
+use std::{
+    fs::File,
+    io::{ErrorKind, IsTerminal, stdin, stdout},
+    os::{
+        fd::AsFd,
+        unix::{fs::FileTypeExt, process::ExitStatusExt},
+    },
+    path::Path,
+    process::ExitStatus,
+    time::Duration,
+};
+
+use anyhow::Context;
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, kill_process_group, waitid,
+};
+use tokio::{
+    process::{Child, Command},
+    signal::unix::{self, SignalKind, signal},
+    sync::mpsc,
+    time::Instant,
+};
+
+use super::{
+    processes::{is_any_running, process_tree, reap_orphans, send_to_all},
+    signals::signal_stream,
+    terminal::Terminal,
+    watchdog::Watchdog,
+};
+use crate::exit_status::{self, Failure};
+
+/// How often to check whether all processes have ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long to wait for the continuation of a job that no shell has stopped.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A signal that is handled so soon after the start may have come before the command was there.
+const START_TIME: Duration = Duration::from_millis(100);
+
+/// The signals that ask a command to end before its work is done.
+const INTERRUPTIONS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP];
+
+pub struct Job {
+    pub child: Child,
+    watchdog: Option<Watchdog>,
+    pid: Pid,
+    has_own_group: bool,
+    terminal: Option<Terminal>,
+    child_changed: unix::Signal,
+    started: Instant,
+    suspended: Vec<Pid>,
+    interruption: Option<Signal>,
+    /// The processes of the command when it was interrupted. They lose their parent if a wrapper exits first.
+    interrupted: Vec<Pid>,
+    /// How long the other processes may outlive a command that a signal has ended.
+    grace: Duration,
+    /// When the command itself has ended.
+    exited: Option<Instant>,
+}
+
+impl Job {
+    pub fn start(command: Command, grace: Duration) -> anyhow::Result<Self> {
+        let terminal = Terminal::open();
+        let has_own_group = terminal.is_none() || may_use_terminal();
+        Self::spawn(command, terminal, has_own_group, grace)
+    }
+
+    /// Starts a command that does not use the terminal.
+    #[cfg(feature = "postgres")]
+    pub fn start_in_background(command: Command) -> anyhow::Result<Self> {
+        Self::spawn(command, None, true, Duration::ZERO)
+    }
+
+    fn spawn(
+        mut command: Command,
+        terminal: Option<Terminal>,
+        has_own_group: bool,
+        grace: Duration,
+    ) -> anyhow::Result<Self> {
+        if has_own_group {
+            command.process_group(0);
+        }
+        let child_changed = signal(SignalKind::child())?;
+        let mut watchdog = Watchdog::start();
+        let child = command.kill_on_drop(true).spawn().map_err(|error| {
+            let program = command.as_std().get_program().to_string_lossy().into_owned();
+            start_error(&program, &error)
+        })?;
+        let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        let pid = pid.context("the command has no process id")?;
+        if let Some(watchdog) = &mut watchdog {
+            watchdog.watch(pid);
+        }
+        let mut job = Self {
+            child,
+            watchdog,
+            pid,
+            has_own_group,
+            terminal: terminal.filter(|_| has_own_group),
+            child_changed,
+            started: Instant::now(),
+            suspended: Vec::new(),
+            interruption: None,
+            interrupted: Vec::new(),
+            grace,
+            exited: None,
+        };
+        if let Some(terminal) = &mut job.terminal {
+            terminal.hand_over(job.pid);
+        }
+        Ok(job)
+    }
+
+    /// Waits until the command ends, and passes signals on to it. If the command is stopped, with Ctrl-Z for
+    /// example, this process stops, too. Returns `None` when the shell continues it: then [`Job::wake`] continues the command.
+    pub async fn wait(&mut self, signals: &mut mpsc::Receiver<Signal>) -> anyhow::Result<Option<ExitStatus>> {
+        loop {
+            tokio::select! {
+                // The end of the command comes first: a search for orphans reads the list of all processes.
+                biased;
+                status = self.child.wait() => {
+                    let status = status?;
+                    self.wait_for_shutdown(status, signals).await;
+                    self.watchdog = None;
+                    self.return_terminal(status);
+                    return Ok(Some(status));
+                }
+                Some(signal) = signals.recv() => {
+                    self.note_signal(signal);
+                    // The terminal has sent these to the command, too, if that was there already.
+                    let is_known = [Signal::INT, Signal::QUIT].contains(&signal) && self.started.elapsed() > START_TIME;
+                    if self.has_own_group || !is_known {
+                        self.send(signal);
+                    }
+                }
+                Some(()) = self.child_changed.recv() => {
+                    reap_orphans(&self.own_children());
+                    if self.stop_with_command().await {
+                        return Ok(None);
+                    }
+                }
+            }
+        }
+    }
+
+    fn note_signal(&mut self, signal: Signal) {
+        if INTERRUPTIONS.contains(&signal) {
+            self.interrupted = self.processes();
+            if signal != Signal::HUP || self.interruption.is_none() {
+                self.interruption = Some(signal);
+            }
+        }
+    }
+
+    /// After an interruption, waits for the other processes of a command that has ended, and kills them after
+    /// the grace period. A wrapper such as `npm start` exits at once, while its worker still saves its work.
+    async fn wait_for_shutdown(&mut self, status: ExitStatus, signals: &mut mpsc::Receiver<Signal>) {
+        // A terminal and systemd send their signal to the command themselves.
+        let is_interruption = |number| INTERRUPTIONS.map(Signal::as_raw).contains(&number);
+        if self.interruption.is_none() && !status.signal().is_some_and(is_interruption) {
+            return;
+        }
+        let exited = *self.exited.get_or_insert_with(Instant::now);
+        while is_any_running(&self.interrupted, self.has_own_group.then_some(self.pid)) {
+            if exited.elapsed() >= self.grace {
+                send_to_all(&self.interrupted, Signal::KILL);
+                self.send(Signal::KILL);
+            }
+            if let Ok(Some(signal)) = tokio::time::timeout(POLL_INTERVAL, signals.recv()).await {
+                self.send(signal);
+            }
+        }
+        reap_orphans(&self.own_children());
+    }
+
+    /// Returns the signal with which this process has asked the command to end, if it has passed one on.
+    pub fn interruption(&self) -> Option<Signal> {
+        self.interruption
+    }
+
+    fn own_children(&self) -> Vec<Pid> {
+        let watchdog = self.watchdog.iter().map(Watchdog::pid);
+        watchdog.chain([self.pid]).collect()
+    }
+
+    /// If the command was stopped, stops this process, too, and returns `true` when the shell continues it.
+    async fn stop_with_command(&mut self) -> bool {
+        let (Some(terminal), Some(signal)) = (&mut self.terminal, stopping_signal(self.pid)) else {
+            return false;
+        };
+        let uses_terminal = [Signal::TTIN, Signal::TTOU].map(Signal::as_raw).contains(&signal);
+        if uses_terminal && terminal.is_handed_over() {
+            // It used the terminal in the moment before it got it.
+            self.send(Signal::CONT);
+            return false;
+        }
+        terminal.take_back();
+        if let Ok(mut continued) = signal_stream(Signal::CONT) {
+            let _ = kill_current_process_group(Signal::TSTP);
+            // If there is no shell that could continue the job, the system ignores the signal.
+            let _ = tokio::time::timeout(STOP_TIMEOUT, continued.recv()).await;
+        }
+        true
+    }
+
+    /// Stops all processes of the command. The outermost is the first: `fencegate run` would end its job if it saw
+    /// it stopped.
+    pub fn suspend(&mut self) {
+        self.suspended = self.processes();
+        send_to_all(&self.suspended, Signal::STOP);
+        self.send(Signal::STOP);
+    }
+
+    /// Continues the command, and those of its processes that [`Job::suspend`] has stopped, the innermost first.
+    pub fn wake(&mut self) {
+        self.suspended.reverse();
+        send_to_all(&std::mem::take(&mut self.suspended), Signal::CONT);
+        if let Some(terminal) = &mut self.terminal {
+            terminal.hand_over(self.pid);
+        }
+        self.send(Signal::CONT);
+    }
+
+    /// Ends all processes of the command: SIGTERM, and SIGKILL after the grace period. Returns when none runs.
+    pub async fn end(&mut self, grace_period: Duration) -> anyhow::Result<()> {
+        let mut processes = self.processes();
+        // A stopped process acts on SIGTERM when it continues.
+        self.send(Signal::TERM);
+        self.send(Signal::CONT);
+        // Those in other groups, too, which an inner `fencegate run` ends.
+        send_to_all(&processes, Signal::CONT);
+        let status = match tokio::time::timeout(grace_period, self.wait_for_all(&processes)).await {
+            Ok(status) => status?,
+            Err(_) => {
+                processes.extend(process_tree(self.pid));
+                send_to_all(&processes, Signal::KILL);
+                self.send(Signal::KILL);
+                self.wait_for_all(&processes).await?
+            }
+        };
+        self.return_terminal(status);
+        Ok(())
+    }
+
+    /// Waits for the end of the command, of its group, and of these processes.
+    async fn wait_for_all(&mut self, processes: &[Pid]) -> anyhow::Result<ExitStatus> {
+        let status = self.child.wait().await?;
+        while is_any_running(processes, self.has_own_group.then_some(self.pid)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        reap_orphans(&self.own_children());
+        Ok(status)
+    }
+
+    /// Takes the terminal back from a command that has ended.
+    fn return_terminal(&mut self, status: ExitStatus) {
+        let Some(terminal) = self
+            .terminal
+            .as_mut()
+            .filter(|terminal| terminal.is_handed_over())
+        else {
+            return;
+        };
+        terminal.take_back();
+        if status.signal().is_some() {
+            terminal.restore_settings();
+        }
+        if status.signal() == Some(Signal::INT.as_raw()) {
+            // Ctrl-C is for the script around this process, too.
+            let _ = kill_current_process_group(Signal::INT);
+        }
+    }
+
+    fn send(&self, signal: Signal) {
+        match self.has_own_group {
+            // An error means that the command has ended.
+            true => drop(kill_process_group(self.pid, signal)),
+            false => send_to_all(&self.processes(), signal),
+        }
+    }
+
+    /// Returns the command and its descendants, the outermost first.
+    fn processes(&self) -> Vec<Pid> {
+        match self.exited {
+            None => process_tree(self.pid),
+            Some(_) => self.interrupted.clone(),
+        }
+    }
+}
+
+/// A command must not go on without its lease. Processes that it left behind when it ended may.
+impl Drop for Job {
+    fn drop(&mut self) {
+        if self.child.id().is_some() {
+            send_to_all(&process_tree(self.pid), Signal::KILL);
+            self.send(Signal::KILL);
+        }
+    }
+}
+
+/// Returns an error with the exit status that shells have for it.
+fn start_error(program: &str, error: &std::io::Error) -> anyhow::Error {
+    let exists = Path::new(program).exists();
+    let is_missing = error.kind() == ErrorKind::NotFound && !(exists && program.contains('/'));
+    let reason = match error.kind() {
+        _ if is_missing && exists => {
+            format!("it is in the current folder, which is not in PATH: write ./{program}")
+        }
+        _ if is_missing && program.contains(|c: char| c.is_whitespace() || "|&;<>$".contains(c)) => {
+            "there is no program of this name. If it is a command line, let a shell run it: -- sh -c '...'"
+                .into()
+        }
+        _ if is_missing => "there is no such program".into(),
+        ErrorKind::NotFound => "the interpreter in its first line does not exist".into(),
+        ErrorKind::PermissionDenied if Path::new(program).is_dir() => "it is a folder".into(),
+        ErrorKind::PermissionDenied if exists && program.contains('/') => {
+            format!("it may not be executed: try chmod +x {program}")
+        }
+        _ if error.raw_os_error() == Some(rustix::io::Errno::NOEXEC.raw_os_error()) => {
+            "it is not an executable program: a script needs a first line such as #!/bin/sh".into()
+        }
+        _ => error.to_string(),
+    };
+    let status = match is_missing {
+        true => exit_status::ExitStatus::CommandNotFound,
+        false => exit_status::ExitStatus::NotExecutable,
+    };
+    Failure::error(status, format!("{program} was not started: {reason}"))
+}
+
+/// Returns whether the command reads from the terminal, and no other program of a pipeline does. A script's background jobs have another
+/// standard input.
+fn may_use_terminal() -> bool {
+    let output = stdout().as_fd().try_clone_to_owned().map(File::from);
+    let metadata = output.and_then(|output| output.metadata());
+    let is_pipe = metadata.is_ok_and(|metadata| metadata.file_type().is_fifo());
+    stdin().is_terminal() && !is_pipe
+}
+
+/// Returns the signal that has stopped a child, once for each stop.
+fn stopping_signal(pid: Pid) -> Option<i32> {
+    let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
+    waitid(WaitId::Pid(pid), options).ok()??.stopping_signal()
+}

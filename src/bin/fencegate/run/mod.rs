@@ -1,0 +1,9 @@
+//! The parts of `fencegate run`, which runs a command under a lease. `prove` starts its copies with them, too.
+
+pub mod acquisition;
+pub mod job;
+mod processes;
+pub mod signals;
+pub mod supervisor;
+mod terminal;
+mod watchdog;

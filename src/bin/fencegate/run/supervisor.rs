@@ -1,0 +1,353 @@
+//! Runs the command of `fencegate run` under a lease, and ends it if the lease is lost.
+
+use std::{
+    convert::Infallible,
+    panic::AssertUnwindSafe,
+    process,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use fencegate::{
+    Lease, Outcome,
+    internal::{clock::Moment, fence::Verdict, lease::LeaseProvider},
+    wait_for_releases,
+};
+use futures::FutureExt;
+use rustix::process::Signal;
+use tokio::{process::Command, sync::mpsc};
+
+use super::{
+    acquisition::{MAX_OUTAGE_OF_SCHEDULED_RUN, RELEASE_TIMEOUT},
+    job::Job,
+    signals::shell_status,
+};
+use crate::{args::values::format_duration, backend::Backend, exit_status::ExitStatus, output::note};
+
+/// How often a holder asks whether its fence has changed.
+const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the servers have to say whether a lease is over.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Pause between attempts to go on with a lease that is over.
+const RESUME_PAUSE: Duration = Duration::from_millis(250);
+
+/// How long the servers have to say whether a lease can go on that is over on this machine's clock.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The same after the machine has slept, and its network begins anew.
+const NETWORK_START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How a command under a lease has ended.
+pub enum JobEnd {
+    /// The lease lasted until then.
+    Exited(process::ExitStatus),
+    /// It exited with 0, but only after this signal had asked it to end: its work is not done.
+    Interrupted(Signal),
+    /// The lease was lost first, or held for too long.
+    LeaseLost {
+        /// Not after a user has asked the command to end, with a signal for this process.
+        may_restart: bool,
+    },
+}
+
+pub struct Supervisor {
+    /// The signals that are passed on to the command.
+    pub signals: mpsc::Receiver<Signal>,
+    /// Time between SIGTERM and SIGKILL.
+    pub grace: Duration,
+    /// How long the lease is held at most.
+    pub max_hold: Option<Duration>,
+    /// Whether the command is started again after a loss. Then none of its processes may be left.
+    pub restarts: bool,
+    /// Whether the command runs for a scheduled time, so that the database gives a verdict on it.
+    pub is_scheduled_run: bool,
+}
+
+impl Supervisor {
+    /// Runs the command under the lease of an outer `fencegate run`, which ends this process if the lease is lost.
+    pub async fn run_in_outer_lease(&mut self, command: Command) -> anyhow::Result<JobEnd> {
+        let job = Job::start(command, self.grace)?;
+        self.wait_without_lease(job, self.max_hold.unwrap_or(Duration::MAX))
+            .await
+    }
+
+    /// Waits for the end of a command whose lease this process does not watch, and ends it after `limit`.
+    async fn wait_without_lease(&mut self, mut job: Job, limit: Duration) -> anyhow::Result<JobEnd> {
+        let exited = async {
+            loop {
+                match job.wait(&mut self.signals).await? {
+                    Some(status) => return Ok(JobEnd::Exited(status)),
+                    None => job.wake(),
+                }
+            }
+        };
+        if let Ok(end) = tokio::time::timeout(limit, exited).await {
+            return end;
+        }
+        note(&format!(
+            "--max-hold {} is over: ending the command",
+            format_duration(self.max_hold.unwrap_or_default())
+        ));
+        job.end(self.grace).await?;
+        // The lease is not this process's to acquire again.
+        Ok(JobEnd::LeaseLost { may_restart: false })
+    }
+
+    /// Runs the command, and releases the lease at its end.
+    pub async fn run(&mut self, command: Command, lease: Lease<Backend>) -> anyhow::Result<JobEnd> {
+        run_to_release(RELEASE_TIMEOUT, self.supervise(command, lease)).await
+    }
+
+    async fn supervise(&mut self, command: Command, mut lease: Lease<Backend>) -> anyhow::Result<JobEnd> {
+        let (fence, backend) = (lease.fence().clone(), lease.provider().clone());
+        let refusals = match backend.can_protect_tables() {
+            true => "the log of Postgres",
+            false => "`fencegate rejections`",
+        };
+        if let Some(max_hold) = self.max_hold {
+            lease.set_max_hold(max_hold)?;
+        }
+        if self.is_scheduled_run {
+            // A lease that is dropped after an error must not store a success.
+            lease.set_outcome(Outcome::FAILED);
+        }
+        let lost = Outcome::of_exit_code(ExitStatus::LeaseLost as i32);
+        let mut job = match Job::start(command, self.grace) {
+            Ok(job) => job,
+            Err(error) => {
+                // After an error, the lease releases itself in the background.
+                let _ = backend.release_unused(&fence, lease.token()).await;
+                return Err(error);
+            }
+        };
+        match self.wait_while_held(&mut job, &mut lease).await? {
+            Some(status) if keep(&mut lease, RESUME_TIMEOUT).await => {
+                // For a leader, a signal is the usual end.
+                let (outcome, end) = match job.interruption().filter(|_| status.success() && !self.restarts) {
+                    Some(signal) => (
+                        Outcome::Failed { exit_code: Some(0) },
+                        JobEnd::Interrupted(signal),
+                    ),
+                    None => (
+                        Outcome::of_exit_code(shell_status(status).into()),
+                        JobEnd::Exited(status),
+                    ),
+                };
+                if self.is_scheduled_run {
+                    return report_verdict(&lease, outcome, status, end).await;
+                }
+                finish(lease, outcome).await;
+                return Ok(end);
+            }
+            Some(status) => {
+                note(&format!(
+                    "the lease of {fence} was lost before the command ended. Another client may have worked \
+                        meanwhile: check the result. Refused writes are in {refusals}",
+                ));
+                if self.is_scheduled_run {
+                    return report_verdict(&lease, lost, status, JobEnd::LeaseLost { may_restart: false })
+                        .await;
+                }
+                if self.restarts {
+                    job.end(self.grace).await?;
+                }
+            }
+            None if lease.is_held_too_long() => {
+                let max_hold = format_duration(self.max_hold.unwrap_or_default());
+                note(&format!(
+                    "{fence} was held for --max-hold {max_hold}: ending the command"
+                ));
+                job.end(self.grace).await?;
+            }
+            None if self.is_scheduled_run
+                && lease
+                    .end_run(lost, RESUME_TIMEOUT)
+                    .await
+                    .is_ok_and(Verdict::has_succeeded) =>
+            {
+                // A completed run goes on to its end, because no other client will do the rest of its work.
+                job.wake();
+                return self.wait_without_lease(job, lease.remaining_hold()).await;
+            }
+            None => {
+                // The command may end before it prints its error.
+                note(&format!(
+                    "the lease of {fence} is lost: ending the command. Another client may already hold the \
+                     lock. Refused writes are in {refusals}",
+                ));
+                job.end(self.grace).await?;
+            }
+        }
+        // The lease may still be current, and the history must not show a success. The loss was reported.
+        let failed = lease.finish(lost);
+        let _ = tokio::time::timeout(RESUME_TIMEOUT, failed).await;
+        Ok(JobEnd::LeaseLost {
+            // SIGHUP asks many services only to reload.
+            may_restart: job.interruption().is_none_or(|signal| signal == Signal::HUP),
+        })
+    }
+
+    /// Waits for the end of the command. Returns `None` if the lease is lost first.
+    async fn wait_while_held(
+        &mut self,
+        job: &mut Job,
+        lease: &mut Lease<Backend>,
+    ) -> anyhow::Result<Option<process::ExitStatus>> {
+        loop {
+            // The second clock stands still while the machine sleeps.
+            let (begun, awake) = (Moment::now(), Instant::now());
+            tokio::select! {
+                status = job.wait(&mut self.signals) => if let Some(status) = status? {
+                    return Ok(Some(status));
+                },
+                () = lease.lost() => job.suspend(),
+                never = follow_fence(lease) => match never {},
+            }
+            // The command stands still until the servers have answered.
+            let has_slept = begun.elapsed() > awake.elapsed() + Duration::from_secs(1);
+            let timeout = if has_slept {
+                NETWORK_START_TIMEOUT
+            } else {
+                RESUME_TIMEOUT
+            };
+            if !keep(lease, timeout).await {
+                return Ok(None);
+            }
+            job.wake();
+        }
+    }
+}
+
+/// Ends a scheduled run whose command has exited with `status`. Returns `end`, unless the verdict contradicts
+/// it.
+async fn report_verdict(
+    lease: &Lease<Backend>,
+    outcome: Outcome,
+    status: process::ExitStatus,
+    end: JobEnd,
+) -> anyhow::Result<JobEnd> {
+    let fence = lease.fence();
+    match lease.end_run(outcome, MAX_OUTAGE_OF_SCHEDULED_RUN).await {
+        Ok(verdict) if verdict.has_succeeded() => {
+            if outcome != Outcome::Succeeded {
+                note(&format!(
+                    "the command has completed its run of {fence}, so this time is done despite the failure"
+                ));
+            }
+            return Ok(JobEnd::Exited(status));
+        }
+        Ok(_) if outcome != Outcome::Succeeded => {}
+        Ok(Verdict::LeaseLost) => {
+            note(&format!(
+                "the lease of {fence} was lost before its release, for example in a failover. The last writes \
+                    of the command may be lost, so this run has not succeeded"
+            ));
+            return Ok(JobEnd::LeaseLost { may_restart: false });
+        }
+        Ok(verdict) => verdict.require_success(fence)?,
+        Err(unknown) if status.success() => return Err(unknown.into()),
+        Err(unknown) => note(&unknown.to_string()),
+    }
+    Ok(end)
+}
+
+/// Releases a lease with the outcome of its command, and reports a failure to do so.
+async fn finish(lease: Lease<Backend>, outcome: Outcome) {
+    let (fence, expiry) = (lease.fence().clone(), Instant::now() + lease.remaining());
+    if let Err(error) = lease.finish(outcome).await
+        && !Backend::is_lost(&error)
+    {
+        let expires_in = expiry.saturating_duration_since(Instant::now()).as_secs();
+        note(&format!(
+            "{fence} was not released yet. Unless a retry succeeds, its lease expires in {expires_in}s: {error:#}"
+        ));
+    }
+}
+
+/// Asks every second whether the fence has changed. If so, a renewal ends the lease, or lets its token write again. Never returns.
+async fn follow_fence(lease: &Lease<Backend>) -> Infallible {
+    loop {
+        tokio::time::sleep(FENCE_CHECK_INTERVAL).await;
+        if lease.provider().has_changed(lease.fence(), lease.token()).await {
+            // After an error, the next check leads here again.
+            let _ = lease.renew().await;
+        }
+    }
+}
+
+/// Renews a lease now. One that is over goes on if no other client has acquired the fence since. Returns `false` if one has, or if the servers do
+/// not answer that in time.
+async fn keep(lease: &mut Lease<Backend>, timeout: Duration) -> bool {
+    // Without an answer, it lasts until its deadline. Then it would count as lost.
+    let renewal = tokio::time::timeout(lease.remaining().min(RENEWAL_TIMEOUT), lease.renew());
+    if !matches!(renewal.await, Ok(Err(error)) if Backend::is_lost(&error)) {
+        return true;
+    }
+    let resumed = async {
+        loop {
+            match lease.resume().await {
+                Err(error) if !Backend::is_lost(&error) => tokio::time::sleep(RESUME_PAUSE).await,
+                resumed => return resumed.ok(),
+            }
+        }
+    };
+    let Ok(Some(resumed)) = tokio::time::timeout(timeout, resumed).await else {
+        return false;
+    };
+    *lease = resumed;
+    true
+}
+
+/// Runs a future that holds a lease, and waits for releases in the background. So the lease is released even
+/// if the future panics.
+async fn run_to_release<T>(
+    release_timeout: Duration,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let result = AssertUnwindSafe(work).catch_unwind().await;
+    let _ = tokio::time::timeout(release_timeout, wait_for_releases()).await;
+    result.ok().context("unexpected error")?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether a process runs: not when it has ended, also if its parent has not noticed yet.
+    fn is_running(pid: &str) -> bool {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        !stat.is_empty() && !stat.contains(") Z ")
+    }
+
+    #[tokio::test]
+    async fn panic_releases_the_lease_and_ends_the_command() {
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("sqlite:{}", folder.path().join("store.db").display());
+        let locks = fencegate::connect(&url, None).await.unwrap();
+        let ttl = Duration::from_secs(600);
+        let lease = locks.acquire("a", ttl).await.unwrap();
+        let pid_file = folder.path().join("pid");
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("echo $$ > {}; exec sleep 600", pid_file.display())]);
+        let work = async move {
+            let (_job, _lease) = (Job::start(command, ttl).unwrap(), lease);
+            while !std::fs::read_to_string(&pid_file).is_ok_and(|text| text.ends_with('\n')) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            panic!("on purpose");
+        };
+        run_to_release::<()>(ttl, work).await.unwrap_err();
+        drop(locks.try_acquire("a", ttl).await.expect("the fence is free"));
+        let pid = std::fs::read_to_string(folder.path().join("pid")).unwrap();
+        let ended = async {
+            while is_running(pid.trim()) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), ended)
+            .await
+            .expect("the command ends");
+    }
+}
