@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 50;
+    revision constant int := 51;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1033,42 +1033,10 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 50$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 51$$;
 
 
--- sql/history/gap_around.sql
-execute $file$
--- Returns the gap between the two successful runs of a job that lie around a moment, or null if it lacks one.
-create or replace function fencegate.gap_around(fence text, moment timestamptz) returns interval
-    language plpgsql stable
-as $$
-begin
-    return coalesce(
-        (select min(s.scheduled_for) from fencegate.scheduled_run s
-          where s.fence = gap_around.fence collate "C" and s.scheduled_for > moment)
-        - (select max(s.scheduled_for) from fencegate.scheduled_run s
-            where s.fence = gap_around.fence collate "C" and s.scheduled_for <= moment),
-        (select min(e.granted_at) filter (where e.granted_at > moment)
-                - max(e.granted_at) filter (where e.granted_at <= moment)
-           from fencegate.ended_lease e
-          where e.fence = gap_around.fence collate "C" and e.outcome = 'released' and e.job is true
-            and e.scheduled_for is null));
-end;
-$$;
-$file$;
-
--- sql/leases/lease_end.sql
-execute $file$
--- Returns when a lease expires. Null for a token from fencegate.take without a ttl.
---
--- A lock of another service outlives an outage of Postgres, during which its holder cannot extend the time in
--- the row. So it has one ttl after the start of the server.
-create or replace function fencegate.lease_end(t fencegate.current_token) returns timestamptz
-    language sql stable parallel safe
-    return greatest(t.expires_at, pg_postmaster_start_time() + t.lock_ttl);
-$file$;
-
--- sql/leases/clock.sql
+-- sql/fences/clock.sql
 execute $file$
 -- Like clock_timestamp(), and declared stable, for the view fencegate.fences.
 create or replace function fencegate.clock() returns timestamptz
@@ -1078,6 +1046,106 @@ begin
     return clock_timestamp();
 end;
 $$;
+$file$;
+
+-- sql/fences/delete_idle_fences.sql
+execute $file$
+-- Deletes free fences that were last acquired a while ago, and returns their number. For applications that name a fence after each order or
+-- file. A call deletes 10,000 at most, and nothing while another session does the same. Gateways call it by themselves.
+--
+-- An old token stays refused, and a new one never equals an old one, because of these rules:
+--   1. Numbers do not start again. A token is made of its number, the request's nonce and the server run. If a deleted fence began at 1 again,
+--      a delayed duplicate of its first request would bring back that token, which was released long ago. So fencegate.number_floor keeps the
+--      highest number of all deleted fences, and fencegate.read_fence makes new rows with it. The numbers of etcd and ZooKeeper rise over
+--      all fences, so those of new locks are above the floor.
+--   2. The new row has another generation. So a client that read the fence's state before, and comes late, is refused by fencegate.take.
+--   3. No transaction writes under the old token. After a release none does. An expired token may still write, so its advisory lock is taken
+--      exclusively first; a fence whose lock is not free stays.
+--   4. A living lease stays, and so does a fence that is reserved. A token from fencegate.take without a ttl
+--      has no expiry. Its row stays until it is released, or until its holder has not renewed it for a while
+--      after a restart of the server.
+create or replace function fencegate.delete_idle_fences(idle interval default '30 days') returns bigint
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
+declare
+    before timestamptz := clock_timestamp() - idle;
+    -- Without the table's file, which `vacuum full` changes.
+    started text := split_part(fencegate.server_run(), ' ', 1);
+    seen fencegate.current_token;
+    highest bigint := 0;
+    deleted bigint := 0;
+    token_locks int := 0;
+begin
+    if idle is null or idle < '0 s' then
+        raise exception 'idle is %', coalesce(idle::text, 'null')
+            using errcode = 'invalid_parameter_value',
+                  hint = 'Pass how long to keep an idle fence, such as ''30 days''.';
+    elsif not pg_try_advisory_xact_lock(hashtextextended('fencegate.delete_idle_fences', 7411)) then
+        return 0;
+    end if;
+    for seen in
+        select * from fencegate.current_token t
+         where case when t.holder is null then coalesce(t.granted_at, t.expires_at, '-infinity')
+                    when t.expires_at is not null then fencegate.lease_end(t)
+                    when split_part(t.server_run, ' ', 1) <> started then pg_postmaster_start_time() end < before
+           and (fencegate.reserved_until(t) > clock_timestamp()) is not true
+           for update skip locked
+    loop
+        if seen.holder is not null then
+            -- An older snapshot could hide a registered session.
+            continue when current_setting('transaction_isolation') not like 'read %';
+            continue when not fencegate.try_lock_token(seen.holder);
+            token_locks := token_locks + 1;
+            perform fencegate.record_lease(seen, 'expired');
+        end if;
+        delete from fencegate.current_token t where t.name = seen.name;
+        highest := greatest(highest, seen.number);
+        deleted := deleted + 1;
+        -- The rows stay locked until the transaction ends. The server has memory for a few thousand advisory locks of all sessions.
+        exit when deleted = 10000 or token_locks = 1000;
+    end loop;
+    if deleted > 0 then
+        -- A dump without data leaves the row out.
+        insert into fencegate.number_floor as f values (highest)
+        on conflict ((true)) do update set number = excluded.number where f.number < excluded.number;
+    end if;
+    delete from fencegate.waiter w where w.expires_at < before;
+    return deleted;
+end;
+$$;
+$file$;
+
+-- sql/fences/fence_state.sql
+execute $file$
+-- Returns the state that fencegate.take compares. Call it before you acquire or renew the lock.
+create or replace function fencegate.fence_state(fence text, out number bigint, out server_run text, out generation uuid)
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off set jit = off
+as $$
+declare
+    seen fencegate.current_token;
+begin
+    -- A standby keeps its server run when it is promoted, so what it says now would still count then.
+    if pg_is_in_recovery() then
+        raise exception 'this server is a standby' using errcode = 'read_only_sql_transaction', hint = 'Connect to the primary.';
+    end if;
+    seen := fencegate.read_fence(fence);
+    number := seen.number;
+    server_run := fencegate.server_run();
+    generation := seen.generation;
+end;
+$$;
+$file$;
+
+-- sql/fences/lease_end.sql
+execute $file$
+-- Returns when a lease expires. Null for a token from fencegate.take without a ttl.
+--
+-- A lock of another service outlives an outage of Postgres, during which its holder cannot extend the time in
+-- the row. So it has one ttl after the start of the server.
+create or replace function fencegate.lease_end(t fencegate.current_token) returns timestamptz
+    language sql stable parallel safe
+    return greatest(t.expires_at, pg_postmaster_start_time() + t.lock_ttl);
 $file$;
 
 -- sql/tokens/server_run.sql
@@ -1109,7 +1177,7 @@ end;
 $$;
 $file$;
 
--- sql/leases/is_held.sql
+-- sql/fences/is_held.sql
 execute $file$
 -- Returns whether a fence has a living lease, of any lock service.
 --
@@ -1125,14 +1193,30 @@ create or replace function fencegate.is_held(t fencegate.current_token) returns 
                 then true else t.timeline = fencegate.timeline() end;
 $file$;
 
--- sql/jobs/is_completed.sql
+-- sql/fences/reserved_until.sql
 execute $file$
--- Returns whether a fence is held by a scheduled run whose success is stored already: see fencegate.complete.
-create or replace function fencegate.is_completed(t fencegate.current_token) returns boolean
-    language sql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
-    return exists (select from fencegate.schedule s
-                     join fencegate.scheduled_run r on r.fence = s.fence and r.scheduled_for = s.begun_for
-                    where s.fence = t.name and r.holder = t.holder);
+-- Returns when the reservation of a fence ends. Null unless its last holder has acquired it with `once`.
+-- It counts days in UTC, so all sessions agree, and the index current_token_reserved can hold the result.
+create or replace function fencegate.reserved_until(t fencegate.current_token) returns timestamptz
+    language sql immutable parallel safe
+    return timezone('UTC', timezone('UTC', t.granted_at) + t.once);
+$file$;
+
+-- sql/waiters/count_waiters.sql
+execute $file$
+-- Returns how many clients wait for a fence. Null on a standby, which cannot read an unlogged table.
+create or replace function fencegate.count_waiters(fence text) returns int
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+    if pg_is_in_recovery() then
+        return null;
+    end if;
+    return (select count(*) from fencegate.waiter w
+             where w.fence in (count_waiters.fence collate "C", fencegate.slot_queue(count_waiters.fence))
+               and w.expires_at > clock_timestamp());
+end;
+$$;
 $file$;
 
 -- sql/jobs/is_scheduled_run.sql
@@ -1141,6 +1225,588 @@ execute $file$
 create or replace function fencegate.is_scheduled_run(t fencegate.current_token) returns boolean
     language sql immutable parallel safe
     return t.holder is not null and t.once is not distinct from interval '0';
+$file$;
+
+if is_upgrade or to_regclass('fencegate.fences') is null then
+-- sql/fences/fences.sql
+execute $file$
+-- The holder of each fence that was ever acquired. Before `reserved_until` no other client can acquire it,
+-- also if it is not held. `waiting` counts the clients that Postgres keeps in its queue meanwhile.
+-- `scheduled_for` is the time of a run that has not been released.
+create or replace view fencegate.fences as
+    select t.name, t.number, fencegate.is_held(t) as held, t.service, t.label, t.granted_at, t.ttl,
+           fencegate.lease_end(t) as expires_at, fencegate.reserved_until(t) as reserved_until, t.lock_ttl,
+           case when t.holder is null and t.once is null then 0
+                else fencegate.count_waiters(t.name) end as waiting,
+           case when fencegate.is_scheduled_run(t)
+                then (select s.begun_for from fencegate.schedule s where s.fence = t.name) end as scheduled_for
+      from fencegate.current_token t
+     where t.granted_at is not null;
+$file$;
+end if;
+
+-- sql/tokens/token_hash.sql
+execute $file$
+-- SHA-256 of a token. Tokens are stored in no other form. Declared stable, as convert_to is: Postgres inlines it only then.
+create or replace function fencegate.token_hash(token text) returns bytea
+    language sql stable parallel safe
+    return sha256(convert_to(token, 'UTF8'));
+$file$;
+
+-- sql/tokens/make_token.sql
+execute $file$
+-- Makes a token: its number, and a secret that depends on the server run, so that no later run can grant the same token again.
+-- `src/token.rs` computes the same secret.
+create or replace function fencegate.make_token(number bigint, nonce uuid, server_run text) returns text
+    language sql stable parallel safe
+    return number || '-' || left(encode(sha256(uuid_send(nonce) || convert_to(server_run, 'UTF8')), 'hex'), 32);
+$file$;
+
+-- sql/fences/is_granted_to.sql
+execute $file$
+-- Returns whether a request with this nonce has acquired the fence. Its client asks again if the answer was
+-- lost.
+create or replace function fencegate.is_granted_to(t fencegate.current_token, nonce uuid) returns boolean
+    language sql stable
+    return t.holder is not null
+       and t.holder = fencegate.token_hash(fencegate.make_token(t.number, nonce, t.server_run));
+$file$;
+
+-- sql/fences/is_held_elsewhere.sql
+execute $file$
+-- Returns whether the holder of a lock in this service has to wait: another service has granted a lease that
+-- still lives. Between two holders of one service, that service has decided already.
+--
+-- A token without an expiry keeps no lock holder waiting, because nothing would end the wait if its own
+-- holder had died.
+create or replace function fencegate.is_held_elsewhere(t fencegate.current_token, service text)
+    returns boolean
+    language sql stable
+    return (t.ttl is not null or t.lock_ttl is not null and t.service is distinct from left(service, 200))
+       and fencegate.is_held(t);
+$file$;
+
+-- sql/fences/is_renewable.sql
+execute $file$
+-- Returns whether the holder of a fence may renew its lease. fencegate.renew gives the reasons.
+create or replace function fencegate.is_renewable(t fencegate.current_token, run text) returns boolean
+    language sql stable
+    return case when t.server_run = run then true
+                else t.timeline = fencegate.timeline()
+                     and (t.ttl is null or t.expires_at > pg_postmaster_start_time() - interval '10 min') end;
+$file$;
+
+-- sql/fences/is_reserved.sql
+execute $file$
+-- Returns whether a fence is reserved: its last holder has acquired it with `once`, and that time is not over. The request that reserved it may
+-- be repeated with its nonce, because its answer was lost.
+create or replace function fencegate.is_reserved(seen fencegate.current_token, nonce uuid) returns boolean
+    language sql volatile
+    return fencegate.reserved_until(seen) > clock_timestamp()
+           and fencegate.is_granted_to(seen, nonce) is not true;
+$file$;
+
+-- sql/fences/read_fence.sql
+execute $file$
+-- Returns the row of a fence, and makes it if there is none.
+create or replace function fencegate.read_fence(fence text) returns fencegate.current_token
+    language plpgsql volatile
+as $$
+declare
+    seen fencegate.current_token;
+begin
+    select * into seen from fencegate.current_token t where t.name = fence collate "C";
+    if not found then
+        perform fencegate.require_fence_name(fence);
+        -- The time is for fencegate.delete_idle_fences, if no client ever acquires the fence.
+        insert into fencegate.current_token (name, expires_at) values (fence, clock_timestamp()) on conflict do nothing;
+        -- In a later statement than the insert, which waits for a transaction that deletes the fence: see fencegate.delete_idle_fences.
+        update fencegate.current_token t set number = f.number from fencegate.number_floor f
+         where t.name = fence collate "C" and t.granted_at is null and t.number < f.number;
+        -- Until this transaction commits, no other client can use the fence.
+        perform fencegate.limit_idle_time('3s');
+        select * into seen from fencegate.current_token t where t.name = fence collate "C";
+    end if;
+    return seen;
+end;
+$$;
+$file$;
+
+-- sql/handovers/end_own_sessions.sql
+execute $file$
+-- Ends the sessions that still write under a replaced lease, as far as the caller may: each role may end its own. `key` is that of the token's
+-- advisory lock, from the error of fencegate.end_writers. Returns whether a session was ended, or turned out to be gone.
+create or replace function fencegate.end_own_sessions(key text) returns boolean
+    language plpgsql volatile strict set search_path = pg_catalog, pg_temp
+as $$
+declare
+    writer int;
+    ended boolean := false;
+begin
+    if key !~ '^-?[0-9]+$' then
+        return false;
+    end if;
+    perform fencegate.forget_reused_pid(r.pid, fencegate.backend_start(r.pid))
+       from fencegate.registered_sessions(key::bigint) r (pid);
+    for writer in select w.pid from fencegate.writers(key::bigint) w loop
+        ended := fencegate.terminate_session(writer) or ended;
+    end loop;
+    return ended or not found;
+end;
+$$;
+$file$;
+
+-- sql/handovers/end_writers.sql
+execute $file$
+-- Waits until no transaction writes under a token any more, and keeps new ones out until this transaction ends. The token's lease is
+-- over, so sessions that still write after half a second are disconnected. For two seconds, a gateway's short transactions are
+-- not: they write for other fences too. After four seconds it gives up, before the callers' own timeouts. A statement_timeout below four
+-- seconds shortens all of these times.
+--
+-- With `seen`, the row of a lease that had expired, it returns false if the holder has renewed the lease since, and leaves its writers alone.
+--
+-- The owner of the schema may not be allowed to disconnect them. If the caller is, by its own role, the error names the token's advisory lock at
+-- once, for fencegate.end_own_sessions.
+create or replace function fencegate.end_writers(holder bytea, seen fencegate.current_token default null) returns boolean
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '500ms'
+as $$
+declare
+    key bigint := fencegate.token_lock(holder);
+    pause interval := least('500 ms', nullif(current_setting('statement_timeout'), '0')::interval / 8);
+    give_up timestamptz := clock_timestamp() + 7 * pause;
+    end_all timestamptz := clock_timestamp() + 4 * pause;
+    writer int;
+    transaction text;
+    earlier_transactions text[] := '{}';
+    transactions text[];
+begin
+    perform set_config('lock_timeout', ceil(extract(epoch from pause) * 1000)::text, true);
+    loop
+        if seen.name is not null and not exists (
+               select from fencegate.current_token t
+                where t.name = seen.name and t.holder = seen.holder and t.generation = seen.generation
+                  and t.expires_at is not distinct from seen.expires_at) then
+            return false;
+        end if;
+        transactions := '{}';
+        for writer, transaction in
+            select w.pid, w.transaction from fencegate.writers(key) w
+        loop
+            transactions := transactions || transaction;
+            continue when transaction <> all (earlier_transactions) and clock_timestamp() < end_all;
+            begin
+                -- The holder answers the lost connection with a release, which has to come after this call.
+                perform pg_try_advisory_xact_lock_shared(fencegate.takeover_lock(holder));
+                if pg_terminate_backend(writer) then
+                    raise log 'fencegate: ended session %, which still wrote under a lease that is over', writer;
+                end if;
+            exception when insufficient_privilege then
+                if session_user <> current_user
+                   and pg_has_role(session_user, (select a.usesysid from pg_stat_get_activity(writer) a), 'usage') then
+                    raise exception 'the last holder''s transaction is still open'
+                        using errcode = 'lock_not_available', detail = key, hint = 'Try again after its end.'
+                            || coalesce(' To have fencegate end it: ' || fencegate.missing_grant(), '');
+                end if;
+                raise log 'fencegate: session % still writes under a lease that is over, and % may not end it: pg_signal_backend allows that, '
+                          'but not for superusers', writer, current_user;
+            end;
+        end loop;
+        earlier_transactions := transactions;
+        begin
+            perform fencegate.lock_token(holder);
+            return true;
+        exception when lock_not_available then
+            if clock_timestamp() > give_up then
+                raise exception 'the last holder''s transaction is still open'
+                    using errcode = 'lock_not_available', hint = 'Try again after its end. '
+                        || coalesce('To end it: select pg_terminate_backend(' || writer || ')'
+                                    || coalesce('. To have fencegate do that: ' || fencegate.missing_grant(), ''),
+                                    'If it is prepared: see pg_prepared_xacts');
+            end if;
+        end;
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/handovers/limit_idle_time.sql
+execute $file$
+-- Has the server end this session if it stays idle in its transaction for longer: a client that stalls there keeps others waiting.
+create or replace function fencegate.limit_idle_time(longest text) returns void
+    language plpgsql volatile
+as $$
+declare
+    present text := current_setting('idle_in_transaction_session_timeout');
+begin
+    if present = '0' or present::interval > longest::interval then
+        present := set_config('idle_in_transaction_session_timeout', longest, true);
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/handovers/lock_token.sql
+execute $file$
+-- Like fencegate.try_lock_token, but waits. Raises lock_not_available after the caller's lock_timeout.
+create or replace function fencegate.lock_token(holder bytea) returns void
+    language plpgsql volatile
+as $$
+declare
+    give_up timestamptz := clock_timestamp() + current_setting('lock_timeout')::interval;
+begin
+    perform pg_advisory_xact_lock(fencegate.token_lock(holder));
+    while not fencegate.try_lock_token(holder) loop
+        if clock_timestamp() > give_up then
+            raise lock_not_available;
+        end if;
+        perform pg_sleep(0.005);
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/handovers/missing_grant.sql
+execute $file$
+-- Returns the statement that lets fencegate end the session of any job that stalls and keeps the next one waiting; null if it may do so already.
+-- Without that right, each role ends its own sessions only.
+create or replace function fencegate.missing_grant() returns text
+    language sql stable set search_path = pg_catalog, pg_temp
+begin atomic
+    select format('grant pg_signal_backend to %I', r.rolname)
+      from pg_namespace n join pg_roles r on r.oid = n.nspowner
+     where n.nspname = 'fencegate' and not pg_has_role(r.oid, 'pg_signal_backend', 'usage');
+end;
+$file$;
+
+-- sql/handovers/prepare_handover.sql
+execute $file$
+-- Prepares this transaction to change the token of a fence.
+create or replace function fencegate.prepare_handover() returns void
+    language plpgsql volatile
+as $$
+declare
+    -- An assignment starts no executor, as `perform` would.
+    is_done boolean;
+begin
+    if current_setting('transaction_isolation') not like 'read %' then
+        raise exception 'a fence may be acquired or released at read committed only'
+            using errcode = 'invalid_transaction_state', detail = 'An older snapshot would hide what the last holder wrote.',
+                  hint = 'Do it in a separate transaction, with begin isolation level read committed or set default_transaction_isolation';
+    end if;
+    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
+        perform set_config('synchronous_commit', 'on', true);
+    end if;
+    if current_setting('client_min_messages') = 'error' then
+        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
+        perform set_config('client_min_messages', 'warning', true);
+    end if;
+    -- Until this transaction commits, no other client gets the fence: the server disconnects a client that never does.
+    is_done := fencegate.limit_idle_time('3s') is null;
+end;
+$$;
+$file$;
+
+-- sql/handovers/refuse_release.sql
+execute $file$
+-- Raises the error of a release that may not disconnect the open transactions under its token.
+create or replace function fencegate.refuse_release(fence text) returns void
+    language plpgsql volatile
+as $$
+begin
+    raise exception 'fence "%": a transaction that this token guards is still open', fence
+        using errcode = 'object_in_use', hint = 'Commit it or roll it back, then release the fence.';
+end;
+$$;
+$file$;
+
+-- sql/handovers/replace_token.sql
+execute $file$
+-- Replaces the token of a fence, if its row still is what the caller has seen. When it returns true, no
+-- transaction under the old token can commit any more.
+--
+-- Every change of hands takes these steps. fencegate.acquire_free, fencegate.release_idle and
+-- fencegate.replace_tokens take them faster, for the cases in which there is no writer to wait for.
+create or replace function fencegate.replace_token(seen fencegate.current_token, next fencegate.current_token) returns boolean
+    language plpgsql volatile
+as $$
+declare
+    run text := fencegate.server_run();
+begin
+    perform fencegate.prepare_handover();
+    if seen.holder is not null and not fencegate.try_lock_token(seen.holder)
+       and not fencegate.end_writers(seen.holder, case when next.holder is not null then seen end) then
+        return false;
+    end if;
+    update fencegate.current_token t
+       set number = next.number, holder = next.holder, generation = next.generation, server_run = run,
+           timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
+           ttl = next.ttl, lock_ttl = next.lock_ttl, once = next.once,
+           expires_at = clock_timestamp() + coalesce(next.ttl, next.lock_ttl),
+           service = next.service, label = next.label,
+           took_over = t.holder is not null and next.holder is not null,
+           granted_at = case when next.holder is null then t.granted_at else clock_timestamp() end
+     where t.name = seen.name and t.number = seen.number and t.holder is not distinct from seen.holder
+       and t.generation = seen.generation
+       -- A lease that was renewed since is not taken from its holder.
+       and (next.holder is null or t.expires_at is not distinct from seen.expires_at);
+    return found;
+end;
+$$;
+$file$;
+
+-- sql/handovers/replace_tokens.sql
+execute $file$
+-- Takes and releases several fences in one transaction, and returns the places of those for which it did. A place has either the token to
+-- release, or the arguments of fencegate.take.
+--
+-- The steps are those of fencegate.replace_token, but it waits for nothing. It leaves a fence alone if a transaction writes under the old token,
+-- if another client is changing the row, or if the row is not as expected: call fencegate.take or fencegate.release for such a fence.
+create or replace function fencegate.replace_tokens(
+    fences text[], released text[], numbers bigint[], server_runs text[], generations uuid[],
+    services text[], labels text[], nonces uuid[], ttls interval[] default null
+) returns int[]
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off set enable_seqscan = off
+    set jit = off
+as $$
+declare
+    run text := fencegate.server_run();
+    -- The holders whose lock this transaction has; empty where there was none, null where a transaction still writes.
+    ended bytea[];
+    change record;
+    replaced int[] := '{}';
+begin
+    perform fencegate.prepare_handover();
+    ended := array(
+        select case when t.holder is null then '' when fencegate.try_lock_token(t.holder) then t.holder end
+          from unnest(fences) with ordinality w(fence, n)
+          left join lateral (select t.holder from fencegate.current_token t
+                              where t.name = w.fence offset 0) t on true
+         order by w.n);
+    -- In a later statement, which sees what was committed before the locks were free.
+    for change in
+        with expected as materialized (
+            select l.ctid, l.seen, w.n, w.number, case when w.released is null then w.ttl end as ttl,
+                   case when w.released is null
+                        then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
+              from unnest(fences, released, numbers, server_runs, generations, nonces, ended, services, ttls)
+                   with ordinality w(fence, released, number, server_run, generation, nonce, ended, service,
+                                     ttl, n)
+             cross join lateral (
+                select t.ctid, t as seen from fencegate.current_token t
+                 where t.name = w.fence and coalesce(t.holder, '') = w.ended
+                   and case when w.released is null
+                            then w.server_run = run and w.generation = t.generation
+                                 and w.number > t.number and w.number <= 1::bigint << 62
+                                 and (fencegate.reserved_until(t) > clock_timestamp()) is not true
+                                 and (w.ttl is null or fencegate.is_ttl(w.ttl)
+                                                       and not fencegate.is_held_elsewhere(t, w.service))
+                                 -- fencegate.take decides whether the holder's turn goes on.
+                                 and (w.ttl is not null or not fencegate.is_granted_to(t, w.nonce))
+                            else t.holder = fencegate.token_hash(w.released) and t.server_run = run
+                                 -- A scheduled run needs its verdict.
+                                 and not fencegate.is_scheduled_run(t) end
+                   for update of t skip locked) l
+        )
+        update fencegate.current_token t
+           set number = coalesce(e.number, t.number), holder = e.holder, server_run = run,
+               timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
+               ttl = null, lock_ttl = e.ttl, expires_at = clock_timestamp() + e.ttl,
+               once = case when e.holder is null then t.once end,
+               took_over = t.holder is not null and e.holder is not null,
+               service = case when e.holder is null then t.service else left(services[e.n], 200) end,
+               label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
+               granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
+          from expected e where t.ctid = e.ctid
+        returning e.n::int, e.seen, t.holder, t.service,
+                  -- Most releases leave no history and have no waiter, and the two calls would cost a third.
+                  e.holder is null and fencegate.is_brief(e.seen) and not exists (
+                      select from fencegate.waiter w where w.fence in (t.name, fencegate.slot_queue(t.name))
+                  ) as is_done
+    loop
+        replaced := replaced || change.n;
+        continue when change.is_done;
+        if change.holder is null then
+            perform fencegate.record_lease(change.seen, 'released'),
+                    fencegate.wake_next((change.seen).name);
+        elsif ended[change.n] <> '' then
+            perform fencegate.record_lease(change.seen, 'expired', successor => coalesce(change.service, ''));
+        end if;
+    end loop;
+    return replaced;
+end;
+$$;
+$file$;
+
+-- sql/handovers/require_durable_commit.sql
+execute $file$
+-- Makes the commit of this transaction wait for the disk and for synchronous standbys, though it changes nothing: its answer rests on
+-- another transaction, and that one's wait may have been cut short.
+create or replace function fencegate.require_durable_commit() returns void
+    language plpgsql volatile
+as $$
+begin
+    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
+        perform set_config('synchronous_commit', 'on', true);
+    end if;
+    if current_setting('client_min_messages') = 'error' then
+        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
+        perform set_config('client_min_messages', 'warning', true);
+    end if;
+    perform pg_logical_emit_message(true, 'fencegate', ''::text);
+end;
+$$;
+$file$;
+
+-- sql/tokens/token_lock.sql
+execute $file$
+-- Key of the advisory lock that belongs to one token. Writers share it until their transaction ends; fencegate.end_writers takes it
+-- exclusively. It has 64 bits of a hash, so it does not meet an application's own advisory locks.
+create or replace function fencegate.token_lock(holder bytea) returns bigint
+    language sql immutable parallel safe
+    return ('x' || encode(substr(holder, 1, 8), 'hex'))::bit(64)::bigint;
+$file$;
+
+-- sql/handovers/takeover_lock.sql
+execute $file$
+-- Key of the advisory lock that a client shares once it has disconnected a writer of this token. A release
+-- waits for it, and so reports the lease as lost: that tells the holder why its connection broke.
+create or replace function fencegate.takeover_lock(holder bytea) returns bigint
+    language sql immutable parallel safe
+    return ~fencegate.token_lock(holder);
+$file$;
+
+-- sql/handovers/takeover_warning.sql
+execute $file$
+-- Returns a warning if a job that stalls could keep the next holder waiting, and otherwise null. That takes
+-- two logins that may use fencegate: one that the schema's owner may not disconnect, and another one that may
+-- not do so either. Superusers do not count, because no grant covers their sessions.
+-- The body is a string, because Citus rejects the dependencies of `begin atomic` as circular.
+create or replace function fencegate.takeover_warning() returns text
+    language sql stable set search_path = pg_catalog, pg_temp
+as $$
+    with login as (
+        select r.oid, n.nspowner from pg_roles r, pg_namespace n
+         where n.nspname = 'fencegate' and r.rolcanlogin and not r.rolsuper
+           and has_database_privilege(r.oid, current_database(), 'connect')
+           and (pg_has_role(r.oid, n.nspowner, 'member')
+                or exists (select from aclexplode(n.nspacl) a
+                            where a.grantee = 0 or pg_has_role(r.oid, a.grantee, 'member')))
+    )
+    select 'a job that stalls in a transaction keeps the jobs of other logins waiting, because the owner of '
+           'the schema fencegate may not disconnect it. Have an administrator run: '
+           || fencegate.missing_grant()
+     where exists (select from login stalled, login waiter
+                    where not pg_has_role(stalled.nspowner, stalled.oid, 'usage')
+                      and not pg_has_role(waiter.oid, stalled.oid, 'usage'));
+$$;
+$file$;
+
+-- sql/handovers/try_lock_token.sql
+execute $file$
+-- Takes a token's lock exclusively, without waiting. Returns true if nothing writes under the token: no
+-- transaction, and no registered session. That stays so until this transaction ends. Needs read committed.
+create or replace function fencegate.try_lock_token(holder bytea) returns boolean
+    language plpgsql volatile
+as $$
+declare
+    lock_key bigint := fencegate.token_lock(holder);
+begin
+    if not pg_try_advisory_xact_lock(lock_key) then
+        return false;
+    end if;
+    -- In a later statement, which sees every session that has entered before the lock was free.
+    perform from fencegate.fenced_session s where s.key = lock_key;
+    if not found then
+        return true;
+    end if;
+    if exists (select from fencegate.registered_sessions(lock_key)) then
+        return false;
+    end if;
+    perform fencegate.prune_sessions();
+    return true;
+end;
+$$;
+$file$;
+
+-- sql/handovers/wait_for_writers.sql
+execute $file$
+-- Keeps new transactions from writing under a token until this one ends. Raises an error if one still writes after half a second.
+create or replace function fencegate.wait_for_writers(fence text, token text) returns void
+    language plpgsql volatile set lock_timeout = '500ms'
+as $$
+begin
+    perform fencegate.lock_token(fencegate.token_hash(token));
+exception when lock_not_available then
+    perform fencegate.refuse_release(fence);
+end;
+$$;
+$file$;
+
+-- sql/sessions/registered_sessions.sql
+execute $file$
+-- The process ids of the other sessions that have entered with a token, given the key of its lock.
+create or replace function fencegate.registered_sessions(key bigint) returns setof int
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+    perform pg_stat_clear_snapshot();
+    return query
+        select distinct s.pid from fencegate.fenced_session s
+         where s.key = registered_sessions.key and s.pid <> pg_backend_pid() and fencegate.is_connected(s)
+           -- See fencegate.unregister_session.
+           and s.xmax = 0 and not fencegate.holds_lock(s.pid, fencegate.exit_lock());
+end;
+$$;
+$file$;
+
+-- sql/handovers/writers.sql
+execute $file$
+-- The sessions that write under a token, given the key of its advisory lock. A registered session counts as one
+-- long transaction. The body is a string, because Citus rejects the dependencies of `begin atomic` as circular.
+create or replace function fencegate.writers(key bigint, out pid int, out transaction text) returns setof record
+    language sql volatile set search_path = pg_catalog, pg_temp
+as $$
+    with registered as (select r.pid from fencegate.registered_sessions(key) r (pid))
+    select r.pid, 'session ' || r.pid from registered r
+    union all
+    select l.pid, l.virtualtransaction from pg_locks l
+     where l.locktype = 'advisory' and l.mode = 'ShareLock' and l.granted and l.objsubid = 1
+       and l.pid is distinct from pg_backend_pid() and not exists (select from registered r where r.pid = l.pid)
+       and (l.classid::bigint << 32 | l.objid::bigint) = key
+       and l.database = (select d.oid from pg_database d where d.datname = current_database());
+$$;
+$file$;
+
+-- sql/history/gap_around.sql
+execute $file$
+-- Returns the gap between the two successful runs of a job that lie around a moment, or null if it lacks one.
+create or replace function fencegate.gap_around(fence text, moment timestamptz) returns interval
+    language plpgsql stable
+as $$
+begin
+    return coalesce(
+        (select min(s.scheduled_for) from fencegate.scheduled_run s
+          where s.fence = gap_around.fence collate "C" and s.scheduled_for > moment)
+        - (select max(s.scheduled_for) from fencegate.scheduled_run s
+            where s.fence = gap_around.fence collate "C" and s.scheduled_for <= moment),
+        (select min(e.granted_at) filter (where e.granted_at > moment)
+                - max(e.granted_at) filter (where e.granted_at <= moment)
+           from fencegate.ended_lease e
+          where e.fence = gap_around.fence collate "C" and e.outcome = 'released' and e.job is true
+            and e.scheduled_for is null));
+end;
+$$;
+$file$;
+
+-- sql/jobs/is_completed.sql
+execute $file$
+-- Returns whether a fence is held by a scheduled run whose success is stored already: see fencegate.complete.
+create or replace function fencegate.is_completed(t fencegate.current_token) returns boolean
+    language sql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
+    return exists (select from fencegate.schedule s
+                     join fencegate.scheduled_run r on r.fence = s.fence and r.scheduled_for = s.begun_for
+                    where s.fence = t.name and r.holder = t.holder);
 $file$;
 
 if is_upgrade or to_regclass('fencegate.history') is null then
@@ -1948,50 +2614,6 @@ end;
 $$;
 $file$;
 
--- sql/sessions/registered_sessions.sql
-execute $file$
--- The process ids of the other sessions that have entered with a token, given the key of its lock.
-create or replace function fencegate.registered_sessions(key bigint) returns setof int
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
-as $$
-begin
-    perform pg_stat_clear_snapshot();
-    return query
-        select distinct s.pid from fencegate.fenced_session s
-         where s.key = registered_sessions.key and s.pid <> pg_backend_pid() and fencegate.is_connected(s)
-           -- See fencegate.unregister_session.
-           and s.xmax = 0 and not fencegate.holds_lock(s.pid, fencegate.exit_lock());
-end;
-$$;
-$file$;
-
--- sql/leases/writers.sql
-execute $file$
--- The sessions that write under a token, given the key of its advisory lock. A registered session counts as one
--- long transaction. The body is a string, because Citus rejects the dependencies of `begin atomic` as circular.
-create or replace function fencegate.writers(key bigint, out pid int, out transaction text) returns setof record
-    language sql volatile set search_path = pg_catalog, pg_temp
-as $$
-    with registered as (select r.pid from fencegate.registered_sessions(key) r (pid))
-    select r.pid, 'session ' || r.pid from registered r
-    union all
-    select l.pid, l.virtualtransaction from pg_locks l
-     where l.locktype = 'advisory' and l.mode = 'ShareLock' and l.granted and l.objsubid = 1
-       and l.pid is distinct from pg_backend_pid() and not exists (select from registered r where r.pid = l.pid)
-       and (l.classid::bigint << 32 | l.objid::bigint) = key
-       and l.database = (select d.oid from pg_database d where d.datname = current_database());
-$$;
-$file$;
-
--- sql/tokens/token_lock.sql
-execute $file$
--- Key of the advisory lock that belongs to one token. Writers share it until their transaction ends; fencegate.end_writers takes it
--- exclusively. It has 64 bits of a hash, so it does not meet an application's own advisory locks.
-create or replace function fencegate.token_lock(holder bytea) returns bigint
-    language sql immutable parallel safe
-    return ('x' || encode(substr(holder, 1, 8), 'hex'))::bit(64)::bigint;
-$file$;
-
 -- sql/jobs/open_access.sql
 execute $file$
 -- Returns `write` if an open transaction under the token with this SHA-256 has written, `read` if they have
@@ -2644,187 +3266,6 @@ end;
 $$;
 $file$;
 
--- sql/leases/count_waiters.sql
-execute $file$
--- Returns how many clients wait for a fence. Null on a standby, which cannot read an unlogged table.
-create or replace function fencegate.count_waiters(fence text) returns int
-    language plpgsql stable security definer set search_path = pg_catalog, pg_temp
-as $$
-begin
-    if pg_is_in_recovery() then
-        return null;
-    end if;
-    return (select count(*) from fencegate.waiter w
-             where w.fence in (count_waiters.fence collate "C", fencegate.slot_queue(count_waiters.fence))
-               and w.expires_at > clock_timestamp());
-end;
-$$;
-$file$;
-
--- sql/leases/delete_idle_fences.sql
-execute $file$
--- Deletes free fences that were last acquired a while ago, and returns their number. For applications that name a fence after each order or
--- file. A call deletes 10,000 at most, and nothing while another session does the same. Gateways call it by themselves.
---
--- An old token stays refused, and a new one never equals an old one, because of these rules:
---   1. Numbers do not start again. A token is made of its number, the request's nonce and the server run. If a deleted fence began at 1 again,
---      a delayed duplicate of its first request would bring back that token, which was released long ago. So fencegate.number_floor keeps the
---      highest number of all deleted fences, and fencegate.read_fence makes new rows with it. The numbers of etcd and ZooKeeper rise over
---      all fences, so those of new locks are above the floor.
---   2. The new row has another generation. So a client that read the fence's state before, and comes late, is refused by fencegate.take.
---   3. No transaction writes under the old token. After a release none does. An expired token may still write, so its advisory lock is taken
---      exclusively first; a fence whose lock is not free stays.
---   4. A living lease stays, and so does a fence that is reserved. A token from fencegate.take without a ttl
---      has no expiry. Its row stays until it is released, or until its holder has not renewed it for a while
---      after a restart of the server.
-create or replace function fencegate.delete_idle_fences(idle interval default '30 days') returns bigint
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
-as $$
-declare
-    before timestamptz := clock_timestamp() - idle;
-    -- Without the table's file, which `vacuum full` changes.
-    started text := split_part(fencegate.server_run(), ' ', 1);
-    seen fencegate.current_token;
-    highest bigint := 0;
-    deleted bigint := 0;
-    token_locks int := 0;
-begin
-    if idle is null or idle < '0 s' then
-        raise exception 'idle is %', coalesce(idle::text, 'null')
-            using errcode = 'invalid_parameter_value',
-                  hint = 'Pass how long to keep an idle fence, such as ''30 days''.';
-    elsif not pg_try_advisory_xact_lock(hashtextextended('fencegate.delete_idle_fences', 7411)) then
-        return 0;
-    end if;
-    for seen in
-        select * from fencegate.current_token t
-         where case when t.holder is null then coalesce(t.granted_at, t.expires_at, '-infinity')
-                    when t.expires_at is not null then fencegate.lease_end(t)
-                    when split_part(t.server_run, ' ', 1) <> started then pg_postmaster_start_time() end < before
-           and (fencegate.reserved_until(t) > clock_timestamp()) is not true
-           for update skip locked
-    loop
-        if seen.holder is not null then
-            -- An older snapshot could hide a registered session.
-            continue when current_setting('transaction_isolation') not like 'read %';
-            continue when not fencegate.try_lock_token(seen.holder);
-            token_locks := token_locks + 1;
-            perform fencegate.record_lease(seen, 'expired');
-        end if;
-        delete from fencegate.current_token t where t.name = seen.name;
-        highest := greatest(highest, seen.number);
-        deleted := deleted + 1;
-        -- The rows stay locked until the transaction ends. The server has memory for a few thousand advisory locks of all sessions.
-        exit when deleted = 10000 or token_locks = 1000;
-    end loop;
-    if deleted > 0 then
-        -- A dump without data leaves the row out.
-        insert into fencegate.number_floor as f values (highest)
-        on conflict ((true)) do update set number = excluded.number where f.number < excluded.number;
-    end if;
-    delete from fencegate.waiter w where w.expires_at < before;
-    return deleted;
-end;
-$$;
-$file$;
-
--- sql/leases/end_own_sessions.sql
-execute $file$
--- Ends the sessions that still write under a replaced lease, as far as the caller may: each role may end its own. `key` is that of the token's
--- advisory lock, from the error of fencegate.end_writers. Returns whether a session was ended, or turned out to be gone.
-create or replace function fencegate.end_own_sessions(key text) returns boolean
-    language plpgsql volatile strict set search_path = pg_catalog, pg_temp
-as $$
-declare
-    writer int;
-    ended boolean := false;
-begin
-    if key !~ '^-?[0-9]+$' then
-        return false;
-    end if;
-    perform fencegate.forget_reused_pid(r.pid, fencegate.backend_start(r.pid))
-       from fencegate.registered_sessions(key::bigint) r (pid);
-    for writer in select w.pid from fencegate.writers(key::bigint) w loop
-        ended := fencegate.terminate_session(writer) or ended;
-    end loop;
-    return ended or not found;
-end;
-$$;
-$file$;
-
--- sql/leases/end_writers.sql
-execute $file$
--- Waits until no transaction writes under a token any more, and keeps new ones out until this transaction ends. The token's lease is
--- over, so sessions that still write after half a second are disconnected. For two seconds, a gateway's short transactions are
--- not: they write for other fences too. After four seconds it gives up, before the callers' own timeouts. A statement_timeout below four
--- seconds shortens all of these times.
---
--- With `seen`, the row of a lease that had expired, it returns false if the holder has renewed the lease since, and leaves its writers alone.
---
--- The owner of the schema may not be allowed to disconnect them. If the caller is, by its own role, the error names the token's advisory lock at
--- once, for fencegate.end_own_sessions.
-create or replace function fencegate.end_writers(holder bytea, seen fencegate.current_token default null) returns boolean
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '500ms'
-as $$
-declare
-    key bigint := fencegate.token_lock(holder);
-    pause interval := least('500 ms', nullif(current_setting('statement_timeout'), '0')::interval / 8);
-    give_up timestamptz := clock_timestamp() + 7 * pause;
-    end_all timestamptz := clock_timestamp() + 4 * pause;
-    writer int;
-    transaction text;
-    earlier_transactions text[] := '{}';
-    transactions text[];
-begin
-    perform set_config('lock_timeout', ceil(extract(epoch from pause) * 1000)::text, true);
-    loop
-        if seen.name is not null and not exists (
-               select from fencegate.current_token t
-                where t.name = seen.name and t.holder = seen.holder and t.generation = seen.generation
-                  and t.expires_at is not distinct from seen.expires_at) then
-            return false;
-        end if;
-        transactions := '{}';
-        for writer, transaction in
-            select w.pid, w.transaction from fencegate.writers(key) w
-        loop
-            transactions := transactions || transaction;
-            continue when transaction <> all (earlier_transactions) and clock_timestamp() < end_all;
-            begin
-                -- The holder answers the lost connection with a release, which has to come after this call.
-                perform pg_try_advisory_xact_lock_shared(fencegate.takeover_lock(holder));
-                if pg_terminate_backend(writer) then
-                    raise log 'fencegate: ended session %, which still wrote under a lease that is over', writer;
-                end if;
-            exception when insufficient_privilege then
-                if session_user <> current_user
-                   and pg_has_role(session_user, (select a.usesysid from pg_stat_get_activity(writer) a), 'usage') then
-                    raise exception 'the last holder''s transaction is still open'
-                        using errcode = 'lock_not_available', detail = key, hint = 'Try again after its end.'
-                            || coalesce(' To have fencegate end it: ' || fencegate.missing_grant(), '');
-                end if;
-                raise log 'fencegate: session % still writes under a lease that is over, and % may not end it: pg_signal_backend allows that, '
-                          'but not for superusers', writer, current_user;
-            end;
-        end loop;
-        earlier_transactions := transactions;
-        begin
-            perform fencegate.lock_token(holder);
-            return true;
-        exception when lock_not_available then
-            if clock_timestamp() > give_up then
-                raise exception 'the last holder''s transaction is still open'
-                    using errcode = 'lock_not_available', hint = 'Try again after its end. '
-                        || coalesce('To end it: select pg_terminate_backend(' || writer || ')'
-                                    || coalesce('. To have fencegate do that: ' || fencegate.missing_grant(), ''),
-                                    'If it is prepared: see pg_prepared_xacts');
-            end if;
-        end;
-    end loop;
-end;
-$$;
-$file$;
-
 -- sql/leases/fence_nonce.sql
 execute $file$
 -- Returns the nonce for one fence of a request that names several. With the request's own nonce, two fences
@@ -2833,55 +3274,6 @@ create or replace function fencegate.fence_nonce(nonce uuid, fence text) returns
     language sql stable parallel safe
     return encode(substr(sha256(uuid_send(nonce) || convert_to(fence, 'UTF8')), 1, 16), 'hex')::uuid;
 $file$;
-
--- sql/leases/fence_state.sql
-execute $file$
--- Returns the state that fencegate.take compares. Call it before you acquire or renew the lock.
-create or replace function fencegate.fence_state(fence text, out number bigint, out server_run text, out generation uuid)
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
-    set enable_seqscan = off set jit = off
-as $$
-declare
-    seen fencegate.current_token;
-begin
-    -- A standby keeps its server run when it is promoted, so what it says now would still count then.
-    if pg_is_in_recovery() then
-        raise exception 'this server is a standby' using errcode = 'read_only_sql_transaction', hint = 'Connect to the primary.';
-    end if;
-    seen := fencegate.read_fence(fence);
-    number := seen.number;
-    server_run := fencegate.server_run();
-    generation := seen.generation;
-end;
-$$;
-$file$;
-
--- sql/leases/reserved_until.sql
-execute $file$
--- Returns when the reservation of a fence ends. Null unless its last holder has acquired it with `once`.
--- It counts days in UTC, so all sessions agree, and the index current_token_reserved can hold the result.
-create or replace function fencegate.reserved_until(t fencegate.current_token) returns timestamptz
-    language sql immutable parallel safe
-    return timezone('UTC', timezone('UTC', t.granted_at) + t.once);
-$file$;
-
-if is_upgrade or to_regclass('fencegate.fences') is null then
--- sql/leases/fences.sql
-execute $file$
--- The holder of each fence that was ever acquired. Before `reserved_until` no other client can acquire it,
--- also if it is not held. `waiting` counts the clients that Postgres keeps in its queue meanwhile.
--- `scheduled_for` is the time of a run that has not been released.
-create or replace view fencegate.fences as
-    select t.name, t.number, fencegate.is_held(t) as held, t.service, t.label, t.granted_at, t.ttl,
-           fencegate.lease_end(t) as expires_at, fencegate.reserved_until(t) as reserved_until, t.lock_ttl,
-           case when t.holder is null and t.once is null then 0
-                else fencegate.count_waiters(t.name) end as waiting,
-           case when fencegate.is_scheduled_run(t)
-                then (select s.begun_for from fencegate.schedule s where s.fence = t.name) end as scheduled_for
-      from fencegate.current_token t
-     where t.granted_at is not null;
-$file$;
-end if;
 
 -- sql/leases/force_release.sql
 execute $file$
@@ -2939,115 +3331,12 @@ end;
 $$;
 $file$;
 
--- sql/tokens/token_hash.sql
-execute $file$
--- SHA-256 of a token. Tokens are stored in no other form. Declared stable, as convert_to is: Postgres inlines it only then.
-create or replace function fencegate.token_hash(token text) returns bytea
-    language sql stable parallel safe
-    return sha256(convert_to(token, 'UTF8'));
-$file$;
-
--- sql/tokens/make_token.sql
-execute $file$
--- Makes a token: its number, and a secret that depends on the server run, so that no later run can grant the same token again.
--- `src/token.rs` computes the same secret.
-create or replace function fencegate.make_token(number bigint, nonce uuid, server_run text) returns text
-    language sql stable parallel safe
-    return number || '-' || left(encode(sha256(uuid_send(nonce) || convert_to(server_run, 'UTF8')), 'hex'), 32);
-$file$;
-
--- sql/leases/is_granted_to.sql
-execute $file$
--- Returns whether a request with this nonce has acquired the fence. Its client asks again if the answer was
--- lost.
-create or replace function fencegate.is_granted_to(t fencegate.current_token, nonce uuid) returns boolean
-    language sql stable
-    return t.holder is not null
-       and t.holder = fencegate.token_hash(fencegate.make_token(t.number, nonce, t.server_run));
-$file$;
-
--- sql/leases/is_held_elsewhere.sql
-execute $file$
--- Returns whether the holder of a lock in this service has to wait: another service has granted a lease that
--- still lives. Between two holders of one service, that service has decided already.
---
--- A token without an expiry keeps no lock holder waiting, because nothing would end the wait if its own
--- holder had died.
-create or replace function fencegate.is_held_elsewhere(t fencegate.current_token, service text)
-    returns boolean
-    language sql stable
-    return (t.ttl is not null or t.lock_ttl is not null and t.service is distinct from left(service, 200))
-       and fencegate.is_held(t);
-$file$;
-
--- sql/leases/is_renewable.sql
-execute $file$
--- Returns whether the holder of a fence may renew its lease. fencegate.renew gives the reasons.
-create or replace function fencegate.is_renewable(t fencegate.current_token, run text) returns boolean
-    language sql stable
-    return case when t.server_run = run then true
-                else t.timeline = fencegate.timeline()
-                     and (t.ttl is null or t.expires_at > pg_postmaster_start_time() - interval '10 min') end;
-$file$;
-
--- sql/leases/is_reserved.sql
-execute $file$
--- Returns whether a fence is reserved: its last holder has acquired it with `once`, and that time is not over. The request that reserved it may
--- be repeated with its nonce, because its answer was lost.
-create or replace function fencegate.is_reserved(seen fencegate.current_token, nonce uuid) returns boolean
-    language sql volatile
-    return fencegate.reserved_until(seen) > clock_timestamp()
-           and fencegate.is_granted_to(seen, nonce) is not true;
-$file$;
-
 -- sql/leases/is_ttl.sql
 execute $file$
 -- Returns whether a lease can last for so long.
 create or replace function fencegate.is_ttl(ttl interval) returns boolean
     language sql immutable parallel safe
     return ttl between '100 ms' and '1 day';
-$file$;
-
--- sql/leases/join_queue.sql
-execute $file$
--- Gives a client a place in a queue, or keeps its place. Returns the pause before its next call, after which
--- the place lasts for another second. `held_since`: when the present holder acquired the fence.
--- `number`: the fence's, at present.
---
--- The pause is a fifth of the time until the client's turn, at the pace of the queue. With more, a waiter that
--- oversleeps would lower the pace, and the others would oversleep in turn. It is at most 10 to 50 ms for each
--- place. That limit grows after ten seconds of waiting, up to two seconds.
-create or replace function fencegate.join_queue(
-    queue text, nonce uuid, ahead int, held_since timestamptz,
-    slots int default null, number bigint default null
-) returns interval
-    language plpgsql volatile
-as $$
-declare
-    now timestamptz := clock_timestamp();
-    place fencegate.waiter;
-    -- In seconds: the time that each holder has taken since the client came, and the longest pause.
-    pace float8;
-    longest float8;
-    pause interval;
-begin
-    select * into place from fencegate.waiter w
-     where w.fence = queue collate "C" and w.nonce = join_queue.nonce;
-    pace := date_part('epoch', now - coalesce(place.held_since, held_since, now))
-            / greatest(place.first_ahead - ahead + 1, 1);
-    longest := (0.01 + 0.04 * random()) * (ahead + 1)
-               * greatest(1, date_part('epoch', now - place.since) / 10);
-    pause := make_interval(
-        secs => least(greatest(pace * (0.05 + 0.2 * ahead), 0.001 * (ahead + 1)), longest, 2));
-    -- Most calls write nothing.
-    if place.expires_at is null or place.expires_at < now + pause + interval '0.5 s' then
-        insert into fencegate.waiter (fence, nonce, expires_at, first_ahead, first_number, held_since, slots)
-        values (queue, nonce, now + pause + interval '1 s', ahead, number, coalesce(held_since, now), slots)
-            on conflict on constraint waiter_pkey do update set expires_at = excluded.expires_at;
-    end if;
-    return pause;
-end;
-$$;
 $file$;
 
 -- sql/leases/lease_ttl.sql
@@ -3060,139 +3349,6 @@ create or replace function fencegate.lease_ttl(fence text) returns interval
 as $$
 begin
     return (select t.ttl from fencegate.current_token t where t.name = fence collate "C");
-end;
-$$;
-$file$;
-
--- sql/leases/leave_queues.sql
-execute $file$
--- Removes a client from these queues, and with it the waiters that gave up more than a minute ago.
-create or replace function fencegate.leave_queues(queues text[], nonce uuid) returns void
-    language plpgsql volatile
-as $$
-begin
-    delete from fencegate.waiter
-     where ctid = any (array(
-        select w.ctid from fencegate.waiter w
-         where w.fence = any (queues collate "C")
-           and (w.nonce = leave_queues.nonce or w.expires_at < clock_timestamp() - interval '1 min')
-           for update skip locked));
-end;
-$$;
-$file$;
-
--- sql/leases/limit_idle_time.sql
-execute $file$
--- Has the server end this session if it stays idle in its transaction for longer: a client that stalls there keeps others waiting.
-create or replace function fencegate.limit_idle_time(longest text) returns void
-    language plpgsql volatile
-as $$
-declare
-    present text := current_setting('idle_in_transaction_session_timeout');
-begin
-    if present = '0' or present::interval > longest::interval then
-        present := set_config('idle_in_transaction_session_timeout', longest, true);
-    end if;
-end;
-$$;
-$file$;
-
--- sql/leases/lock_token.sql
-execute $file$
--- Like fencegate.try_lock_token, but waits. Raises lock_not_available after the caller's lock_timeout.
-create or replace function fencegate.lock_token(holder bytea) returns void
-    language plpgsql volatile
-as $$
-declare
-    give_up timestamptz := clock_timestamp() + current_setting('lock_timeout')::interval;
-begin
-    perform pg_advisory_xact_lock(fencegate.token_lock(holder));
-    while not fencegate.try_lock_token(holder) loop
-        if clock_timestamp() > give_up then
-            raise lock_not_available;
-        end if;
-        perform pg_sleep(0.005);
-    end loop;
-end;
-$$;
-$file$;
-
--- sql/leases/missing_grant.sql
-execute $file$
--- Returns the statement that lets fencegate end the session of any job that stalls and keeps the next one waiting; null if it may do so already.
--- Without that right, each role ends its own sessions only.
-create or replace function fencegate.missing_grant() returns text
-    language sql stable set search_path = pg_catalog, pg_temp
-begin atomic
-    select format('grant pg_signal_backend to %I', r.rolname)
-      from pg_namespace n join pg_roles r on r.oid = n.nspowner
-     where n.nspname = 'fencegate' and not pg_has_role(r.oid, 'pg_signal_backend', 'usage');
-end;
-$file$;
-
--- sql/leases/prepare_handover.sql
-execute $file$
--- Prepares this transaction to change the token of a fence.
-create or replace function fencegate.prepare_handover() returns void
-    language plpgsql volatile
-as $$
-declare
-    -- An assignment starts no executor, as `perform` would.
-    is_done boolean;
-begin
-    if current_setting('transaction_isolation') not like 'read %' then
-        raise exception 'a fence may be acquired or released at read committed only'
-            using errcode = 'invalid_transaction_state', detail = 'An older snapshot would hide what the last holder wrote.',
-                  hint = 'Do it in a separate transaction, with begin isolation level read committed or set default_transaction_isolation';
-    end if;
-    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
-        perform set_config('synchronous_commit', 'on', true);
-    end if;
-    if current_setting('client_min_messages') = 'error' then
-        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
-        perform set_config('client_min_messages', 'warning', true);
-    end if;
-    -- Until this transaction commits, no other client gets the fence: the server disconnects a client that never does.
-    is_done := fencegate.limit_idle_time('3s') is null;
-end;
-$$;
-$file$;
-
--- sql/leases/read_fence.sql
-execute $file$
--- Returns the row of a fence, and makes it if there is none.
-create or replace function fencegate.read_fence(fence text) returns fencegate.current_token
-    language plpgsql volatile
-as $$
-declare
-    seen fencegate.current_token;
-begin
-    select * into seen from fencegate.current_token t where t.name = fence collate "C";
-    if not found then
-        perform fencegate.require_fence_name(fence);
-        -- The time is for fencegate.delete_idle_fences, if no client ever acquires the fence.
-        insert into fencegate.current_token (name, expires_at) values (fence, clock_timestamp()) on conflict do nothing;
-        -- In a later statement than the insert, which waits for a transaction that deletes the fence: see fencegate.delete_idle_fences.
-        update fencegate.current_token t set number = f.number from fencegate.number_floor f
-         where t.name = fence collate "C" and t.granted_at is null and t.number < f.number;
-        -- Until this transaction commits, no other client can use the fence.
-        perform fencegate.limit_idle_time('3s');
-        select * into seen from fencegate.current_token t where t.name = fence collate "C";
-    end if;
-    return seen;
-end;
-$$;
-$file$;
-
--- sql/leases/refuse_release.sql
-execute $file$
--- Raises the error of a release that may not disconnect the open transactions under its token.
-create or replace function fencegate.refuse_release(fence text) returns void
-    language plpgsql volatile
-as $$
-begin
-    raise exception 'fence "%": a transaction that this token guards is still open', fence
-        using errcode = 'object_in_use', hint = 'Commit it or roll it back, then release the fence.';
 end;
 $$;
 $file$;
@@ -3453,145 +3609,6 @@ end;
 $$;
 $file$;
 
--- sql/leases/replace_token.sql
-execute $file$
--- Replaces the token of a fence, if its row still is what the caller has seen. When it returns true, no
--- transaction under the old token can commit any more.
---
--- Every change of hands takes these steps. fencegate.acquire_free, fencegate.release_idle and
--- fencegate.replace_tokens take them faster, for the cases in which there is no writer to wait for.
-create or replace function fencegate.replace_token(seen fencegate.current_token, next fencegate.current_token) returns boolean
-    language plpgsql volatile
-as $$
-declare
-    run text := fencegate.server_run();
-begin
-    perform fencegate.prepare_handover();
-    if seen.holder is not null and not fencegate.try_lock_token(seen.holder)
-       and not fencegate.end_writers(seen.holder, case when next.holder is not null then seen end) then
-        return false;
-    end if;
-    update fencegate.current_token t
-       set number = next.number, holder = next.holder, generation = next.generation, server_run = run,
-           timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
-           ttl = next.ttl, lock_ttl = next.lock_ttl, once = next.once,
-           expires_at = clock_timestamp() + coalesce(next.ttl, next.lock_ttl),
-           service = next.service, label = next.label,
-           took_over = t.holder is not null and next.holder is not null,
-           granted_at = case when next.holder is null then t.granted_at else clock_timestamp() end
-     where t.name = seen.name and t.number = seen.number and t.holder is not distinct from seen.holder
-       and t.generation = seen.generation
-       -- A lease that was renewed since is not taken from its holder.
-       and (next.holder is null or t.expires_at is not distinct from seen.expires_at);
-    return found;
-end;
-$$;
-$file$;
-
--- sql/leases/replace_tokens.sql
-execute $file$
--- Takes and releases several fences in one transaction, and returns the places of those for which it did. A place has either the token to
--- release, or the arguments of fencegate.take.
---
--- The steps are those of fencegate.replace_token, but it waits for nothing. It leaves a fence alone if a transaction writes under the old token,
--- if another client is changing the row, or if the row is not as expected: call fencegate.take or fencegate.release for such a fence.
-create or replace function fencegate.replace_tokens(
-    fences text[], released text[], numbers bigint[], server_runs text[], generations uuid[],
-    services text[], labels text[], nonces uuid[], ttls interval[] default null
-) returns int[]
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
-    set plan_cache_mode = force_generic_plan set enable_hashjoin = off set enable_mergejoin = off set enable_seqscan = off
-    set jit = off
-as $$
-declare
-    run text := fencegate.server_run();
-    -- The holders whose lock this transaction has; empty where there was none, null where a transaction still writes.
-    ended bytea[];
-    change record;
-    replaced int[] := '{}';
-begin
-    perform fencegate.prepare_handover();
-    ended := array(
-        select case when t.holder is null then '' when fencegate.try_lock_token(t.holder) then t.holder end
-          from unnest(fences) with ordinality w(fence, n)
-          left join lateral (select t.holder from fencegate.current_token t
-                              where t.name = w.fence offset 0) t on true
-         order by w.n);
-    -- In a later statement, which sees what was committed before the locks were free.
-    for change in
-        with expected as materialized (
-            select l.ctid, l.seen, w.n, w.number, case when w.released is null then w.ttl end as ttl,
-                   case when w.released is null
-                        then fencegate.token_hash(fencegate.make_token(w.number, w.nonce, run)) end as holder
-              from unnest(fences, released, numbers, server_runs, generations, nonces, ended, services, ttls)
-                   with ordinality w(fence, released, number, server_run, generation, nonce, ended, service,
-                                     ttl, n)
-             cross join lateral (
-                select t.ctid, t as seen from fencegate.current_token t
-                 where t.name = w.fence and coalesce(t.holder, '') = w.ended
-                   and case when w.released is null
-                            then w.server_run = run and w.generation = t.generation
-                                 and w.number > t.number and w.number <= 1::bigint << 62
-                                 and (fencegate.reserved_until(t) > clock_timestamp()) is not true
-                                 and (w.ttl is null or fencegate.is_ttl(w.ttl)
-                                                       and not fencegate.is_held_elsewhere(t, w.service))
-                                 -- fencegate.take decides whether the holder's turn goes on.
-                                 and (w.ttl is not null or not fencegate.is_granted_to(t, w.nonce))
-                            else t.holder = fencegate.token_hash(w.released) and t.server_run = run
-                                 -- A scheduled run needs its verdict.
-                                 and not fencegate.is_scheduled_run(t) end
-                   for update of t skip locked) l
-        )
-        update fencegate.current_token t
-           set number = coalesce(e.number, t.number), holder = e.holder, server_run = run,
-               timeline = case when t.server_run = run then t.timeline else fencegate.timeline() end,
-               ttl = null, lock_ttl = e.ttl, expires_at = clock_timestamp() + e.ttl,
-               once = case when e.holder is null then t.once end,
-               took_over = t.holder is not null and e.holder is not null,
-               service = case when e.holder is null then t.service else left(services[e.n], 200) end,
-               label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
-               granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
-          from expected e where t.ctid = e.ctid
-        returning e.n::int, e.seen, t.holder, t.service,
-                  -- Most releases leave no history and have no waiter, and the two calls would cost a third.
-                  e.holder is null and fencegate.is_brief(e.seen) and not exists (
-                      select from fencegate.waiter w where w.fence in (t.name, fencegate.slot_queue(t.name))
-                  ) as is_done
-    loop
-        replaced := replaced || change.n;
-        continue when change.is_done;
-        if change.holder is null then
-            perform fencegate.record_lease(change.seen, 'released'),
-                    fencegate.wake_next((change.seen).name);
-        elsif ended[change.n] <> '' then
-            perform fencegate.record_lease(change.seen, 'expired', successor => coalesce(change.service, ''));
-        end if;
-    end loop;
-    return replaced;
-end;
-$$;
-$file$;
-
--- sql/leases/require_durable_commit.sql
-execute $file$
--- Makes the commit of this transaction wait for the disk and for synchronous standbys, though it changes nothing: its answer rests on
--- another transaction, and that one's wait may have been cut short.
-create or replace function fencegate.require_durable_commit() returns void
-    language plpgsql volatile
-as $$
-begin
-    if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
-        perform set_config('synchronous_commit', 'on', true);
-    end if;
-    if current_setting('client_min_messages') = 'error' then
-        -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
-        perform set_config('client_min_messages', 'warning', true);
-    end if;
-    perform pg_logical_emit_message(true, 'fencegate', ''::text);
-end;
-$$;
-$file$;
-
 -- sql/leases/require_nonce.sql
 execute $file$
 -- Raises an error if a request has no nonce.
@@ -3635,15 +3652,6 @@ begin
     end if;
 end;
 $$;
-$file$;
-
--- sql/leases/slot_queue.sql
-execute $file$
--- Returns the name of the queue that all slots of one name share, given one of them: `export.slot-/` for
--- `export.slot-2`. No fence has such a name.
-create or replace function fencegate.slot_queue(slot text) returns text
-    language sql immutable parallel safe
-    return rtrim(slot, '0123456789') || '/';
 $file$;
 
 -- sql/leases/take.sql
@@ -3763,193 +3771,6 @@ exception when lock_not_available then
     end if;
     return fencegate.take_as_owner(fence, number, over, server_run, generation,
                                    service, label, nonce, once, ttl);
-end;
-$$;
-$file$;
-
--- sql/leases/takeover_lock.sql
-execute $file$
--- Key of the advisory lock that a client shares once it has disconnected a writer of this token. A release
--- waits for it, and so reports the lease as lost: that tells the holder why its connection broke.
-create or replace function fencegate.takeover_lock(holder bytea) returns bigint
-    language sql immutable parallel safe
-    return ~fencegate.token_lock(holder);
-$file$;
-
--- sql/leases/takeover_warning.sql
-execute $file$
--- Returns a warning if a job that stalls could keep the next holder waiting, and otherwise null. That takes
--- two logins that may use fencegate: one that the schema's owner may not disconnect, and another one that may
--- not do so either. Superusers do not count, because no grant covers their sessions.
--- The body is a string, because Citus rejects the dependencies of `begin atomic` as circular.
-create or replace function fencegate.takeover_warning() returns text
-    language sql stable set search_path = pg_catalog, pg_temp
-as $$
-    with login as (
-        select r.oid, n.nspowner from pg_roles r, pg_namespace n
-         where n.nspname = 'fencegate' and r.rolcanlogin and not r.rolsuper
-           and has_database_privilege(r.oid, current_database(), 'connect')
-           and (pg_has_role(r.oid, n.nspowner, 'member')
-                or exists (select from aclexplode(n.nspacl) a
-                            where a.grantee = 0 or pg_has_role(r.oid, a.grantee, 'member')))
-    )
-    select 'a job that stalls in a transaction keeps the jobs of other logins waiting, because the owner of '
-           'the schema fencegate may not disconnect it. Have an administrator run: '
-           || fencegate.missing_grant()
-     where exists (select from login stalled, login waiter
-                    where not pg_has_role(stalled.nspowner, stalled.oid, 'usage')
-                      and not pg_has_role(waiter.oid, stalled.oid, 'usage'));
-$$;
-$file$;
-
--- sql/leases/try_lock_token.sql
-execute $file$
--- Takes a token's lock exclusively, without waiting. Returns true if nothing writes under the token: no
--- transaction, and no registered session. That stays so until this transaction ends. Needs read committed.
-create or replace function fencegate.try_lock_token(holder bytea) returns boolean
-    language plpgsql volatile
-as $$
-declare
-    lock_key bigint := fencegate.token_lock(holder);
-begin
-    if not pg_try_advisory_xact_lock(lock_key) then
-        return false;
-    end if;
-    -- In a later statement, which sees every session that has entered before the lock was free.
-    perform from fencegate.fenced_session s where s.key = lock_key;
-    if not found then
-        return true;
-    end if;
-    if exists (select from fencegate.registered_sessions(lock_key)) then
-        return false;
-    end if;
-    perform fencegate.prune_sessions();
-    return true;
-end;
-$$;
-$file$;
-
--- sql/leases/wait.sql
-execute $file$
--- `create or replace` refuses to rename a parameter.
-do $$ begin
-    if exists (select from pg_proc p where p.pronamespace = 'fencegate'::regnamespace and 'patience' = any (p.proargnames)) then
-        drop procedure fencegate.wait;
-    end if;
-end $$;
-
--- Waits for a fence, for scripts that have nothing but SQL. Returns its token, or null if another client still holds it after `timeout`.
--- A null timeout waits for as long as it takes.
--- It holds no lock between its attempts, and no snapshot for longer than a pause, so vacuum goes on.
---
---   call fencegate.wait('billing', '5 min');
-create or replace procedure fencegate.wait(
-    fence text, timeout interval, ttl interval default '30 s', label text default null, inout token text default null
-)
-    language plpgsql
-as $$
-declare
-    give_up timestamptz := coalesce(clock_timestamp() + timeout, 'infinity');
-    nonce uuid := gen_random_uuid();
-    is_last boolean;
-    pause interval;
-begin
-    loop
-        is_last := clock_timestamp() >= give_up;
-        select a.tokens[1], a.pause into token, pause from fencegate.acquire_many(array[fence], ttl, label, nonce, not is_last) a;
-        commit;
-        exit when token is not null or is_last;
-        perform pg_sleep(extract(epoch from least(clock_timestamp() + pause, give_up) - clock_timestamp()));
-    end loop;
-end;
-$$;
-$file$;
-
--- sql/leases/wait_for_attempt.sql
-execute $file$
--- Waits until an earlier request with this nonce has committed or failed. Otherwise a retry would time out on
--- the row that its own first attempt has locked, and report that another client holds the fence.
-create or replace function fencegate.wait_for_attempt(nonce uuid) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
-as $$
-begin
-    perform pg_advisory_xact_lock(hashtextextended(nonce::text, 7411));
-end;
-$$;
-$file$;
-
--- sql/leases/wait_for_writers.sql
-execute $file$
--- Keeps new transactions from writing under a token until this one ends. Raises an error if one still writes after half a second.
-create or replace function fencegate.wait_for_writers(fence text, token text) returns void
-    language plpgsql volatile set lock_timeout = '500ms'
-as $$
-begin
-    perform fencegate.lock_token(fencegate.token_hash(token));
-exception when lock_not_available then
-    perform fencegate.refuse_release(fence);
-end;
-$$;
-$file$;
-
--- sql/leases/waiters_ahead.sql
-execute $file$
--- Returns how many clients came before the one with this nonce, and still wait. With `slot`, only those count
--- whose limit includes that slot.
---
--- Each waiter leaves a dead row. A plain index scan marks its entry, so that all later scans skip it. With
--- bitmap scans alone, the queue would become slower until the next vacuum.
-create or replace function fencegate.waiters_ahead(queue text, nonce uuid, slot int default null) returns int
-    language plpgsql volatile set enable_bitmapscan = off
-as $$
-declare
-    joined timestamptz;
-    ahead int;
-begin
-    select w.since into joined from fencegate.waiter w
-     where w.fence = queue collate "C" and w.nonce = waiters_ahead.nonce;
-    select count(*) into ahead from fencegate.waiter w
-     where w.fence = queue collate "C" and w.expires_at > clock_timestamp()
-       and (joined is null or (w.since, w.nonce) < (joined, waiters_ahead.nonce))
-       and (slot is null or w.slots >= slot);
-    return ahead;
-end;
-$$;
-$file$;
-
--- sql/leases/wake_key.sql
-execute $file$
--- Returns the payload of the notification that wakes the waiter with this nonce. It is a hash, because every
--- session may listen, and the token can be made from the nonce.
-create or replace function fencegate.wake_key(nonce uuid) returns text
-    language sql stable parallel safe
-    return left(encode(sha256(convert_to(nonce::text, 'UTF8')), 'hex'), 16);
-$file$;
-
--- sql/leases/wake_next.sql
-execute $file$
--- Notifies the first waiter of a fence at the commit, on the channel `fencegate`. That only ends its pause
--- early: a waiter that is not notified gets the fence with its next call.
---
--- So nothing is sent where it could cost the release. Transactions that notify commit one at a time, and each
--- waits for the disk and for synchronous standbys: only one release at a time may notify. And a commit fails
--- if the server's queue of notifications is full.
-create or replace function fencegate.wake_next(fence text) returns void
-    language plpgsql volatile
-as $$
-declare
-    queues text[] := array[fence, fencegate.slot_queue(fence)];
-begin
-    -- A third of the cost of the statement below, for a fence without waiters.
-    perform from fencegate.waiter w where w.fence = any (queues collate "C");
-    if found then
-        perform pg_notify('fencegate', fencegate.wake_key(first.nonce))
-           from (select w.nonce from fencegate.waiter w
-                  where w.fence = any (queues collate "C") and w.expires_at > clock_timestamp()
-                  order by w.since, w.nonce limit 1) first
-          where pg_notification_queue_usage() < 0.5
-            and pg_try_advisory_xact_lock(hashtextextended('fencegate.wake_next', 7411));
-    end if;
 end;
 $$;
 $file$;
@@ -6399,6 +6220,185 @@ create or replace function fencegate.use_token(token text) returns text
     return fencegate.add_token(token);
 $file$;
 
+-- sql/waiters/join_queue.sql
+execute $file$
+-- Gives a client a place in a queue, or keeps its place. Returns the pause before its next call, after which
+-- the place lasts for another second. `held_since`: when the present holder acquired the fence.
+-- `number`: the fence's, at present.
+--
+-- The pause is a fifth of the time until the client's turn, at the pace of the queue. With more, a waiter that
+-- oversleeps would lower the pace, and the others would oversleep in turn. It is at most 10 to 50 ms for each
+-- place. That limit grows after ten seconds of waiting, up to two seconds.
+create or replace function fencegate.join_queue(
+    queue text, nonce uuid, ahead int, held_since timestamptz,
+    slots int default null, number bigint default null
+) returns interval
+    language plpgsql volatile
+as $$
+declare
+    now timestamptz := clock_timestamp();
+    place fencegate.waiter;
+    -- In seconds: the time that each holder has taken since the client came, and the longest pause.
+    pace float8;
+    longest float8;
+    pause interval;
+begin
+    select * into place from fencegate.waiter w
+     where w.fence = queue collate "C" and w.nonce = join_queue.nonce;
+    pace := date_part('epoch', now - coalesce(place.held_since, held_since, now))
+            / greatest(place.first_ahead - ahead + 1, 1);
+    longest := (0.01 + 0.04 * random()) * (ahead + 1)
+               * greatest(1, date_part('epoch', now - place.since) / 10);
+    pause := make_interval(
+        secs => least(greatest(pace * (0.05 + 0.2 * ahead), 0.001 * (ahead + 1)), longest, 2));
+    -- Most calls write nothing.
+    if place.expires_at is null or place.expires_at < now + pause + interval '0.5 s' then
+        insert into fencegate.waiter (fence, nonce, expires_at, first_ahead, first_number, held_since, slots)
+        values (queue, nonce, now + pause + interval '1 s', ahead, number, coalesce(held_since, now), slots)
+            on conflict on constraint waiter_pkey do update set expires_at = excluded.expires_at;
+    end if;
+    return pause;
+end;
+$$;
+$file$;
+
+-- sql/waiters/leave_queues.sql
+execute $file$
+-- Removes a client from these queues, and with it the waiters that gave up more than a minute ago.
+create or replace function fencegate.leave_queues(queues text[], nonce uuid) returns void
+    language plpgsql volatile
+as $$
+begin
+    delete from fencegate.waiter
+     where ctid = any (array(
+        select w.ctid from fencegate.waiter w
+         where w.fence = any (queues collate "C")
+           and (w.nonce = leave_queues.nonce or w.expires_at < clock_timestamp() - interval '1 min')
+           for update skip locked));
+end;
+$$;
+$file$;
+
+-- sql/waiters/slot_queue.sql
+execute $file$
+-- Returns the name of the queue that all slots of one name share, given one of them: `export.slot-/` for
+-- `export.slot-2`. No fence has such a name.
+create or replace function fencegate.slot_queue(slot text) returns text
+    language sql immutable parallel safe
+    return rtrim(slot, '0123456789') || '/';
+$file$;
+
+-- sql/waiters/wait.sql
+execute $file$
+-- `create or replace` refuses to rename a parameter.
+do $$ begin
+    if exists (select from pg_proc p where p.pronamespace = 'fencegate'::regnamespace and 'patience' = any (p.proargnames)) then
+        drop procedure fencegate.wait;
+    end if;
+end $$;
+
+-- Waits for a fence, for scripts that have nothing but SQL. Returns its token, or null if another client still holds it after `timeout`.
+-- A null timeout waits for as long as it takes.
+-- It holds no lock between its attempts, and no snapshot for longer than a pause, so vacuum goes on.
+--
+--   call fencegate.wait('billing', '5 min');
+create or replace procedure fencegate.wait(
+    fence text, timeout interval, ttl interval default '30 s', label text default null, inout token text default null
+)
+    language plpgsql
+as $$
+declare
+    give_up timestamptz := coalesce(clock_timestamp() + timeout, 'infinity');
+    nonce uuid := gen_random_uuid();
+    is_last boolean;
+    pause interval;
+begin
+    loop
+        is_last := clock_timestamp() >= give_up;
+        select a.tokens[1], a.pause into token, pause from fencegate.acquire_many(array[fence], ttl, label, nonce, not is_last) a;
+        commit;
+        exit when token is not null or is_last;
+        perform pg_sleep(extract(epoch from least(clock_timestamp() + pause, give_up) - clock_timestamp()));
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/waiters/wait_for_attempt.sql
+execute $file$
+-- Waits until an earlier request with this nonce has committed or failed. Otherwise a retry would time out on
+-- the row that its own first attempt has locked, and report that another client holds the fence.
+create or replace function fencegate.wait_for_attempt(nonce uuid) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+as $$
+begin
+    perform pg_advisory_xact_lock(hashtextextended(nonce::text, 7411));
+end;
+$$;
+$file$;
+
+-- sql/waiters/waiters_ahead.sql
+execute $file$
+-- Returns how many clients came before the one with this nonce, and still wait. With `slot`, only those count
+-- whose limit includes that slot.
+--
+-- Each waiter leaves a dead row. A plain index scan marks its entry, so that all later scans skip it. With
+-- bitmap scans alone, the queue would become slower until the next vacuum.
+create or replace function fencegate.waiters_ahead(queue text, nonce uuid, slot int default null) returns int
+    language plpgsql volatile set enable_bitmapscan = off
+as $$
+declare
+    joined timestamptz;
+    ahead int;
+begin
+    select w.since into joined from fencegate.waiter w
+     where w.fence = queue collate "C" and w.nonce = waiters_ahead.nonce;
+    select count(*) into ahead from fencegate.waiter w
+     where w.fence = queue collate "C" and w.expires_at > clock_timestamp()
+       and (joined is null or (w.since, w.nonce) < (joined, waiters_ahead.nonce))
+       and (slot is null or w.slots >= slot);
+    return ahead;
+end;
+$$;
+$file$;
+
+-- sql/waiters/wake_key.sql
+execute $file$
+-- Returns the payload of the notification that wakes the waiter with this nonce. It is a hash, because every
+-- session may listen, and the token can be made from the nonce.
+create or replace function fencegate.wake_key(nonce uuid) returns text
+    language sql stable parallel safe
+    return left(encode(sha256(convert_to(nonce::text, 'UTF8')), 'hex'), 16);
+$file$;
+
+-- sql/waiters/wake_next.sql
+execute $file$
+-- Notifies the first waiter of a fence at the commit, on the channel `fencegate`. That only ends its pause
+-- early: a waiter that is not notified gets the fence with its next call.
+--
+-- So nothing is sent where it could cost the release. Transactions that notify commit one at a time, and each
+-- waits for the disk and for synchronous standbys: only one release at a time may notify. And a commit fails
+-- if the server's queue of notifications is full.
+create or replace function fencegate.wake_next(fence text) returns void
+    language plpgsql volatile
+as $$
+declare
+    queues text[] := array[fence, fencegate.slot_queue(fence)];
+begin
+    -- A third of the cost of the statement below, for a fence without waiters.
+    perform from fencegate.waiter w where w.fence = any (queues collate "C");
+    if found then
+        perform pg_notify('fencegate', fencegate.wake_key(first.nonce))
+           from (select w.nonce from fencegate.waiter w
+                  where w.fence = any (queues collate "C") and w.expires_at > clock_timestamp()
+                  order by w.since, w.nonce limit 1) first
+          where pg_notification_queue_usage() < 0.5
+            and pg_try_advisory_xact_lock(hashtextextended('fencegate.wake_next', 7411));
+    end if;
+end;
+$$;
+$file$;
+
 -- sql/install/uninstall.sql
 execute $file$
 -- Removes fencegate from this database, also while jobs run: first the protections, then its objects and its schema. It reports the leases
@@ -6527,6 +6527,33 @@ end;
 $$;
 $file$;
 
+-- sql/fences/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on routine
+    fencegate.fence_state
+to public;
+grant select on fencegate.fences to public;
+
+-- Public functions and views call these with the program's own rights.
+grant execute on function
+    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until
+to public;
+$file$;
+
+-- sql/handovers/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on routine
+    fencegate.replace_tokens, fencegate.missing_grant
+to public;
+
+-- Public functions and views call these with the program's own rights.
+grant execute on function
+    fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers, fencegate.takeover_warning
+to public;
+$file$;
+
 -- sql/history/grants.sql
 execute $file$
 -- The functions of this folder that programs may call.
@@ -6564,20 +6591,15 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on routine
-    fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.wait, fencegate.wake_key,
-    fencegate.take, fencegate.fence_state, fencegate.replace_tokens, fencegate.repeat_grant,
-    fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release, fencegate.missing_grant
+    fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.take, fencegate.repeat_grant,
+    fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release
 to public;
-grant select on fencegate.fences to public;
 
--- These and the view call the following with the program's own rights.
+-- Public functions and views call these with the program's own rights.
 grant execute on function
     fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
-    fencegate.release_as_owner, fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers,
-    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters,
-    fencegate.takeover_warning,
-    fencegate.wait_for_attempt
+    fencegate.release_as_owner
 to public;
 
 -- Functions of an earlier release that a migration has renamed: a user's view or function may call them.
@@ -6687,6 +6709,19 @@ grant execute on function
     fencegate.is_fence_name(text),
     fencegate.server_run(),
     fencegate.timeline()
+to public;
+$file$;
+
+-- sql/waiters/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on routine
+    fencegate.wait, fencegate.wake_key
+to public;
+
+-- Public functions and views call these with the program's own rights.
+grant execute on function
+    fencegate.count_waiters, fencegate.wait_for_attempt
 to public;
 $file$;
 

@@ -1,19 +1,14 @@
 -- The functions of this folder that programs may call.
 grant execute on routine
-    fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.wait, fencegate.wake_key,
-    fencegate.take, fencegate.fence_state, fencegate.replace_tokens, fencegate.repeat_grant,
-    fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release, fencegate.missing_grant
+    fencegate.acquire, fencegate.acquire_many, fencegate.acquire_slot, fencegate.take, fencegate.repeat_grant,
+    fencegate.renew, fencegate.renew_many, fencegate.lease_ttl, fencegate.release
 to public;
-grant select on fencegate.fences to public;
 
--- These and the view call the following with the program's own rights.
+-- Public functions and views call these with the program's own rights.
 grant execute on function
     fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
-    fencegate.release_as_owner, fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers,
-    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until, fencegate.count_waiters,
-    fencegate.takeover_warning,
-    fencegate.wait_for_attempt
+    fencegate.release_as_owner
 to public;
 
 -- Functions of an earlier release that a migration has renamed: a user's view or function may call them.

@@ -561,7 +561,7 @@ impl FenceAdmin for SqliteFences {
         listing::troubled(&self.file, filter, limit).await
     }
 
-    /// Numbers do not start again: see `sql/leases/delete_idle_fences.sql`. No transaction writes under an expired token meanwhile, because this one
+    /// Numbers do not start again: see `sql/fences/delete_idle_fences.sql`. No transaction writes under an expired token meanwhile, because this one
     /// has the file's write lock.
     async fn delete_idle(&self, idle: Duration) -> Result<u64, Error> {
         let mut transaction = self.file.begin().await?;

@@ -319,12 +319,10 @@ async fn no_write_commits_under_a_replaced_token_and_no_holder_is_hindered() {
 #[test]
 fn orders_have_every_public_lease_function() {
     let folders = include_str!("../../sql/README.md");
-    let row = folders
-        .lines()
-        .find(|line| line.starts_with("| [leases]"))
-        .unwrap();
+    let row = |start| folders.lines().find(|line| line.starts_with(start)).unwrap();
+    let rows = ["| [fences]", "| [leases]", "| [waiters]"].map(row).concat();
     let calls = [RENEWALS, HANDOVERS, &[WAIT]].concat().concat();
-    for function in row.split('`').skip(1).step_by(2) {
+    for function in rows.split('`').skip(1).step_by(2) {
         assert!(calls.contains(&format!("fencegate.{function}")), "{function}");
     }
 }

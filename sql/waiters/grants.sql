@@ -1,0 +1,9 @@
+-- The functions of this folder that programs may call.
+grant execute on routine
+    fencegate.wait, fencegate.wake_key
+to public;
+
+-- Public functions and views call these with the program's own rights.
+grant execute on function
+    fencegate.count_waiters, fencegate.wait_for_attempt
+to public;
