@@ -1,7 +1,7 @@
 //! Properties of every text that comes from outside.
 //!
 //! Each function takes arbitrary bytes and panics if a property does not hold. `make fuzz` runs them on bytes
-//! from libFuzzer. `tests/gateway/fuzz_seeds.rs` runs them on the files in `fuzz/seeds`, and on bytes from
+//! from libFuzzer. `tests/gateway/protocol/fuzz_seeds.rs` runs them on the files in `fuzz/seeds`, and on bytes from
 //! proptest.
 
 mod addresses;

@@ -13,61 +13,15 @@
 //! | all or nothing | `durability`, `batches`, `cancellation` |
 //! | no operator | `recovery`, `postgres_restarts` |
 
-mod batches;
-mod cancellation;
-mod connection_tokens;
-mod database_load;
-mod database_settings;
+mod database;
 mod defects;
-mod durability;
-mod embedding;
-mod enter;
-#[cfg(feature = "etcd")]
-mod external_locks;
-mod generated_orders;
-mod generated_writes;
 mod guard;
-mod handover;
-mod idle_fences;
 mod jobs;
-mod lease_batches;
-mod lease_groups;
 mod leases;
-mod lifted_protections;
-mod local_queue;
-mod lock_to_token;
-mod merge_patches;
-mod module_order;
-mod moved_databases;
-mod names;
-mod notifications;
-mod older_schema;
-mod poolers;
-mod postgres_restarts;
-mod protected_tables;
-mod random_schedules;
-mod record_versions;
-mod records;
-mod registered_sessions;
-mod repeated_requests;
-mod report_mode;
-mod request_fingerprints;
-mod roles;
-mod rows_of_statements;
-mod scheduled_runs;
-mod scheduled_times;
-mod schema;
-mod several_servers;
-mod shared_crates;
-mod sql_leases;
-mod sqlite_creation;
-mod sqlite_full_disk;
-mod sqlite_history;
-mod tokens;
-mod transactions;
-mod unavailable_database;
-mod urls;
-mod waiters;
+mod library;
+mod rule;
+mod store;
+mod tables;
 
 #[path = "../conformance/mod.rs"]
 mod conformance;

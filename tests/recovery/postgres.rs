@@ -7,7 +7,7 @@ use fencegate::{AcquireOptions, DatabaseError, Error};
 
 use super::{RecoveryScenario, SecondLease};
 use crate::{
-    durability::{interrupt, require_standby},
+    database::durability::{interrupt, require_standby},
     support::{
         Backend, Postgres, Proxy, Session,
         backend::name,

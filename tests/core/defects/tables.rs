@@ -4,37 +4,37 @@ defects! {
     "trigger trusts the setting" check_write:
         "fencegate.admits(fence, fencegate.token_hash(split_part(tokens, ' ', 1)))"
         => "fencegate.is_token(tokens)",
-        "connection_tokens::psql_writes_with_the_token_of_its_connection" fails "belongs to another fence";
+        "tables::connection_tokens::psql_writes_with_the_token_of_its_connection" fails "belongs to another fence";
     "trigger can be switched off" create_triggers: "enable always trigger" => "enable trigger",
-        "protected_tables::replica_role_does_not_pass" fails "insert into t values (2) left: Ok(0)";
+        "tables::protected_tables::replica_role_does_not_pass" fails "insert into t values (2) left: Ok(0)";
     "old fence of a row is not checked" wanted_triggers: "fence is null and event <> 'insert'" => "false",
-        "rows_of_statements::single_row_of_another_fence_is_found" fails "set fence = 'f' left: Ok(())";
+        "tables::rows_of_statements::single_row_of_another_fence_is_found" fails "set fence = 'f' left: Ok(())";
     "two names are one in the column's collation" wanted_triggers: ") collate \"C\", %s)" => "), %s)",
-        "rows_of_statements::names_are_compared_byte_by_byte" fails "(2, 'F') left: Ok(())";
+        "tables::rows_of_statements::names_are_compared_byte_by_byte" fails "(2, 'F') left: Ok(())";
     "setting spares a row its check" statement_seed:
         "pg_catalog.uuid_hash_extended(pg_catalog.gen_random_uuid(), 0)" => "7",
-        "rows_of_statements::settings_do_not_spare_a_row_its_check" fails "update parent .. left: Ok(0)";
+        "tables::rows_of_statements::settings_do_not_spare_a_row_its_check" fails "update parent .. left: Ok(0)";
     "old snapshot hides a detached partition" inherits_trigger:
         "and pg_describe_object(t.tableoid, t.oid, 0) is not null" => "",
-        "rows_of_statements::old_snapshot_hides_no_change_of_the_layout" fails "delete from u .. left: Ok(0)";
+        "tables::rows_of_statements::old_snapshot_hides_no_change_of_the_layout" fails "delete from u .. left: Ok(0)";
     "rows without row triggers are free" check_rows: "not c.relhassubclass" => "true",
-        "rows_of_statements::rows_are_checked_where_row_triggers_are_missing"
+        "tables::rows_of_statements::rows_are_checked_where_row_triggers_are_missing"
         fails "update t set id = 2 left: Ok(0)";
     "new column takes the place of the fence column" check_row: "watched <> '' or" => "",
-        "rows_of_statements::column_that_has_taken_the_name_of_the_fence_column_lets_no_row_in"
+        "tables::rows_of_statements::column_that_has_taken_the_name_of_the_fence_column_lets_no_row_in"
         fails "left: Ok(0)";
     "detached partition lets rows move" wanted_triggers:
         "'p' and fence is null" => "'p' and part.level = 0 and fence is null",
-        "rows_of_statements::row_that_moves_within_a_detached_partition_needs_both_tokens"
+        "tables::rows_of_statements::row_that_moves_within_a_detached_partition_needs_both_tokens"
         fails "moved .. left: Ok(())";
     "row can move to another fence" check_row: "if after <> before and" => "if false and",
-        "protected_tables::column_names_the_fence_of_each_row" fails "where id = 2 left: Ok(())";
+        "tables::protected_tables::column_names_the_fence_of_each_row" fails "where id = 2 left: Ok(())";
     "any role lifts a protection" lift_request: "with check option" => "",
-        "lifted_protections::other_role_cannot_forge_a_lift" fails "lift_protection('t') left: Ok(1)";
+        "tables::lifted_protections::other_role_cannot_forge_a_lift" fails "lift_protection('t') left: Ok(1)";
     "lift outlasts its transaction" is_lifted:
         "l.at = now() and l.transaction = pg_current_xact_id_if_assigned()" => "true",
-        "lifted_protections::lift_covers_one_table_in_one_transaction" fails "left: Ok(0)";
+        "tables::lifted_protections::lift_covers_one_table_in_one_transaction" fails "left: Ok(0)";
     "disabled trigger goes unnoticed" broken_protections: "and t.tgenabled <> 'A'" => "and false",
-        "protected_tables::broken_protections_are_listed"
+        "tables::protected_tables::broken_protections_are_listed"
         fails "disable trigger fencegate_statement left: \"\"";
 }

@@ -192,7 +192,7 @@ async fn pool_warns_if_the_next_holder_may_not_terminate_its_sessions() {
     use tracing::instrument::WithSubscriber;
 
     let server = Postgres::start().await;
-    let database = crate::roles::database_of_ordinary_owner(&server).await;
+    let database = crate::database::roles::database_of_ordinary_owner(&server).await;
     let locks = fencegate::connect(&database, None).await.unwrap();
     let lease = locks.acquire("f", LONG_TTL).await.unwrap();
     let log_of = async |role: &str| {

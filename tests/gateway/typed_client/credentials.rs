@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{LONG_TTL, fence, key};
 use crate::{
-    jwt::{accept_hs256, gateway, in_an_hour, sign},
+    security::jwt::{accept_hs256, gateway, in_an_hour, sign},
     support::{Proxy, folder, gateway::Program},
 };
 

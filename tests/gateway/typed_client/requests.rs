@@ -13,8 +13,8 @@ use serde_json::json;
 use super::{LONG_TTL, client, fence, key, once, text};
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_client},
+    security::tls::{TLS_ARGUMENTS, prepare},
     support::gateway::{Authority, Program},
-    tls::{TLS_ARGUMENTS, prepare},
 };
 
 on_every_store! {

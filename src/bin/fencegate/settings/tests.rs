@@ -1,4 +1,4 @@
-//! Tests of the documentation of the settings. `tests/program/settings.rs` has those of the settings.
+//! Tests of the documentation of the settings. `tests/program/usage/settings.rs` has those of the settings.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! From a connection string to sqlx's options, with the meaning that the string has for psql.
 //!
 //! sqlx's own parser differs from libpq in many details, and ignores what it does not know.
-//! `tests/program/connection_strings.rs` compares this one with psql.
+//! `tests/program/connections/connection_strings.rs` compares this one with psql.
 
 mod connection_string;
 mod defaults;

@@ -1,0 +1,16 @@
+//! Postgres and SQLite as people run them: settings, roles, connections, restarts and upgrades.
+
+mod database_load;
+mod database_settings;
+pub mod durability;
+mod moved_databases;
+mod older_schema;
+mod poolers;
+mod postgres_restarts;
+pub mod roles;
+mod schema;
+mod several_servers;
+mod sqlite_creation;
+mod sqlite_full_disk;
+mod sqlite_history;
+mod urls;

@@ -1,0 +1,12 @@
+//! What an operator sees: the dashboard, the history, events, metrics and traces.
+
+mod dashboard;
+mod events;
+mod history;
+mod metric_definitions;
+mod metrics;
+mod monitoring;
+mod overview;
+mod rejections;
+#[cfg(feature = "otel")]
+mod traces;

@@ -1,0 +1,76 @@
+//! The OpenAPI description: complete, and the same as `docs/openapi.json`.
+
+use std::collections::BTreeSet;
+
+use fencegate::internal::gateway::{OPENAPI_JSON, PROBLEM_TYPES};
+use serde_json::Value;
+
+/// Returns method, path and description of all requests.
+fn operations() -> Vec<(String, String, Value)> {
+    let api: Value = serde_json::from_str(&OPENAPI_JSON).unwrap();
+    let paths = api["paths"].as_object().unwrap().iter();
+    let operations = paths.flat_map(|(path, item)| {
+        let methods = item.as_object().unwrap().iter();
+        methods.map(move |(method, operation)| (method.clone(), path.clone(), operation.clone()))
+    });
+    operations.collect()
+}
+
+#[test]
+fn committed_description_is_up_to_date() {
+    let generated = concat!(env!("CARGO_MANIFEST_DIR"), "/target/openapi.json");
+    std::fs::write(generated, &*OPENAPI_JSON).unwrap();
+    let is_same = *OPENAPI_JSON == include_str!("../../../docs/openapi.json");
+    assert!(
+        is_same,
+        "docs/openapi.json is out of date: cp target/openapi.json docs/"
+    );
+}
+
+#[test]
+fn every_problem_type_is_documented() {
+    let mut documented = BTreeSet::new();
+    for (_, _, operation) in operations() {
+        for (status, response) in operation["responses"].as_object().unwrap() {
+            let description = response["description"].as_str().unwrap();
+            for problem in PROBLEM_TYPES {
+                if description.contains(&format!("`{}`", problem.name)) {
+                    assert_eq!(status, problem.status.as_str(), "{}", problem.name);
+                    documented.insert(problem.name);
+                }
+            }
+        }
+    }
+    // No documented request has these answers.
+    documented.extend(["route-not-found", "method-not-allowed"]);
+    assert_eq!(
+        documented,
+        PROBLEM_TYPES.iter().map(|problem| problem.name).collect()
+    );
+}
+
+#[test]
+fn operations_are_complete() {
+    let mut ids = BTreeSet::new();
+    for (method, path, operation) in operations() {
+        let id = operation["operationId"].as_str().unwrap();
+        assert!(ids.insert(id.to_owned()), "{id} occurs twice");
+        assert!(operation["summary"].is_string(), "{method} {path}");
+        assert_eq!(
+            operation["tags"].as_array().map(Vec::len),
+            Some(1),
+            "{method} {path}"
+        );
+        let needs_credentials = path.starts_with("/v1/") || path == "/metrics";
+        assert_eq!(
+            operation["responses"]["401"].is_object(),
+            needs_credentials,
+            "{method} {path}"
+        );
+        assert_eq!(
+            operation["security"].is_array(),
+            needs_credentials,
+            "{method} {path}"
+        );
+    }
+}

@@ -1,0 +1,11 @@
+//! Credentials, rights, TLS and secrets.
+
+mod api_key_hashes;
+mod authentication;
+mod certificate_names;
+mod clients_file;
+pub mod jwt;
+mod origin_check;
+mod rights;
+mod secrets;
+pub mod tls;

@@ -1,0 +1,11 @@
+//! The examples and recipes, and programs in other languages.
+
+mod curl_example;
+#[cfg(feature = "redis")]
+mod examples;
+mod http_worker;
+mod job_queue;
+mod languages;
+mod paused_migrations;
+mod sqlite_backups;
+mod test_http_client;

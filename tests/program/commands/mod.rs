@@ -1,0 +1,12 @@
+//! The commands other than `run`.
+
+pub mod demo;
+mod doctor;
+mod history;
+mod incidents;
+mod leases;
+mod protected_tables;
+mod prove;
+mod records;
+mod status;
+mod uninstall;

@@ -1,0 +1,7 @@
+//! What all commands share: settings, input, output and errors.
+
+mod completions_and_pipes;
+mod error_messages;
+mod file_limits;
+mod pasted_text;
+mod settings;
