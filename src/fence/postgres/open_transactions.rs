@@ -22,7 +22,9 @@ const COUNT_READERS: &str = "
         select count(*) from fencegate.writers(('x' || encode($1, 'hex'))::bit(64)::bigint) w
          where not exists (
             select from pg_catalog.pg_locks l where l.pid = w.pid
-            having bool_or(l.locktype = 'transactionid') and bool_or(l.mode = 'RowExclusiveLock'))) end";
+            having bool_or(l.locktype = 'transactionid') and bool_or(
+                l.locktype in ('relation', 'object') and l.mode not in ('AccessShareLock', 'RowShareLock'))
+    )) end";
 
 /// The server of a transaction. Its leases count the transaction as open until this is dropped.
 #[derive(Clone)]
