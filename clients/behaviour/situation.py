@@ -115,6 +115,15 @@ class Situation:
         assert self.replica, "no process guards a standby"
         return self.replica.sql
 
+    def end_replication(self) -> None:
+        """Leaves the standby nothing to replay. The WAL of other situations can conflict with an open
+        snapshot, even that of `pg_promote`, and would then hold up the promotion."""
+        standby, written = self.session_of("standby"), self.sql("select pg_current_wal_flush_lsn()")
+        eventually(lambda: standby(f"select pg_last_wal_receive_lsn() >= '{written}'"))
+        standby("alter system set primary_conninfo = ''; select pg_reload_conf()")
+        activity = "select wait_event from pg_stat_activity where backend_type in ('startup', 'walreceiver')"
+        eventually(lambda: standby(activity), "RecoveryRetrieveRetryInterval")
+
     def run_sql(self, words: list[str], sql: str) -> str | None:
         """Like `act`, for a step that ends with SQL."""
         match words:
@@ -257,6 +266,8 @@ class Situation:
             case [who, "guards", "a", "load", "balancer"]:
                 self.replica = Standby()
                 self.process(who, GUARDED_URL=self.replica.start_load_balancer(self.database))
+            case ["standby", "loses", "its", "primary"]:
+                self.end_replication()
             case [who, "notifies"]:
                 return self.notify(self.process(who))
             case [who, "uses", variable]:
