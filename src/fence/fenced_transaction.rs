@@ -104,7 +104,7 @@ impl<T> FencedTransaction<T> {
             #[cfg(feature = "postgres-base")]
             server: database
                 .postgres_server()
-                .map(|options| TransactionServer::register(&claims, options)),
+                .map(|options| TransactionServer::register(claims.open_transactions(), options)),
             claims,
         })
     }

@@ -64,7 +64,7 @@ impl GuardedTransaction {
         Ok(Self(GuardedConnection {
             transaction: claims.admit(begin).await?,
             claims: claims.clone(),
-            server: TransactionServer::register(claims, pool.connect_options()),
+            server: TransactionServer::register(claims.open_transactions(), pool.connect_options()),
             pending,
             may_be_over: false,
             preamble: Some(String::new()),

@@ -119,7 +119,7 @@ async fn fenced_pool<P: LeaseProvider>(leases: &[Lease<P>], source: &PgPool) -> 
     let first_end = select_all(ends.map(|end| Box::pin(end.cancelled_owned())));
     let (pool, mut delays) = (fenced.pool.clone(), claims.delay_releases());
     // A connection that the application has not returned may have an open transaction.
-    let server = TransactionServer::register(&claims, source.connect_options());
+    let server = TransactionServer::register(claims.open_transactions(), source.connect_options());
     // This task owns the fenced pool, which refers to the leases. So they hold only weak references to it.
     leases[0].renewed.runtime.spawn(async move {
         first_end.await;

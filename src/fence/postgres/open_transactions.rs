@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use sqlx::{ConnectOptions, Connection, postgres::PgConnectOptions};
 
-use crate::{fence::claim::Claims, token::Token};
+use crate::token::Token;
 
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -35,9 +35,12 @@ struct Registration {
 }
 
 impl TransactionServer {
-    pub(crate) fn register(claims: &Claims, options: Arc<PgConnectOptions>) -> Self {
+    pub(crate) fn register<'a>(
+        leases: impl Iterator<Item = &'a OpenTransactions>,
+        options: Arc<PgConnectOptions>,
+    ) -> Self {
         let registration = Arc::new(Registration { options });
-        for transactions in claims.open_transactions() {
+        for transactions in leases {
             let mut open = transactions.0.lock();
             open.retain(is_open);
             open.push(Arc::downgrade(&registration));

@@ -4,7 +4,7 @@ use sqlx::postgres::PgDatabaseError;
 
 use super::{
     builder::{ColumnValue, Scope, StatementBuilder},
-    fence_check::missing_input,
+    generated_fence::missing_input,
     types::Shape,
 };
 use crate::{

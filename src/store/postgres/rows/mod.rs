@@ -10,6 +10,7 @@ mod catalog;
 mod completion;
 mod failure;
 mod fence_check;
+mod generated_fence;
 mod list;
 mod read;
 mod single;

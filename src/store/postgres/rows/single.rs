@@ -10,7 +10,7 @@ use super::{
     Reread, RowWriter,
     builder::{ColumnValue, ROW_JSON, ROW_VERSION, Scope, StatementBuilder, at_most},
     failure,
-    fence_check::FenceInputs,
+    generated_fence::FenceInputs,
 };
 use crate::{
     database::SqlState,

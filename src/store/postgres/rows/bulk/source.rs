@@ -12,7 +12,7 @@ use crate::store::{
     RowBatch, StoreError,
     postgres::rows::{
         builder::{ColumnValue, Scope, StatementBuilder},
-        fence_check::FenceInputs,
+        generated_fence::FenceInputs,
     },
 };
 
