@@ -4,14 +4,7 @@
 //!
 //!     cargo test --no-default-features --features postgres,sqlite --test core
 //!
-//! | promise | tests |
-//! | --- | --- |
-//! | locked out before you begin | `handover`, `generated_orders` |
-//! | only the current token writes | `guard`, `enter`, `protected_tables`, `rows_of_statements`, `connection_tokens`, `transactions`, `records`, `random_schedules` |
-//! | one holder per token | `lock_to_token`, `sql_leases`, `conformance` |
-//! | released is dead | `enter`, `records`, `conformance` |
-//! | all or nothing | `durability`, `batches`, `cancellation` |
-//! | no operator | `recovery`, `postgres_restarts` |
+//! CONTRIBUTING.md lists the tests of each promise.
 
 mod database;
 mod defects;

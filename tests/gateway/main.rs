@@ -1,6 +1,7 @@
 //! Tests of the gateway over real HTTP, with real databases and lock services behind it, and of its client.
 //!
-//! Most gateways run in the test's process. `serve`, `tls` and `overload` start the program.
+//! Most gateways run in the test's process. `operations::serve`, `security::tls` and `overload` start the
+//! program.
 //! Every response is compared with docs/openapi.json. [`support::gateway::HttpClient::exchange`] explains the tables of requests
 //! and answers.
 

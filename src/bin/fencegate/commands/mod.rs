@@ -1,4 +1,4 @@
-//! The verbs.
+//! The commands. The word that names one on the command line is its verb.
 
 mod check;
 mod completions;
