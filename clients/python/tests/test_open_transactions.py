@@ -126,6 +126,21 @@ def test_job_fails_if_the_server_has_rolled_its_open_write_back(fence, sql, driv
     assert (sql(OUTCOMES, fence), sql(PAID)) == (["failed"], None)
 
 
+def test_block_fails_if_the_server_has_rolled_its_open_write_back(engine, fence, sql):
+    locks, connection = Client(engine), engine.connect()
+    with pytest.raises(RuntimeError, match="has rolled back"), locks.lock(fence, ttl=600):
+        write_and_get_disconnected(connection, sql)
+    connection.invalidate()
+    assert (sql(OUTCOMES, fence), sql(PAID)) == (["failed"], None)
+
+
+def test_block_may_end_before_the_rollback_of_a_failed_transaction(engine, fence, sql):
+    locks = Client(engine)
+    with engine.connect() as connection, locks.lock(fence, ttl=600), pytest.raises(sa.exc.DataError):
+        connection.exec_driver_sql("select 1/0")
+    eventually(lambda: not sql(HELD, fence))
+
+
 def test_job_fails_if_its_open_write_times_out_while_it_ends(fence, sql):
     def work(lease):
         lease.enter(connection)

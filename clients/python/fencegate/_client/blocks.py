@@ -84,7 +84,13 @@ class Block:
         await wait_in_thread(lambda: self._finish(lease, error))
 
     def _finish(self, lease: Lease, error: Raised) -> None:
-        self._release(lease, error, failed=self._has_failed(lease, error))
+        is_rolled_back = error is None and lease._has_disconnected_transaction()
+        self._release(lease, error, failed=is_rolled_back or self._has_failed(lease, error))
+        if is_rolled_back:
+            raise OpenTransaction(
+                f'the server has rolled back a transaction that was left open under the lock "{self.name}": '
+                "commit or roll back before the block ends"
+            )
 
     def _release(self, lease: Lease, error: Raised, *, failed: bool) -> None:
         """Releases the block's lease. Raises LeaseLost if that is the cause of its error, or news to it."""

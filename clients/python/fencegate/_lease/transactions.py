@@ -5,7 +5,7 @@ from __future__ import annotations
 import weakref
 from typing import Any
 
-from .._drivers import is_closed, is_in_transaction, was_rolled_back
+from .._drivers import is_closed, is_in_transaction, was_disconnected, was_rolled_back
 
 
 class OpenTransactions:
@@ -27,6 +27,10 @@ class OpenTransactions:
 
     def is_any_open(self) -> bool:
         return any(map(is_in_transaction, self._snapshot()))
+
+    def is_any_disconnected(self) -> bool:
+        """Whether the server has ended a session, and its driver has yet to notice."""
+        return any(map(was_disconnected, filter(is_in_transaction, self._snapshot())))
 
     def is_any_rolled_back(self) -> bool:
         return any(map(was_rolled_back, self._snapshot()))
