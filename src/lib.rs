@@ -180,3 +180,20 @@ struct ExternalLocksPage;
 #[cfg(all(doctest, feature = "postgres-base", feature = "axum"))]
 #[doc = include_str!("../docs/passing-a-token.md")]
 struct PassingATokenPage;
+
+/// The compiler limits the depth of nested futures to 128, and ours count towards that limit in the
+/// application's crate. So the deep ones are boxed, and this program compiles with a lower limit.
+///
+/// ```standalone_crate
+/// #![recursion_limit = "112"]
+///
+/// fn start_leader(locks: fencegate::Locks, pool: sqlx::PgPool) {
+///     let work = async move |lease: &fencegate::Lease| lease.begin(&pool).await?.commit().await;
+///     tokio::spawn(async move { locks.lead("leader", fencegate::DEFAULT_TTL, work).await });
+/// }
+///
+/// // The compiler lays out only the futures of functions that are used.
+/// std::hint::black_box(start_leader as fn(_, _));
+/// ```
+#[cfg(all(doctest, feature = "postgres-base"))]
+struct FutureDepth;

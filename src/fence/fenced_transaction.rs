@@ -97,7 +97,7 @@ impl<T> FencedTransaction<T> {
     ) -> Result<Self, Error> {
         let tokens = claims.tokens();
         let begun = claims
-            .admit(|| database.begin_blocking_commits(&tokens, isolation))
+            .admit(|| Box::pin(database.begin_blocking_commits(&tokens, isolation)))
             .await;
         Ok(Self {
             transaction: begun.inspect_err(|error| claims.report(error))?,

@@ -56,7 +56,8 @@ impl Locks {
         loop {
             let lease = despite_outages(&fence, UNLIMITED_WAIT, || self.acquire(&fence, ttl)).await?;
             lease.renewed.abandons_statements.store(true, Ordering::Relaxed);
-            let term = work(&lease);
+            // Boxed, so that the futures around it do not add to its depth, which the compiler limits.
+            let term = Box::pin(work(&lease));
             #[cfg(feature = "postgres-base")]
             let term = lease.watch_pools(term);
             match lease.run_unbroken(term).await {

@@ -190,7 +190,7 @@ impl Locks {
             }
             let grant = match kind.slots() {
                 Some(limit) => locks.acquire_free_slot(&fence, limit, asked.options).await?,
-                None => locks.acquire_fence(&fence, &asked).await?,
+                None => Box::pin(locks.acquire_fence(&fence, &asked)).await?,
             };
             Ok(Lease::start(locks, grant))
         })

@@ -214,9 +214,9 @@ impl Lease {
     ) -> Result<T, E> {
         self.set_outcome(Outcome::FAILED);
         if self.is_scheduled_run() {
-            return self.run_to_verdict(work(&self)).await;
+            return self.run_to_verdict(Box::pin(work(&self))).await;
         }
-        let result = self.run_work(work(&self)).await?;
+        let result = self.run_work(Box::pin(work(&self))).await?;
         if self.is_lost() {
             return Err(Error::LeaseLost.into());
         }
