@@ -134,6 +134,19 @@ def test_block_fails_if_the_server_has_rolled_its_open_write_back(engine, fence,
     assert (sql(OUTCOMES, fence), sql(PAID)) == (["failed"], None)
 
 
+def test_block_releases_if_its_connection_is_closed_while_it_ends(fence, sql):
+    class ClosedByAnotherThread(psycopg.Connection):
+        def fileno(self):
+            self.close()
+            return super().fileno()
+
+    connection = ClosedByAnotherThread.connect(URL)
+    with Client(URL).lock(fence, ttl=600) as lease:
+        lease.enter(connection)
+    assert connection.closed
+    eventually(lambda: not sql(HELD, fence))
+
+
 def test_block_may_end_before_the_rollback_of_a_failed_transaction(engine, fence, sql):
     locks = Client(engine)
     with engine.connect() as connection, locks.lock(fence, ttl=600), pytest.raises(sa.exc.DataError):

@@ -33,7 +33,6 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 _AFTER_THE_BLOCK = "Its block has ended: lock again, or run lockless work in `fencegate.unguarded()`"
 _ALREADY_COMPLETED = "ZF008"
-_RESPONSE_TIMEOUT = 0.5
 
 
 def without_gateway(lease: Lease, _request: RowRequest) -> RowResponse:
@@ -286,15 +285,7 @@ class Lease:
         self._transactions.discard(connection)
 
     def _has_disconnected_transaction(self) -> bool:
-        if self._process != os.getpid() or not self._is_own():
-            return False
-        # For a moment, the response to another thread's statement looks like a disconnection.
-        end = clock() + _RESPONSE_TIMEOUT
-        while self._transactions.is_any_disconnected():
-            if clock() >= end:
-                return True
-            time.sleep(0.01)
-        return False
+        return self._process == os.getpid() and self._is_own() and self._transactions.is_any_disconnected()
 
     def _store(self) -> Store | None:
         return self._grant.store

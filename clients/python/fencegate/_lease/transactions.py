@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import time
 import weakref
+from contextlib import suppress
 from typing import Any
 
 from .._drivers import is_closed, is_in_transaction, was_disconnected, was_rolled_back
+from .._threads import clock
+
+# For a moment, the response to another thread's statement looks like a disconnection.
+_RESPONSE_TIMEOUT = 0.5
 
 
 class OpenTransactions:
@@ -30,7 +36,12 @@ class OpenTransactions:
 
     def is_any_disconnected(self) -> bool:
         """Whether the server has ended a session, and its driver has yet to notice."""
-        return any(map(was_disconnected, filter(is_in_transaction, self._snapshot())))
+        end = clock() + _RESPONSE_TIMEOUT
+        while any(map(_seems_disconnected, self._snapshot())):
+            if clock() >= end:
+                return True
+            time.sleep(0.01)
+        return False
 
     def is_any_rolled_back(self) -> bool:
         return any(map(was_rolled_back, self._snapshot()))
@@ -38,3 +49,9 @@ class OpenTransactions:
     def _snapshot(self) -> list[Any]:
         connections = (reference() for reference in self._connections.keyrefs())
         return [connection for connection in connections if connection is not None]
+
+
+def _seems_disconnected(connection: Any) -> bool:
+    with suppress(Exception):  # Another thread may close it meanwhile. Each driver has its own error.
+        return is_in_transaction(connection) and was_disconnected(connection)
+    return False
