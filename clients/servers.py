@@ -198,7 +198,8 @@ class Servers(ExitStack):
         port, data = self.free_port(), self.folder / "standby"
         backup = [program("pg_basebackup"), "--write-recovery-conf", "--checkpoint=fast", "--no-sync"]
         self.run(as_user([*backup, "-d", primary, "-D", str(data)]))
-        self.run([*self.control_postgres(data), "-o", f"-p {port}", "start"])
+        options = f"-p {port} -c wal_receiver_create_temp_slot=on"
+        self.run([*self.control_postgres(data), "-o", options, "start"])
         return port
 
     def pgbouncer(self, url: str) -> Variables:

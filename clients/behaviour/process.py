@@ -6,7 +6,10 @@ import os
 import select
 import subprocess
 import tempfile
+import time
+from collections.abc import Callable
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from network import Network
@@ -16,6 +19,14 @@ TIMEOUT = 45
 
 class Failure(Exception):
     """A client did not do what the table says."""
+
+
+def eventually(observe: Callable[[], str], expected: str = "t") -> None:
+    give_up = time.monotonic() + TIMEOUT
+    while not fnmatchcase(observed := observe(), expected):
+        if time.monotonic() > give_up:
+            raise Failure(f"not within {TIMEOUT} seconds" + (f": {observed}" if expected != "t" else ""))
+        time.sleep(0.05)
 
 
 class Process:

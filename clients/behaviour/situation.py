@@ -12,7 +12,6 @@ import ssl
 import subprocess
 import threading
 import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from fnmatch import fnmatchcase
@@ -21,7 +20,7 @@ from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
 from network import fatal_error
-from process import TIMEOUT, Failure, Process
+from process import TIMEOUT, Failure, Process, eventually
 from psql import Psql, application_url
 from standby import Standby
 
@@ -41,14 +40,6 @@ GRANT_TIME = "floor(extract(epoch from granted_at))"
 DAY = "2026-12-26"
 # A late answer comes when the client has reacted to its signal. Some clients wait for the answer first.
 MIN_LATENESS, MAX_LATENESS = 0.5, 3
-
-
-def eventually(observe: Callable[[], str], expected: str = "t") -> None:
-    give_up = time.monotonic() + TIMEOUT
-    while not fnmatchcase(observed := observe(), expected):
-        if time.monotonic() > give_up:
-            raise Failure(f"not within {TIMEOUT} seconds" + (f": {observed}" if expected != "t" else ""))
-        time.sleep(0.05)
 
 
 class Situation:

@@ -9,13 +9,15 @@ import threading
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from process import eventually
 from psql import Psql
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 # Not its names: tools/test-released-clients loads this file beside an older servers.py, which lacks them.
 import servers
 
-# The checkpoint of one base backup can remove the WAL that another one still needs.
+# The checkpoint of one base backup can remove the WAL that another standby still needs, until that
+# standby has its replication slot.
 ONE_BACKUP = threading.Lock()
 
 # With a list of the functions that write, Pgpool-II takes all others for harmless.
@@ -54,7 +56,8 @@ class Standby:
         self.servers = servers.Servers()
         with ONE_BACKUP:
             self.port = self.servers.standby(os.environ["DATABASE_URL"])
-        self.sql = Psql(self.url_like(os.environ["DATABASE_URL"]))
+            self.sql = Psql(self.url_like(os.environ["DATABASE_URL"]))
+            eventually(lambda: self.sql("select slot_name is not null from pg_stat_wal_receiver"))
 
     def url_like(self, primary: str) -> str:
         """Returns the standby's URL, with the login and the database of a URL of the primary."""
