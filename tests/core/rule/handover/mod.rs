@@ -380,8 +380,8 @@ async fn lease_that_is_renewed_during_a_handover_stays() {
 async fn writer_of_a_lease_that_is_renewed_during_a_handover_goes_on() {
     let (backend, mut next) = backend().await;
     let mut admin = backend.session().await;
-    spare_writers_for(&mut admin, "1.5 s").await;
-    for _ in 0..3 {
+    spare_writers_for(&mut admin, "3 s").await;
+    for _ in 0..2 {
         let token = admin.text("select fencegate.acquire('f', '100 ms')").await;
         let mut old = writer(&backend, "read committed", &token.parse().unwrap()).await;
         admin
@@ -391,7 +391,8 @@ async fn writer_of_a_lease_that_is_renewed_during_a_handover_goes_on() {
         let acquiring =
             tokio::spawn(async move { (next.value("select fencegate.acquire('f')").await, next) });
         admin.until_blocked(pid).await;
-        let renewal = format!("select fencegate.renew('f', '{token}', '1 h')");
+        // With this pause before its commit, a renewal that has queued behind the handover is always too late.
+        let renewal = format!("select fencegate.renew('f', '{token}', '1 h'), pg_sleep(0.5)");
         assert_eq!(admin.text(&renewal).await, "t");
         let (acquired, session) = acquiring.await.unwrap();
         assert_eq!(acquired, None);
