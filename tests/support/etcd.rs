@@ -151,7 +151,9 @@ impl Etcd {
         std::fs::remove_dir_all(self.data()).unwrap();
         let peer = format!("http://127.0.0.1:{}", self.place.peer.number());
         let (snapshot, data) = (snapshot.to_str().unwrap(), self.data());
-        self.control(&[
+        // From 3.6 on, a server needs its own `etcdutl` for that.
+        let etcdutl = installed_programs::find("etcd", ETCD_PACKAGES, &[]).with_file_name("etcdutl");
+        let arguments = [
             "snapshot",
             "restore",
             snapshot,
@@ -165,7 +167,13 @@ impl Etcd {
             &peer,
             "--initial-cluster-token",
             token,
-        ]);
+        ];
+        if etcdutl.exists() {
+            let output = Command::new(etcdutl).args(arguments).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        } else {
+            self.control(&arguments);
+        }
         self.restart().await;
     }
 
