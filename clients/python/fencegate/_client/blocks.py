@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
-from .._connection.connection import REQUEST_TIMEOUT, Parameters
+from .._connection.connection import Parameters
 from .._lease.commits import explain_loss
 from .._lease.context import begin_block, current, end_block
 from .._lease.errors import LeaseLost, NoAnswer, OpenTransaction, is_database_error, logger, message
@@ -31,6 +31,8 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 Kind = type[BaseException] | None
 Raised = BaseException | None
 Trace = TracebackType | None
+
+_EXTERNAL_RENEWAL_TIMEOUT = 10.0
 
 
 class Block:
@@ -288,7 +290,7 @@ class Taken(Block):
     async def _renew_async(self) -> None:
         if inspect.isawaitable(renewed := self._renew and self._renew()):
             try:
-                await asyncio.wait_for(renewed, REQUEST_TIMEOUT)
+                await asyncio.wait_for(renewed, _EXTERNAL_RENEWAL_TIMEOUT)
             except asyncio.TimeoutError as error:
                 raise NoAnswer(
                     f'`renew` of the lock "{self.name}" has timed out: check its lock service'
