@@ -34,14 +34,15 @@ pub trait Database: Sync {
         isolation: Isolation,
     ) -> impl Future<Output = Result<Self::Transaction, Error>> + Send;
 
-    /// Begins the transaction of a [`FencedTransaction`]. In Postgres, no statement can commit it.
+    /// Begins the transaction of a [`FencedTransaction`]. In Postgres, no statement can commit it, and it
+    /// comes with the process id of its session.
     #[doc(hidden)]
     fn begin_blocking_commits(
         &self,
         fences: &[(&FenceName, &Token)],
         isolation: Isolation,
-    ) -> impl Future<Output = Result<Self::Transaction, Error>> + Send {
-        self.begin_fenced(fences, isolation)
+    ) -> impl Future<Output = Result<(Self::Transaction, Option<i32>), Error>> + Send {
+        async move { Ok((self.begin_fenced(fences, isolation).await?, None)) }
     }
 
     /// The server of transactions that block commits.
@@ -59,7 +60,7 @@ pub struct FencedTransaction<T> {
     pub(super) transaction: T,
     pub(super) claims: Claims,
     #[cfg(feature = "postgres-base")]
-    pub(super) server: Option<TransactionServer>,
+    pub(super) server: Option<std::sync::Arc<TransactionServer>>,
 }
 
 impl<T> FencedTransaction<T> {
@@ -99,12 +100,14 @@ impl<T> FencedTransaction<T> {
         let begun = claims
             .admit(|| Box::pin(database.begin_blocking_commits(&tokens, isolation)))
             .await;
+        #[cfg_attr(not(feature = "postgres-base"), expect(unused_variables))]
+        let (transaction, process_id) = begun.inspect_err(|error| claims.report(error))?;
         Ok(Self {
-            transaction: begun.inspect_err(|error| claims.report(error))?,
+            transaction,
             #[cfg(feature = "postgres-base")]
             server: database
                 .postgres_server()
-                .map(|options| TransactionServer::register(claims.open_transactions(), options)),
+                .map(|options| TransactionServer::register(claims.open_transactions(), options, process_id)),
             claims,
         })
     }

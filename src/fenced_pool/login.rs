@@ -1,7 +1,8 @@
 //! Opens the sessions of a fenced pool: logs in, proves that the session is direct, and enters the fences.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
+use parking_lot::Mutex;
 use sqlx::{ConnectOptions, Connection, Executor, PgConnection, PgPool, Row};
 
 use crate::{
@@ -49,6 +50,8 @@ pub(super) struct FencedLogin {
     pub(super) source: PgPool,
     pub(super) claims: Claims,
     pub(super) has_older_schema: bool,
+    /// Those of all sessions so far. sqlx does not say which connections it closes.
+    pub(super) process_ids: Mutex<BTreeSet<i32>>,
     /// The server run of the first session.
     server_run: String,
     /// What entering sets, as startup settings. So `reset all` does not take the tokens from protected tables.
@@ -63,6 +66,7 @@ impl FencedLogin {
             source: source.clone(),
             claims,
             has_older_schema: false,
+            process_ids: Mutex::default(),
             server_run: String::new(),
             defaults: Vec::new(),
         };
@@ -142,7 +146,8 @@ impl FencedLogin {
         };
         // A refusal by `enter_session` would abort the transaction, which could then not query the reason.
         for (fence, token) in self.claims.tokens() {
-            try_enter(&mut transaction, fence, token, false).await?;
+            let process_id = try_enter(&mut transaction, fence, token, false).await?;
+            self.process_ids.lock().insert(process_id);
         }
         enter_session::enter(&mut transaction, &self.claims, false).await?;
         if self.has_older_schema {

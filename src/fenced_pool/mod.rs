@@ -10,14 +10,14 @@ mod login;
 use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
-use sqlx::{Connection, Executor, PgConnection, PgPool};
+use sqlx::{Connection, Executor, PgConnection, PgPool, postgres::PgConnectOptions};
 
 use self::{disconnects::Disconnects, login::FencedLogin};
 use crate::{
     error::{Error, LEASE_IS_OVER_PARAMETER},
     fence::{
         claim::Claims,
-        postgres::{enter_session, fenced_transaction::find_loss, older_schema},
+        postgres::{enter_session, fenced_transaction::find_loss, older_schema, open_transactions::Sessions},
     },
 };
 
@@ -105,6 +105,21 @@ impl FencedPool {
         let _ = std::mem::replace(connection, session).close().await;
         self.disconnects.note_opened(&self.pool);
         Ok(())
+    }
+}
+
+/// A closed pool has only the connections that the application has not returned.
+impl Sessions for FencedPool {
+    fn server(&self) -> Arc<PgConnectOptions> {
+        self.login.source.connect_options()
+    }
+
+    fn process_ids(&self) -> Vec<i32> {
+        self.login.process_ids.lock().iter().copied().collect()
+    }
+
+    fn in_use(&self) -> u32 {
+        self.pool.size()
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{
     fmt,
     ops::{Deref, DerefMut},
+    sync::Arc,
 };
 
 use async_stream::try_stream;
@@ -41,7 +42,7 @@ pub struct GuardedTransaction(GuardedConnection);
 pub struct GuardedConnection {
     transaction: PgTransaction<'static>,
     claims: Claims,
-    server: TransactionServer,
+    server: Arc<TransactionServer>,
     pending: PendingCommit,
     /// Whether the fenced transaction may be over, for example because the application has had sqlx's own
     /// connection.
@@ -58,13 +59,18 @@ impl GuardedTransaction {
             let connection = pool.acquire().await.map_err(Error::Sql)?;
             let begun = database::begin_on(connection, AssertSqlSafe(blocking_commits(statement))).await;
             let mut transaction = begun.map_err(Error::Sql)?;
-            enter(&mut transaction, claims).await?;
-            Ok(transaction)
+            let process_id = enter(&mut transaction, claims).await?;
+            Ok((transaction, process_id))
         };
+        let (transaction, process_id) = claims.admit(begin).await?;
         Ok(Self(GuardedConnection {
-            transaction: claims.admit(begin).await?,
+            transaction,
             claims: claims.clone(),
-            server: TransactionServer::register(claims.open_transactions(), pool.connect_options()),
+            server: TransactionServer::register(
+                claims.open_transactions(),
+                pool.connect_options(),
+                process_id,
+            ),
             pending,
             may_be_over: false,
             preamble: Some(String::new()),

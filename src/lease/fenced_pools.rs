@@ -12,10 +12,7 @@ use sqlx::PgPool;
 use super::{Lease, LeaseGroup, LeaseProvider, RenewedLease};
 use crate::{
     error::Error,
-    fence::{
-        claim::{Claims, LeaseState},
-        postgres::open_transactions::TransactionServer,
-    },
+    fence::claim::{Claims, LeaseState},
     fenced_pool::FencedPool,
 };
 
@@ -114,12 +111,11 @@ async fn fenced_pool<P: LeaseProvider>(leases: &[Lease<P>], source: &PgPool) -> 
     let fenced = FencedPool::open(source, claims.clone()).await?;
     for lease in leases {
         lease.renewed.pools.lock().push(Arc::downgrade(&fenced));
+        lease.renewed.open_transactions.watch(&fenced);
     }
     let ends = leases.iter().map(|lease| lease.renewed.lost.clone());
     let first_end = select_all(ends.map(|end| Box::pin(end.cancelled_owned())));
     let (pool, mut delays) = (fenced.pool.clone(), claims.delay_releases());
-    // A connection that the application has not returned may have an open transaction.
-    let server = TransactionServer::register(claims.open_transactions(), source.connect_options());
     // This task owns the fenced pool, which refers to the leases. So they hold only weak references to it.
     leases[0].renewed.runtime.spawn(async move {
         first_end.await;
@@ -127,7 +123,7 @@ async fn fenced_pool<P: LeaseProvider>(leases: &[Lease<P>], source: &PgPool) -> 
             delays.clear();
         }
         fenced.close().await;
-        drop((server, delays));
+        drop((fenced, delays));
     });
     Ok(pool)
 }

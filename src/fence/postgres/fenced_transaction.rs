@@ -67,23 +67,25 @@ pub async fn enter(connection: &mut PgConnection, fence: &FenceName, token: &Tok
     if matches!(entered, Err(Error::Refused(_))) {
         let _ = connection.execute(ABORT).await;
     }
-    entered
+    entered.map(drop)
 }
 
+/// Returns the process id of the session.
 pub(crate) async fn try_enter(
     connection: &mut PgConnection,
     fence: &FenceName,
     token: &Token,
     is_prepared: bool,
-) -> Result<(), Error> {
-    let row = sqlx::query("select fencegate.try_enter($1, $2)")
+) -> Result<i32, Error> {
+    let row = sqlx::query("select fencegate.try_enter($1, $2), pg_catalog.pg_backend_pid()")
         .persistent(is_prepared)
         .bind(fence.as_str())
         .bind(token.expose())
         .fetch_one(&mut *connection)
-        .await;
-    match row.map_err(DatabaseError::from)?.try_get(0)? {
-        true => Ok(()),
+        .await
+        .map_err(DatabaseError::from)?;
+    match row.try_get(0)? {
+        true => Ok(row.try_get(1)?),
         false => Err(refusal_of(connection, fence, &token.digest()).await?),
     }
 }
@@ -107,12 +109,13 @@ async fn begin(
     pool: &database::PrimaryPool,
     fences: &[(&FenceName, &Token)],
     statement: &str,
-) -> Result<PgTransaction<'static>, Error> {
+) -> Result<(PgTransaction<'static>, Option<i32>), Error> {
     let mut transaction = database::begin_with(pool, statement).await?;
+    let mut process_id = None;
     for (fence, token) in fences {
-        try_enter(&mut transaction, fence, token, true).await?;
+        process_id = Some(try_enter(&mut transaction, fence, token, true).await?);
     }
-    Ok(transaction)
+    Ok((transaction, process_id))
 }
 
 /// Implements [`Database`] for a pool that converts to a [`database::PrimaryPool`].
@@ -127,14 +130,15 @@ macro_rules! postgres_database {
                 fences: &[(&FenceName, &Token)],
                 isolation: Isolation,
             ) -> Result<Self::Transaction, Error> {
-                begin(&self.into(), fences, isolation.begin_statement()).await
+                let (transaction, _) = begin(&self.into(), fences, isolation.begin_statement()).await?;
+                Ok(transaction)
             }
 
             async fn begin_blocking_commits(
                 &self,
                 fences: &[(&FenceName, &Token)],
                 isolation: Isolation,
-            ) -> Result<Self::Transaction, Error> {
+            ) -> Result<(Self::Transaction, Option<i32>), Error> {
                 begin(
                     &self.into(),
                     fences,
@@ -234,7 +238,7 @@ pub(crate) async fn find_loss(claims: &Claims, server: &PgConnectOptions) -> Opt
             .await?;
         let mut entered = Ok(());
         for (fence, token) in claims.tokens() {
-            entered = entered.and(try_enter(&mut transaction, fence, token, false).await);
+            entered = entered.and(try_enter(&mut transaction, fence, token, false).await.map(drop));
         }
         drop(transaction);
         let _ = connection.close().await;

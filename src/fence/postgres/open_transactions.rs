@@ -15,82 +15,102 @@ use crate::token::Token;
 
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Counts the transactions that have only read under the token with this hash. Null on a standby, where none
-/// enters. Only the schema's owner may call `token_lock` and `open_access`.
+/// Counts those of the sessions `$2` that have only read under the token with the hash `$1`. Only the schema's
+/// owner may call `token_lock` and `open_access`.
 const COUNT_READERS: &str = "
-    select case when not pg_catalog.pg_is_in_recovery() then (
-        select count(*) from fencegate.writers(('x' || encode($1, 'hex'))::bit(64)::bigint) w
-         where not exists (
-            select from pg_catalog.pg_locks l where l.pid = w.pid
-            having bool_or(l.locktype = 'transactionid') and bool_or(
-                l.locktype in ('relation', 'object') and l.mode not in ('AccessShareLock', 'RowShareLock'))
-    )) end";
+    select count(*) from fencegate.writers(('x' || encode($1, 'hex'))::bit(64)::bigint) w
+     where w.pid = any ($2) and not exists (
+        select from pg_catalog.pg_locks l where l.pid = w.pid
+        having bool_or(l.locktype = 'transactionid') and bool_or(
+            l.locktype in ('relation', 'object') and l.mode not in ('AccessShareLock', 'RowShareLock')))";
+
+/// Sessions in which the application may have an open transaction.
+pub(crate) trait Sessions: Send + Sync {
+    fn server(&self) -> Arc<PgConnectOptions>;
+
+    /// May include those of sessions that have ended.
+    fn process_ids(&self) -> Vec<i32>;
+
+    /// How many of them the application still has.
+    fn in_use(&self) -> u32;
+}
 
 /// The server of a transaction. Its leases count the transaction as open until this is dropped.
-#[derive(Clone)]
-pub(crate) struct TransactionServer(Arc<Registration>);
-
-struct Registration {
+pub(crate) struct TransactionServer {
     options: Arc<PgConnectOptions>,
+    /// `None` on a standby, where no transaction writes.
+    process_id: Option<i32>,
 }
 
 impl TransactionServer {
     pub(crate) fn register<'a>(
         leases: impl Iterator<Item = &'a OpenTransactions>,
         options: Arc<PgConnectOptions>,
-    ) -> Self {
-        let registration = Arc::new(Registration { options });
-        for transactions in leases {
-            let mut open = transactions.0.lock();
-            open.retain(is_open);
-            open.push(Arc::downgrade(&registration));
-        }
-        Self(registration)
+        process_id: Option<i32>,
+    ) -> Arc<Self> {
+        let server = Arc::new(Self { options, process_id });
+        leases.for_each(|transactions| transactions.watch(&server));
+        server
     }
 
     pub(crate) fn options(&self) -> &PgConnectOptions {
-        &self.0.options
+        &self.options
+    }
+}
+
+impl Sessions for TransactionServer {
+    fn server(&self) -> Arc<PgConnectOptions> {
+        self.options.clone()
+    }
+
+    fn process_ids(&self) -> Vec<i32> {
+        Vec::from_iter(self.process_id)
+    }
+
+    fn in_use(&self) -> u32 {
+        self.process_id.is_some().into()
     }
 }
 
 /// The transactions that the application has open under one lease.
 #[derive(Debug, Default)]
-pub(crate) struct OpenTransactions(Mutex<Vec<Weak<Registration>>>);
+pub(crate) struct OpenTransactions(Mutex<Vec<Weak<dyn Sessions>>>);
 
 impl OpenTransactions {
+    /// Includes these sessions until they are dropped.
+    pub(crate) fn watch(&self, sessions: &Arc<impl Sessions + 'static>) {
+        let mut watched = self.0.lock();
+        watched.retain(|sessions| sessions.strong_count() > 0);
+        watched.push(Arc::downgrade(sessions) as _);
+    }
+
     /// Returns whether Postgres confirms that all of them have only read. Sends nothing if there are none.
     pub(crate) async fn have_only_read(&self, token: &Token) -> bool {
-        let transactions = self.0.lock().clone();
-        let mut on_primary = Vec::new();
-        let mut readers = 0;
-        for transaction in transactions {
-            let Some(server) = transaction.upgrade().map(|open| open.options.clone()) else {
+        let watched = self.0.lock().clone();
+        for sessions in watched {
+            let open = || sessions.upgrade().filter(|open| open.in_use() > 0);
+            let Some((server, process_ids)) = open().map(|open| (open.server(), open.process_ids())) else {
                 continue;
             };
-            match tokio::time::timeout(SERVER_TIMEOUT, count_readers(&server, token)).await {
-                Ok(Ok(None)) => continue,
-                Ok(Ok(Some(count))) => readers = count,
-                _ => {}
+            let readers = tokio::time::timeout(SERVER_TIMEOUT, count_readers(&server, token, &process_ids));
+            let readers = readers.await.ok().and_then(Result::ok).unwrap_or(0);
+            // Some may have committed meanwhile.
+            if open().is_some_and(|open| readers < open.in_use().into()) {
+                return false;
             }
-            on_primary.push(transaction);
         }
-        // Some may have committed meanwhile.
-        on_primary.retain(is_open);
-        usize::try_from(readers).is_ok_and(|readers| readers >= on_primary.len())
+        true
     }
 }
 
-fn is_open(transaction: &Weak<Registration>) -> bool {
-    transaction.strong_count() > 0
-}
-
-async fn count_readers(server: &PgConnectOptions, token: &Token) -> sqlx::Result<Option<i64>> {
+async fn count_readers(server: &PgConnectOptions, token: &Token, process_ids: &[i32]) -> sqlx::Result<i64> {
     // Not from the application's pool: the transaction may have its only connection.
     let mut connection = server.connect().await?;
     // A transaction keeps both messages of the query in one session of a pooler.
     let mut transaction = connection.begin().await?;
     let query = sqlx::query_scalar(COUNT_READERS).persistent(false);
-    let count = query.bind(token.digest().hash).fetch_one(&mut *transaction).await;
+    let query = query.bind(token.digest().hash).bind(process_ids);
+    let count = query.fetch_one(&mut *transaction).await;
     drop(transaction);
     let _ = connection.close().await;
     count

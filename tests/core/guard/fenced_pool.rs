@@ -456,6 +456,62 @@ async fn job_fails_if_the_server_has_rolled_back_its_open_write() {
 }
 
 #[tokio::test]
+async fn open_read_does_not_hide_a_write_that_was_rolled_back() {
+    let (backend, _, _lease) = holder().await;
+    let pool = PgPool::connect(&backend.url).await.unwrap();
+    // Returns a session that reads under the token, as another process would.
+    let terminate_and_read = async |lease: &Lease| {
+        let mut other = backend.session().await;
+        let writers = "pg_stat_activity where state = 'idle in transaction' and backend_xid is not null
+                       and datname = current_database()";
+        let terminate = format!("select pg_terminate_backend(pid, 60000) from {writers}");
+        assert_eq!(other.must(&terminate).await, 1);
+        other.begin("read committed").await;
+        assert_eq!(other.enter("job", lease.token()).await, Ok(true));
+        other
+    };
+    let mut false_successes = Vec::new();
+    for (day, way) in [
+        ("2026-12-26", "pool"),
+        ("2026-12-27", "begin"),
+        ("2026-12-28", "guard"),
+    ] {
+        let job = async |lease: &Lease| {
+            let open: Box<dyn std::any::Any> = match way {
+                "pool" => {
+                    let db = lease.pool(&pool).await?;
+                    let (reader, mut writer) = (db.begin().await?, db.begin().await?);
+                    writer.execute(INSERT).await?;
+                    Box::new((reader, writer))
+                }
+                "begin" => {
+                    let mut writer = lease.begin(&pool).await?;
+                    writer.execute(INSERT).await?;
+                    Box::new(writer)
+                }
+                _ => {
+                    let mut writer = lease.guard(&pool).begin().await?;
+                    writer.execute(INSERT).await?;
+                    Box::new(writer)
+                }
+            };
+            Ok::<_, Error>((open, terminate_and_read(lease).await))
+        };
+        match backend.locks.once_for("job", day, job).await {
+            Ok(_) => false_successes.push(way),
+            Err(error) => assert!(matches!(error, Error::TransactionLeftOpen { .. }), "{error}"),
+        }
+        backend
+            .session()
+            .await
+            .must("select fencegate.force_release('job')")
+            .await;
+    }
+    assert_eq!(rows(&mut backend.session().await).await, "");
+    assert_eq!(false_successes, [""; 0]);
+}
+
+#[tokio::test]
 async fn pool_is_refused_on_a_standby() {
     let (backend, _, lease) = holder().await;
     let standby = backend.postgres.as_ref().unwrap().start_standby().await;
