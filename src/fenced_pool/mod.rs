@@ -108,7 +108,7 @@ impl FencedPool {
     }
 }
 
-/// A closed pool has only the connections that the application has not returned.
+/// Idle connections count, too, because sqlx keeps them until the application has returned all others.
 impl Sessions for FencedPool {
     fn server(&self) -> Arc<PgConnectOptions> {
         self.login.source.connect_options()

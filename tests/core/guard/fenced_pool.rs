@@ -512,6 +512,24 @@ async fn open_read_does_not_hide_a_write_that_was_rolled_back() {
 }
 
 #[tokio::test]
+async fn job_succeeds_with_open_reads_and_idle_connections() {
+    let (backend, _, _lease) = holder().await;
+    let pool = PgPool::connect(&backend.url).await.unwrap();
+    let job = async |lease: &Lease| {
+        let db = lease.pool(&pool).await?;
+        let in_pool = db.begin().await?;
+        db.execute(INSERT).await?;
+        Ok::<_, Error>((
+            in_pool,
+            lease.begin(&pool).await?,
+            lease.guard(&pool).begin().await?,
+        ))
+    };
+    let _readers = backend.locks.once_for("job", "2026-12-26", job).await.unwrap();
+    assert_eq!(rows(&mut backend.session().await).await, "1");
+}
+
+#[tokio::test]
 async fn pool_is_refused_on_a_standby() {
     let (backend, _, lease) = holder().await;
     let standby = backend.postgres.as_ref().unwrap().start_standby().await;
