@@ -243,7 +243,7 @@ check: ## Run continuous integration with all versions and combinations, then th
 	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover EXAMPLES=50 \
 		RELEASES="dc9d976 09ff421 c57dc79 9b157b6" RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
-		.ci/run model each-feature test-dist-of-tests \
+		.ci/run model each-feature test-dist-of-tests test-deploy \
 		test-rust-libraries test-service-versions test-kubernetes test-failover
 
 program:
