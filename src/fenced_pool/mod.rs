@@ -17,7 +17,10 @@ use crate::{
     error::{Error, LEASE_IS_OVER_PARAMETER},
     fence::{
         claim::Claims,
-        postgres::{enter_session, fenced_transaction::find_loss, older_schema, open_transactions::Sessions},
+        postgres::{
+            enter_session, fenced_transaction::find_loss, older_schema,
+            open_transactions::ApplicationSessions,
+        },
     },
 };
 
@@ -109,7 +112,7 @@ impl FencedPool {
 }
 
 /// Idle connections count, too, because sqlx keeps them until the application has returned all others.
-impl Sessions for FencedPool {
+impl ApplicationSessions for FencedPool {
     fn server(&self) -> Arc<PgConnectOptions> {
         self.login.source.connect_options()
     }

@@ -25,7 +25,7 @@ const MAX_EXCHANGE_TIME: Duration = Duration::from_secs(5);
 const EARLIER_RUN_DELAY: Duration = Duration::from_millis(250);
 
 /// What kept a request from its lock.
-enum Blocker {
+enum Occupant {
     /// The lease of an earlier attempt, which has been renewed.
     OwnLease(LeaseGrant),
     OtherClient,
@@ -119,17 +119,17 @@ impl Locks {
         let mut retry = asked.clone();
         retry.options.wait = Duration::ZERO;
         loop {
-            match self.find_blocker(service, fence, &asked.options).await? {
-                Blocker::OwnLease(grant) => return Ok(grant),
-                Blocker::OtherClient => return Err(held),
-                Blocker::Unknown if give_up.has_passed() => {
+            match self.find_occupant(service, fence, &asked.options).await? {
+                Occupant::OwnLease(grant) => return Ok(grant),
+                Occupant::OtherClient => return Err(held),
+                Occupant::Unknown if give_up.has_passed() => {
                     let cause = format!(
                         "the lock of {fence} in {} has no token, and may be that of an earlier attempt",
                         service.name()
                     );
                     return Err(DatabaseError::Conflict(cause).into());
                 }
-                Blocker::Unknown => tokio::time::sleep(pauses.next_pause()).await,
+                Occupant::Unknown => tokio::time::sleep(pauses.next_pause()).await,
             }
             held = match self.queue_for_fence(fence, &retry).await {
                 Err(held @ Error::Held { .. }) => held,
@@ -138,30 +138,30 @@ impl Locks {
         }
     }
 
-    async fn find_blocker(
+    async fn find_occupant(
         &self,
         service: &Arc<dyn LockService>,
         fence: &FenceName,
         options: &AcquireOptions,
-    ) -> Result<Blocker, Error> {
+    ) -> Result<Occupant, Error> {
         // The row first: an earlier attempt that gets its token just now must not count as another client.
         let found = self.fences.fence(fence).await?;
         let is_in_use = found
             .is_some_and(|found| found.is_held && found.expires_in.is_some() || found.reserved_for.is_some());
         let sent = Moment::now();
         match self.repeated_token(fence, options, Some(options.ttl)).await? {
-            None if is_in_use => return Ok(Blocker::OtherClient),
+            None if is_in_use => return Ok(Occupant::OtherClient),
             None => {}
             Some(token) => {
                 if let Some(grant) = renew_lock(service, fence, token, sent).await? {
-                    return Ok(Blocker::OwnLease(grant));
+                    return Ok(Occupant::OwnLease(grant));
                 }
             }
         }
         // All attempts have the same label.
         Ok(match service.status(fence).await?.holder {
-            Some(holder) if holder.is_external || holder.label != options.label => Blocker::OtherClient,
-            _ => Blocker::Unknown,
+            Some(holder) if holder.is_external || holder.label != options.label => Occupant::OtherClient,
+            _ => Occupant::Unknown,
         })
     }
 }

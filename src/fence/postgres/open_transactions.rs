@@ -25,7 +25,7 @@ const COUNT_READERS: &str = "
             l.locktype in ('relation', 'object') and l.mode not in ('AccessShareLock', 'RowShareLock')))";
 
 /// Sessions in which the application may have an open transaction.
-pub(crate) trait Sessions: Send + Sync {
+pub(crate) trait ApplicationSessions: Send + Sync {
     fn server(&self) -> Arc<PgConnectOptions>;
 
     /// May include those of sessions that have ended.
@@ -58,7 +58,7 @@ impl TransactionServer {
     }
 }
 
-impl Sessions for TransactionServer {
+impl ApplicationSessions for TransactionServer {
     fn server(&self) -> Arc<PgConnectOptions> {
         self.options.clone()
     }
@@ -74,11 +74,11 @@ impl Sessions for TransactionServer {
 
 /// The transactions that the application has open under one lease.
 #[derive(Debug, Default)]
-pub(crate) struct OpenTransactions(Mutex<Vec<Weak<dyn Sessions>>>);
+pub(crate) struct OpenTransactions(Mutex<Vec<Weak<dyn ApplicationSessions>>>);
 
 impl OpenTransactions {
     /// Includes these sessions until they are dropped.
-    pub(crate) fn watch(&self, sessions: &Arc<impl Sessions + 'static>) {
+    pub(crate) fn watch(&self, sessions: &Arc<impl ApplicationSessions + 'static>) {
         let mut watched = self.0.lock();
         watched.retain(|sessions| sessions.strong_count() > 0);
         watched.push(Arc::downgrade(sessions) as _);

@@ -48,13 +48,13 @@ struct WriteParts {
 }
 
 /// The result of a statement that has written its row.
-struct WrittenRow {
+struct ReturnedRow {
     version: Version,
     json: Option<String>,
     key: Option<RowKey>,
 }
 
-impl WrittenRow {
+impl ReturnedRow {
     /// Parses the array that a statement selects: the version, the JSON, and the values of the key.
     fn parse(rows: &[PgRow]) -> Option<Option<Self>> {
         let texts: Option<Vec<Option<String>>> = rows.first()?.try_get(0).ok()?;
@@ -100,7 +100,7 @@ impl<'a> RowWriter<'a> {
             _ => self.change(&request, change, *condition).await?,
         };
         let existed = changed.is_some();
-        let WrittenRow { version, key, json } = match changed {
+        let ReturnedRow { version, key, json } = match changed {
             Some(written) => written,
             None if matches!(change, RowChange::Delete(_)) => return Ok(WriteResult::new(None, false)),
             None => Box::pin(self.insert(&request)).await?,
@@ -127,7 +127,7 @@ impl<'a> RowWriter<'a> {
         request: &RowRequest<'a>,
         change: &RowChange,
         condition: Condition,
-    ) -> Result<Option<WrittenRow>, StoreError> {
+    ) -> Result<Option<ReturnedRow>, StoreError> {
         let mut sql = StatementBuilder::new(request.scope);
         if !request.scope.table.has_citus {
             let write = request.change(&mut sql, change, condition);
@@ -151,7 +151,7 @@ impl<'a> RowWriter<'a> {
         Box::pin(self.execute(request, sql, write)).await
     }
 
-    async fn insert(&mut self, request: &RowRequest<'a>) -> Result<WrittenRow, StoreError> {
+    async fn insert(&mut self, request: &RowRequest<'a>) -> Result<ReturnedRow, StoreError> {
         let mut sql = StatementBuilder::new(request.scope);
         let write = request.insert(&mut sql);
         self.execute(request, sql, write)
@@ -173,10 +173,10 @@ impl<'a> RowWriter<'a> {
         request: &RowRequest<'a>,
         sql: StatementBuilder<'a>,
         write: WriteParts,
-    ) -> Result<Option<WrittenRow>, StoreError> {
+    ) -> Result<Option<ReturnedRow>, StoreError> {
         let statement = self.statement(request, sql, write);
         match self.session.write(statement.into_query()).await {
-            Ok(rows) => WrittenRow::parse(&rows).ok_or_else(malformed_result),
+            Ok(rows) => ReturnedRow::parse(&rows).ok_or_else(malformed_result),
             Err(error) => Err(Box::pin(self.explain_row(request, error)).await),
         }
     }
