@@ -183,6 +183,8 @@ test-http-client: program clients ## Test clients of the HTTP API through a prox
 	clients/servers.py --locks zookeeper --production --tables $(MAKE) --no-print-directory -j3 $(HTTP_CLIENTS)
 endif
 
+# A renewal times out after a third of the TTL, and dozens of clients share the machine with the gateways.
+http-%: export TTL := 6
 http-%: export TABLE := progress
 http-%: export FENCEGATE_API_KEY = $(GATEWAY_API_KEY)
 http-%: export FENCEGATE_CA = $(GATEWAY_CA)
