@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 51;
+    revision constant int := 52;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -126,6 +126,7 @@ as $$
         ('has_new_partition', 'relation'),
         ('has_parent', 'relation'),
         ('has_succeeded', 'fence,token'),
+        ('has_written', 'pid'),
         ('history', null),
         ('history_of', 'fence'),
         ('history_report', 'fence,max_leases'),
@@ -207,6 +208,7 @@ as $$
         ('refuse', 'reason,fence,tokens,current,relation'),
         ('refuse_fence_column', 'relation,name,is_report'),
         ('refuse_release', 'fence'),
+        ('refuse_standby', ''),
         ('register_session', 'fence,token,backend_start'),
         ('registered_sessions', 'key'),
         ('reject_request', 'code,subject'),
@@ -277,6 +279,7 @@ as $$
         ('wake_key', 'nonce'),
         ('wake_next', 'fence'),
         ('wanted_triggers', 'target,fence,fence_column,mode,operations'),
+        ('was_released', 'fence,hash'),
         ('write_record', 'token_fence,token_number,token_holder,record_key,content,record_type'),
         ('write_records', 'fences,numbers,holders,tokens,keys,puts,contents,content_types,conditions,versions,replaced,waits'),
         ('writers', 'key')
@@ -1033,7 +1036,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 51$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 52$$;
 
 
 -- sql/fences/clock.sql
@@ -1099,6 +1102,8 @@ begin
             perform fencegate.record_lease(seen, 'expired');
         end if;
         delete from fencegate.current_token t where t.name = seen.name;
+        delete from fencegate.latest_run l
+         where l.fence = seen.name and not exists (select from fencegate.schedule s where s.fence = l.fence);
         highest := greatest(highest, seen.number);
         deleted := deleted + 1;
         -- The rows stay locked until the transaction ends. The server has memory for a few thousand advisory locks of all sessions.
@@ -1127,7 +1132,7 @@ declare
 begin
     -- A standby keeps its server run when it is promoted, so what it says now would still count then.
     if pg_is_in_recovery() then
-        raise exception 'this server is a standby' using errcode = 'read_only_sql_transaction', hint = 'Connect to the primary.';
+        perform fencegate.refuse_standby();
     end if;
     seen := fencegate.read_fence(fence);
     number := seen.number;
@@ -1801,12 +1806,16 @@ $file$;
 
 -- sql/jobs/is_completed.sql
 execute $file$
--- Returns whether a fence is held by a scheduled run whose success is stored already: see fencegate.complete.
+-- Returns whether a fence is held by a run whose success is stored already: by fencegate.complete, or by a
+-- call of fencegate.end_run that has left the lease held.
 create or replace function fencegate.is_completed(t fencegate.current_token) returns boolean
     language sql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
     return exists (select from fencegate.schedule s
                      join fencegate.scheduled_run r on r.fence = s.fence and r.scheduled_for = s.begun_for
-                    where s.fence = t.name and r.holder = t.holder);
+                    where s.fence = t.name and r.holder = t.holder)
+        or exists (select from fencegate.latest_run l
+                    where l.fence = t.name and l.holder = t.holder and l.reason = 'returned'
+                      and t.once > interval '0');
 $file$;
 
 if is_upgrade or to_regclass('fencegate.history') is null then
@@ -2157,15 +2166,17 @@ begin
        or outcome = 'released' and not is_job and fencegate.is_brief(ended) then
         return;
     end if;
-    if fencegate.is_scheduled_run(ended) then
-        select s.begun_for into scheduled_for from fencegate.schedule s where s.fence = ended.name;
-        if outcome = 'released' and fencegate.known_failure(ended.name, ended.holder) is not null then
+    if ended.once is not null then
+        if fencegate.is_completed(ended) then
+            outcome := 'released';
+        elsif outcome = 'released' and fencegate.known_failure(ended.name, ended.holder) is not null then
             outcome := 'failed';
         end if;
+    end if;
+    if fencegate.is_scheduled_run(ended) then
+        select s.begun_for into scheduled_for from fencegate.schedule s where s.fence = ended.name;
         if outcome = 'released' then
             perform fencegate.store_success(ended);
-        elsif fencegate.is_completed(ended) then
-            outcome := 'released';
         end if;
     elsif ended.ttl is null and ended.service = successor then
         -- See fencegate.record_late_release.
@@ -2175,7 +2186,7 @@ begin
                                        exit_code, job, taken_over_at, holder, release_due_at, scheduled_for)
     values (ended.name, ended.number, ended.service, ended.label, ended.granted_at,
             ended_at, outcome, exit_code, is_job, case when successor is not null then now end,
-            case when release_due_at > now then ended.holder end, release_due_at, scheduled_for)
+            case when is_job or release_due_at > now then ended.holder end, release_due_at, scheduled_for)
     returning id into entry;
     perform fencegate.prune_history(ended.name, outcome, entry % 1000 = 0);
 end;
@@ -2291,6 +2302,9 @@ as $$
 declare
     runs bigint;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     perform fencegate.require_token(fence, token), fencegate.require_scheduled_time(scheduled_for);
     perform from fencegate.current_token t
       where t.holder = fencegate.token_hash(token) and t.name = fence collate "POSIX" for no key update;
@@ -2438,7 +2452,7 @@ begin
                    else coalesce(fencegate.known_failure(fence, hash),
                                  case when has_left_write then 'open-transaction' else 'returned' end) end;
     if keeps_lease then
-        if reason = 'returned' then
+        if reason = 'returned' and fencegate.is_scheduled_run(unbroken) then
             perform fencegate.store_success(unbroken);
         end if;
         lease := 'held';
@@ -2449,6 +2463,7 @@ begin
         -- No transaction of the run can commit any more. One may have committed since the first check.
         if reason <> 'returned' or lease = 'over' then
             reason := case when fencegate.has_succeeded(fence, token) then 'completed'
+                           when fencegate.was_released(fence, hash) then 'returned'
                            when lease = 'over' and reason <> 'work-failed' then 'lease-lost'
                            else reason end;
         end if;
@@ -2457,12 +2472,21 @@ begin
     update fencegate.latest_run l set reason = coalesce(l.reason, end_run_as_owner.reason)
      where l.fence = end_run_as_owner.fence collate "C" and l.holder = hash
     returning l.reason into first_reason;
-    reason := coalesce(first_reason, reason);
+    if found then
+        reason := first_reason;
+    elsif lease = 'released' or unbroken.holder is not null then
+        -- A run without a scheduled time has not called fencegate.begin_run.
+        insert into fencegate.latest_run (fence, holder, exactly_once, reason)
+        values (end_run_as_owner.fence, hash, false, end_run_as_owner.reason)
+        on conflict on constraint latest_run_pkey do update
+            set holder = excluded.holder, exactly_once = false, reason = excluded.reason;
+    end if;
 end;
 $$;
 
--- Ends a scheduled run: releases its lease, writes the history, and returns its verdict. A repeated call
--- returns the same verdict, also after the lease was lost. The first reason that fits applies:
+-- Ends the run of a job, with or without a scheduled time: releases its lease, writes the history, and returns
+-- its verdict. A repeated call returns the same verdict, also after the lease was lost. The first reason that
+-- fits applies:
 --
 --   succeeded  completed         a transaction of the run has committed fencegate.complete
 --   failed     work-failed       the client reports `failed`, or an `exit_code` other than 0
@@ -2488,10 +2512,11 @@ declare
     left_open text;
     writers text;
 begin
-    -- Before any session is disconnected, which would hide what it had written.
-    if fencegate.is_running(fence, token) then
-        left_open := fencegate.left_open(fence, token, waits_for_readers => end_writers);
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
     end if;
+    -- Before any session is disconnected, which would hide what it had written.
+    left_open := fencegate.left_open(fence, token, waits_for_readers => end_writers);
     begin
         select * into reason, lease from fencegate.end_run_as_owner(
             fence, token, failed, exit_code, called_complete, end_writers, left_open);
@@ -2552,6 +2577,25 @@ end;
 $$;
 $file$;
 
+-- sql/jobs/has_written.sql
+execute $file$
+-- Returns whether the open transaction of a session has written. The default is the caller's own.
+--
+-- A transaction gets its ID with its first write. It also gets one if it only locks a row, as fencegate.enter
+-- does above read committed.
+create or replace function fencegate.has_written(pid int default pg_backend_pid()) returns boolean
+    language sql volatile
+begin atomic
+    select (t.has_id and (t.has_write_lock or not t.has_row_lock)) is true
+      from (select bool_or(l.locktype = 'transactionid') as has_id,
+                   bool_or(l.mode = 'RowShareLock') as has_row_lock,
+                   bool_or(l.locktype in ('relation', 'object')
+                           and l.mode not in ('AccessShareLock', 'RowShareLock')) as has_write_lock
+              from pg_locks l
+             where l.granted and l.pid = has_written.pid) t;
+end;
+$file$;
+
 -- sql/jobs/is_far_ahead.sql
 execute $file$
 -- Returns whether a scheduled time is so far in the future that it may be a mistake. A local date begins up to
@@ -2594,14 +2638,18 @@ $file$;
 -- sql/jobs/left_open.sql
 execute $file$
 -- Gives the transactions under a token half a second to finish. Returns null if they have, and then keeps new
--- ones out. Otherwise returns fencegate.open_access.
+-- ones out. Otherwise returns fencegate.open_access. A token that is not current has no transactions.
 create or replace function fencegate.left_open(fence text, token text, waits_for_readers boolean) returns text
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '5s'
+    set enable_seqscan = off
 as $$
 declare
     hash bytea := fencegate.token_hash(token);
 begin
-    if not waits_for_readers and fencegate.open_access(hash) = 'read' then
+    perform from fencegate.current_token t where t.holder = hash and t.name = fence collate "POSIX";
+    if not found then
+        return null;
+    elsif not waits_for_readers and fencegate.open_access(hash) = 'read' then
         return 'read';
     end if;
     -- The same order of locks as in fencegate.release_as_owner.
@@ -2618,21 +2666,11 @@ $file$;
 execute $file$
 -- Returns `write` if an open transaction under the token with this SHA-256 has written, `read` if they have
 -- only read, and null if there is none.
---
--- A transaction gets its ID with its first write. It also gets one if it only locks a row, as fencegate.enter
--- does above read committed.
 create or replace function fencegate.open_access(hash bytea) returns text
     language sql volatile
 begin atomic
-    select case bool_or(t.has_id and (t.has_write_lock or not t.has_row_lock))
-           when true then 'write' when false then 'read' end
-      from (select bool_or(l.locktype = 'transactionid') as has_id,
-                   bool_or(l.mode = 'RowShareLock') as has_row_lock,
-                   bool_or(l.locktype in ('relation', 'object')
-                           and l.mode not in ('AccessShareLock', 'RowShareLock')) as has_write_lock
-              from pg_locks l
-             where l.granted and l.pid in (select w.pid from fencegate.writers(fencegate.token_lock(hash)) w)
-             group by l.pid) t;
+    select case bool_or(fencegate.has_written(w.pid)) when true then 'write' when false then 'read' end
+      from fencegate.writers(fencegate.token_lock(hash)) w;
 end;
 $file$;
 
@@ -2915,6 +2953,17 @@ end;
 $$;
 $file$;
 
+-- sql/jobs/was_released.sql
+execute $file$
+-- Returns whether the history has the success of a job without a scheduled time, under the token with this
+-- SHA-256. Unlike fencegate.latest_run, the history still has it after the job's next run.
+create or replace function fencegate.was_released(fence text, hash bytea) returns boolean
+    language sql volatile
+    return exists (select from fencegate.ended_lease e
+                    where e.fence = was_released.fence collate "C" and e.outcome = 'released'
+                      and e.holder = hash and e.job and e.scheduled_for is null);
+$file$;
+
 -- sql/leases/acquire.sql
 execute $file$
 -- The work of fencegate.acquire. Where the owner of the schema may not end a session that still writes, it raises 55P03.
@@ -2990,6 +3039,9 @@ declare
     token text;
     writers text;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     if once is null then
         token := fencegate.acquire_free(fence, ttl, label, nonce, over, false);
         if token is not null then
@@ -3142,6 +3194,9 @@ as $$
 declare
     writers text;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     if cardinality(fences) = 1 and once is null then
         begin
             tokens := array[fencegate.acquire_free(fences[1], ttl, label, nonce, over, true)];
@@ -3256,6 +3311,9 @@ as $$
 declare
     writers text;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     loop
         select a.fence, a.token, a.pause, a.writers into fence, token, pause, writers
           from fencegate.acquire_slot_as_owner(name, slots, ttl, label, nonce, waits) a;
@@ -3297,6 +3355,9 @@ declare
     seen fencegate.current_token;
     next fencegate.current_token;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     loop
         seen := fencegate.read_fence(fence);
         if number <> seen.number then
@@ -3349,6 +3410,22 @@ create or replace function fencegate.lease_ttl(fence text) returns interval
 as $$
 begin
     return (select t.ttl from fencegate.current_token t where t.name = fence collate "C");
+end;
+$$;
+$file$;
+
+-- sql/leases/refuse_standby.sql
+execute $file$
+-- Raises the error of a request for a lease that has reached a standby.
+--
+-- A primary can be a standby for a moment, as under Patroni, so clients have to retry. They all do after this
+-- code, which Postgres itself sends while it starts.
+create or replace function fencegate.refuse_standby() returns void
+    language plpgsql volatile
+as $$
+begin
+    raise exception 'this server is a standby, so it cannot grant, renew or release a lease'
+        using errcode = 'cannot_connect_now', hint = 'Connect to the primary, or retry after the failover.';
 end;
 $$;
 $file$;
@@ -3431,6 +3508,9 @@ declare
     writers text;
     run record;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     if (unused or failed or job) is not true and exit_code is null then
         if fencegate.release_idle(fence, token) then
             return true;
@@ -3513,6 +3593,9 @@ declare
     hash bytea := fencegate.token_hash(token);
     run text := fencegate.server_run();
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     perform fencegate.require_token(fence, token);
     perform fencegate.require_ttl(coalesce(ttl, '30 s'));
     perform from fencegate.current_token t
@@ -3555,6 +3638,9 @@ declare
     run text := fencegate.server_run();
     renewed int[];
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     if (cardinality(fences) = cardinality(tokens) and cardinality(fences) <= 1000) is not true then
         raise exception 'fences and tokens must be lists of the same length, at most 1000'
             using errcode = 'invalid_parameter_value';
@@ -3762,6 +3848,9 @@ as $$
 declare
     writers text;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     return fencegate.take_as_owner(fence, number, over, server_run, generation,
                                    service, label, nonce, once, ttl);
 exception when lock_not_available then
@@ -6575,8 +6664,8 @@ execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
     fencegate.acquire_once_for, fencegate.begin_run, fencegate.complete, fencegate.done_for,
-    fencegate.end_run, fencegate.has_succeeded, fencegate.run_state, fencegate.scheduled_time,
-    fencegate.skip_reason
+    fencegate.end_run, fencegate.has_succeeded, fencegate.has_written, fencegate.run_state,
+    fencegate.scheduled_time, fencegate.skip_reason
 to public;
 grant select on fencegate.scheduled_runs to public;
 
@@ -6599,7 +6688,7 @@ to public;
 grant execute on function
     fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
-    fencegate.release_as_owner
+    fencegate.release_as_owner, fencegate.refuse_standby
 to public;
 
 -- Functions of an earlier release that a migration has renamed: a user's view or function may call them.

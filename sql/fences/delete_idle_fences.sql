@@ -47,6 +47,8 @@ begin
             perform fencegate.record_lease(seen, 'expired');
         end if;
         delete from fencegate.current_token t where t.name = seen.name;
+        delete from fencegate.latest_run l
+         where l.fence = seen.name and not exists (select from fencegate.schedule s where s.fence = l.fence);
         highest := greatest(highest, seen.number);
         deleted := deleted + 1;
         -- The rows stay locked until the transaction ends. The server has memory for a few thousand advisory locks of all sessions.

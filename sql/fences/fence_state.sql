@@ -8,7 +8,7 @@ declare
 begin
     -- A standby keeps its server run when it is promoted, so what it says now would still count then.
     if pg_is_in_recovery() then
-        raise exception 'this server is a standby' using errcode = 'read_only_sql_transaction', hint = 'Connect to the primary.';
+        perform fencegate.refuse_standby();
     end if;
     seen := fencegate.read_fence(fence);
     number := seen.number;

@@ -29,15 +29,17 @@ begin
        or outcome = 'released' and not is_job and fencegate.is_brief(ended) then
         return;
     end if;
-    if fencegate.is_scheduled_run(ended) then
-        select s.begun_for into scheduled_for from fencegate.schedule s where s.fence = ended.name;
-        if outcome = 'released' and fencegate.known_failure(ended.name, ended.holder) is not null then
+    if ended.once is not null then
+        if fencegate.is_completed(ended) then
+            outcome := 'released';
+        elsif outcome = 'released' and fencegate.known_failure(ended.name, ended.holder) is not null then
             outcome := 'failed';
         end if;
+    end if;
+    if fencegate.is_scheduled_run(ended) then
+        select s.begun_for into scheduled_for from fencegate.schedule s where s.fence = ended.name;
         if outcome = 'released' then
             perform fencegate.store_success(ended);
-        elsif fencegate.is_completed(ended) then
-            outcome := 'released';
         end if;
     elsif ended.ttl is null and ended.service = successor then
         -- See fencegate.record_late_release.
@@ -47,7 +49,7 @@ begin
                                        exit_code, job, taken_over_at, holder, release_due_at, scheduled_for)
     values (ended.name, ended.number, ended.service, ended.label, ended.granted_at,
             ended_at, outcome, exit_code, is_job, case when successor is not null then now end,
-            case when release_due_at > now then ended.holder end, release_due_at, scheduled_for)
+            case when is_job or release_due_at > now then ended.holder end, release_due_at, scheduled_for)
     returning id into entry;
     perform fencegate.prune_history(ended.name, outcome, entry % 1000 = 0);
 end;

@@ -42,7 +42,7 @@ begin
                    else coalesce(fencegate.known_failure(fence, hash),
                                  case when has_left_write then 'open-transaction' else 'returned' end) end;
     if keeps_lease then
-        if reason = 'returned' then
+        if reason = 'returned' and fencegate.is_scheduled_run(unbroken) then
             perform fencegate.store_success(unbroken);
         end if;
         lease := 'held';
@@ -53,6 +53,7 @@ begin
         -- No transaction of the run can commit any more. One may have committed since the first check.
         if reason <> 'returned' or lease = 'over' then
             reason := case when fencegate.has_succeeded(fence, token) then 'completed'
+                           when fencegate.was_released(fence, hash) then 'returned'
                            when lease = 'over' and reason <> 'work-failed' then 'lease-lost'
                            else reason end;
         end if;
@@ -61,12 +62,21 @@ begin
     update fencegate.latest_run l set reason = coalesce(l.reason, end_run_as_owner.reason)
      where l.fence = end_run_as_owner.fence collate "C" and l.holder = hash
     returning l.reason into first_reason;
-    reason := coalesce(first_reason, reason);
+    if found then
+        reason := first_reason;
+    elsif lease = 'released' or unbroken.holder is not null then
+        -- A run without a scheduled time has not called fencegate.begin_run.
+        insert into fencegate.latest_run (fence, holder, exactly_once, reason)
+        values (end_run_as_owner.fence, hash, false, end_run_as_owner.reason)
+        on conflict on constraint latest_run_pkey do update
+            set holder = excluded.holder, exactly_once = false, reason = excluded.reason;
+    end if;
 end;
 $$;
 
--- Ends a scheduled run: releases its lease, writes the history, and returns its verdict. A repeated call
--- returns the same verdict, also after the lease was lost. The first reason that fits applies:
+-- Ends the run of a job, with or without a scheduled time: releases its lease, writes the history, and returns
+-- its verdict. A repeated call returns the same verdict, also after the lease was lost. The first reason that
+-- fits applies:
 --
 --   succeeded  completed         a transaction of the run has committed fencegate.complete
 --   failed     work-failed       the client reports `failed`, or an `exit_code` other than 0
@@ -92,10 +102,11 @@ declare
     left_open text;
     writers text;
 begin
-    -- Before any session is disconnected, which would hide what it had written.
-    if fencegate.is_running(fence, token) then
-        left_open := fencegate.left_open(fence, token, waits_for_readers => end_writers);
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
     end if;
+    -- Before any session is disconnected, which would hide what it had written.
+    left_open := fencegate.left_open(fence, token, waits_for_readers => end_writers);
     begin
         select * into reason, lease from fencegate.end_run_as_owner(
             fence, token, failed, exit_code, called_complete, end_writers, left_open);

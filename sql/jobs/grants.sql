@@ -1,8 +1,8 @@
 -- The functions of this folder that programs may call.
 grant execute on function
     fencegate.acquire_once_for, fencegate.begin_run, fencegate.complete, fencegate.done_for,
-    fencegate.end_run, fencegate.has_succeeded, fencegate.run_state, fencegate.scheduled_time,
-    fencegate.skip_reason
+    fencegate.end_run, fencegate.has_succeeded, fencegate.has_written, fencegate.run_state,
+    fencegate.scheduled_time, fencegate.skip_reason
 to public;
 grant select on fencegate.scheduled_runs to public;
 

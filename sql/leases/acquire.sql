@@ -71,6 +71,9 @@ declare
     token text;
     writers text;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     if once is null then
         token := fencegate.acquire_free(fence, ttl, label, nonce, over, false);
         if token is not null then

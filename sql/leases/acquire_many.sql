@@ -76,6 +76,9 @@ as $$
 declare
     writers text;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     if cardinality(fences) = 1 and once is null then
         begin
             tokens := array[fencegate.acquire_free(fences[1], ttl, label, nonce, over, true)];

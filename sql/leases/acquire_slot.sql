@@ -88,6 +88,9 @@ as $$
 declare
     writers text;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     loop
         select a.fence, a.token, a.pause, a.writers into fence, token, pause, writers
           from fencegate.acquire_slot_as_owner(name, slots, ttl, label, nonce, waits) a;

@@ -18,6 +18,9 @@ declare
     seen fencegate.current_token;
     next fencegate.current_token;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     loop
         seen := fencegate.read_fence(fence);
         if number <> seen.number then

@@ -8,7 +8,7 @@ to public;
 grant execute on function
     fencegate.acquire_free, fencegate.acquire_as_owner, fencegate.acquire_many_as_owner,
     fencegate.acquire_slot_as_owner, fencegate.take_as_owner, fencegate.release_idle,
-    fencegate.release_as_owner
+    fencegate.release_as_owner, fencegate.refuse_standby
 to public;
 
 -- Functions of an earlier release that a migration has renamed: a user's view or function may call them.

@@ -74,6 +74,9 @@ declare
     writers text;
     run record;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     if (unused or failed or job) is not true and exit_code is null then
         if fencegate.release_idle(fence, token) then
             return true;

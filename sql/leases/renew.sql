@@ -17,6 +17,9 @@ declare
     hash bytea := fencegate.token_hash(token);
     run text := fencegate.server_run();
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     perform fencegate.require_token(fence, token);
     perform fencegate.require_ttl(coalesce(ttl, '30 s'));
     perform from fencegate.current_token t

@@ -11,6 +11,9 @@ declare
     run text := fencegate.server_run();
     renewed int[];
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     if (cardinality(fences) = cardinality(tokens) and cardinality(fences) <= 1000) is not true then
         raise exception 'fences and tokens must be lists of the same length, at most 1000'
             using errcode = 'invalid_parameter_value';

@@ -104,6 +104,9 @@ as $$
 declare
     writers text;
 begin
+    if pg_is_in_recovery() then
+        perform fencegate.refuse_standby();
+    end if;
     return fencegate.take_as_owner(fence, number, over, server_run, generation,
                                    service, label, nonce, once, ttl);
 exception when lock_not_available then
