@@ -34,6 +34,8 @@ class Network:
         self.silent: set[socket.socket] = set()
         # Until this time, each new connection is closed at once.
         self.down_until = 0.0
+        # The port to which new connections lead in place of their server's.
+        self.diversion: int | None = None
         # Called before an answer of a server is passed on. True closes its connection instead.
         self.loses_answer: Callable[[], bool] = lambda: False
         # The same for the answer to the next request with this text.
@@ -66,7 +68,8 @@ class Network:
 
     def serve(self, client: socket.socket, port: int) -> None:
         self.connections[client] = port
-        with client, suppress(OSError), socket.create_connection(("127.0.0.1", port)) as server:
+        address = ("127.0.0.1", self.diversion or port)
+        with client, suppress(OSError), socket.create_connection(address) as server:
             if time.monotonic() >= self.down_until:
                 self.forward(client, server)
             while client in self.silent and client.recv(65536):
@@ -105,6 +108,16 @@ class Network:
         for client in list(self.connections):
             with suppress(OSError):
                 client.shutdown(socket.SHUT_RDWR)
+
+    def divert(self, port: int, seconds: float) -> None:
+        """Puts another server at the address for a while. Both changes close the open connections."""
+
+        def route_to(port: int | None) -> None:
+            self.diversion = port
+            self.go_down(0)
+
+        route_to(port)
+        threading.Timer(seconds, route_to, [None]).start()
 
     def come_back(self) -> None:
         self.down_until = 0

@@ -43,16 +43,25 @@ GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
                              runs a job for the scheduled time, which it passes on as text: `ran`, `skipped`
                              or `failed`. max_hold=TIME, wait=TIME, backfill=true and exactly_once=true may
                              follow. SIGUSR2 cancels the call, and with cancelled=true it is cancelled before
-                             it begins: `interrupted`. The work does `write -VALUE`, and then
+                             it begins: `interrupted`. With via=once, the same work runs through `once` with a
+                             period of an hour. With via=lead it runs through `lead`, and a second term only
+                             returns: `again`. The work does `write -VALUE`, and then
                                return: does `write VALUE`, and returns
                                fail:   ends with an error
                                exit:   ends the process with the status 0
                                wait:   waits until it is told to stop, and returns without an error
                                forget: does `begin VALUE`, and returns
                                forget-hold: does `begin VALUE`, answers `written`, and returns as `hold` does
+                               forget-abort: as `forget`, after it has ignored the error of `select 1/0` there
                                linger: does `write VALUE`, answers `written`, and returns a second later
                                hold:   the same, but returns once the file GO_FILE exists
+                               hold-fail: as `hold`, but then ends with an error
                                read:   does `write VALUE` and `begin`, and returns
+                               read-hold, read-abort: the same, and goes on as those endings of `forget`
+                               read-repeatable: as `read`, at repeatable read
+                               retry:  as `forget-hold`, but then ignores the error of `select 1` there, rolls
+                                       back, and does `write VALUE`
+                               retry-fail: the same, but then ends with an error
                                nest:   calls once_for for the same fence and time, and lets its error pass
                                swallow: repeats `write -VALUE` until it is refused, and ignores that error. It
                                        returns if the lease says that it is lost, and otherwise fails
@@ -112,6 +121,8 @@ TABLES = [OUTCOMES, FOLDER / "situations.txt", FOLDER / "guards.txt"]
 SIDE_BY_SIDE = 6
 # Begins a line that names the clients to which a situation does not apply, and the reason.
 EXCEPTION = "except "
+# Begins a line that names the calls for which a situation is repeated, each in place of `once_for`.
+OTHER_CALLS = "also for "
 # Ends the title of a situation in which the client only waits for its own timeout.
 IDLE = "(idle)"
 DISTURBING_STEPS = ("operator restarts Postgres", "operator requires a standby", "answer lost in a restart")
@@ -122,12 +133,13 @@ class Test(NamedTuple):
     adapter: list[str]
     title: str
     steps: list[str]
+    via: str | None
 
     def disturbs_others(self) -> bool:
         return any(text in step for step in self.steps for text in DISTURBING_STEPS)
 
     def run(self) -> bool:
-        with closing(Situation(self.client, self.adapter)) as situation:
+        with closing(Situation(self.client, self.adapter, self.via)) as situation:
             for step in self.steps:
                 try:
                     situation.check(step)
@@ -156,6 +168,16 @@ def applies_to(client: str, steps: list[str]) -> bool:
     return client not in excepted and not ("GATEWAY_URL" in os.environ and "gateway" in excepted)
 
 
+def tests_of(client: str, adapter: list[str], title: str, lines: list[str]) -> list[Test]:
+    steps = [line for line in lines if not line.startswith((EXCEPTION, OTHER_CALLS))]
+    tests = [Test(client, adapter, title, steps, None)]
+    for line in lines:
+        if line.startswith(OTHER_CALLS) and client not in JOB_ADAPTERS:
+            calls = line.removeprefix(OTHER_CALLS).split(", ")
+            tests += [Test(client, adapter, f"via {call}, {title}", steps, call) for call in calls]
+    return tests
+
+
 def start_rows_gateway(stack: ExitStack) -> None:
     """Starts a gateway that serves the test's table."""
     sys.path.insert(0, str(FOLDER.parent))
@@ -169,7 +191,7 @@ def start_rows_gateway(stack: ExitStack) -> None:
 
 def run_side_by_side(tests: list[Test]) -> list[bool]:
     """The idle situations of all clients begin at once, and take no turn from the others."""
-    with ThreadPoolExecutor(SIDE_BY_SIDE) as busy, ThreadPoolExecutor(len(CLIENTS | JOB_ADAPTERS)) as idle:
+    with ThreadPoolExecutor(SIDE_BY_SIDE) as busy, ThreadPoolExecutor(2 * len(CLIENTS)) as idle:
         runs = [(idle if test.title.endswith(IDLE) else busy).submit(test.run) for test in tests]
     return [run.result() for run in runs]
 
@@ -187,11 +209,12 @@ def main() -> int:
     # tools/test-released-clients runs this file beside the tables of older releases.
     tables = [options.table] if options.table else [*filter(Path.exists, TABLES)]
     tests = [
-        Test(client, adapter, title, [step for step in steps if not step.startswith(EXCEPTION)])
+        test
         for client, adapter in adapters.items()
         for table in ([OUTCOMES] if client in JOB_ADAPTERS else tables)
         for title, *steps in situations(table)
-        if options.only in title and applies_to(client, steps)
+        for test in tests_of(client, adapter, title, steps)
+        if options.only in test.title and applies_to(client, steps)
     ]
     if not tests:
         sys.exit(f"no situation has `{options.only}` in its title")

@@ -45,8 +45,10 @@ MIN_LATENESS, MAX_LATENESS = 0.5, 3
 class Situation:
     """One situation of the table, with fences and processes of its own."""
 
-    def __init__(self, client: str, adapter: list[str]) -> None:
+    def __init__(self, client: str, adapter: list[str], via: str | None = None) -> None:
         self.client, self.adapter = client, adapter
+        # The call that runs the jobs, if it is not `once_for`.
+        self.via = via
         self.processes: dict[str, Process] = {}
         self.prefix = f"s{secrets.token_hex(6)}-"
         self.database = application_url()
@@ -82,8 +84,11 @@ class Situation:
         if "GATEWAY_URL" in os.environ:
             expected = differing.get("gateway", expected)
         expected = differing.get(self.client, expected)
+        expected = differing.get(self.via or "once_for", expected)
         action, _, sql = action.partition(": ")
         words = re.split(r"[ ,]+", action)
+        if self.via and words[1:] == ["state"]:
+            return  # Only `once_for` has a scheduled time.
         if words[1:] == ["shows"]:
             eventually(lambda: self.session_of(words[0])(self.fill_in(sql)), expected)
             return
@@ -146,6 +151,11 @@ class Situation:
                 history = f"fencegate.history where fence = {self.name(fence)}"
                 query = f"select string_agg(outcome, ', ' order by number) from {history}"
                 eventually(lambda: self.sql(query) or "empty", expected)
+            case [fence, "ends", "cleanly"]:
+                # The history leaves out a brief lease that is not a job's.
+                history = f"fencegate.history where fence = {self.name(fence)}"
+                query = f"select string_agg(outcome, ', ') from {history}"
+                eventually(lambda: self.sql(query) or ("released" if self.via == "lead" else ""), "released")
             case [fence, "refusals"]:
                 query = f"select sum(count) from fencegate.rejections where fence = {self.name(fence)}"
                 eventually(lambda: self.sql(query) or "0", expected)
@@ -196,7 +206,7 @@ class Situation:
         """Returns whether the last job is done, if its history and its row agree on that."""
         eventually(lambda: "held" if self.is_held(fence) else "free", "free")
         value = self.sql(f"select value from behaviour where fence = {self.name(fence)}")
-        jobs = f"fencegate.history where fence = {self.name(fence)} and job"
+        jobs = f"fencegate.history where fence = {self.name(fence)} and (job or {self.via == 'lead'})"
         outcomes = self.sql(f"select string_agg(outcome, ' ' order by number) from {jobs}").split()
         is_done = int(value) > 0
         if not outcomes or outcomes.count("released") != is_done:
@@ -239,6 +249,9 @@ class Situation:
                 self.sql(f'alter role "{login}" nologin')
                 sessions = f"pg_stat_activity where usename = '{login}'"
                 self.sql(f"select pg_terminate_backend(pid, {TIMEOUT * 1000}) from {sessions}")
+            case ["operator", "enables", "the", "login", "after", seconds, "s"]:
+                time.sleep(float(seconds))
+                self.sql(f'alter role "{urlsplit(self.database).username}" login')
             case ["operator", "takes", fence]:
                 self.sql(f"select fencegate.take({self.name(fence)})")
             case [fence, "was", "granted", "before", "a", "failover"]:
@@ -275,6 +288,9 @@ class Situation:
                 self.process(who).network.go_down()
             case [who, "is", "cut", "off", "for", seconds, "s"]:
                 self.process(who).network.go_down(float(seconds))
+            case [who, "reaches", "a", "standby", "for", seconds, "s"]:
+                self.replica = Standby()
+                self.process(who).network.divert(self.replica.port, float(seconds))
             case [who, "is", "connected", "again"]:
                 self.process(who).network.come_back()
             case [fence, "history", "tells", "the", "truth"]:
@@ -333,6 +349,8 @@ class Situation:
             case "once_for":
                 scheduled, ending = options.pop("time", DAY), options.pop("then", "return")
                 job = [ttl, scheduled, self.prefix + rest[0], rest[1], ending]
+                if self.via:
+                    options["via"] = self.via
                 return " ".join([what, *job, *map("=".join, options.items())])
             case "once":
                 return f"once {options['period']} {self.prefix}{rest[0]} {rest[1]}"
