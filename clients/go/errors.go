@@ -12,7 +12,7 @@ var (
 	ErrNoLease = lease.ErrNoLease
 	// ErrUnguardable means that the guard could not keep all writes of a statement under the lease.
 	ErrUnguardable = lease.ErrUnguardable
-	// ErrUncommitted means that the work returned while a transaction that has written was still open, or
+	// ErrUncommitted means that the work returned without ending a transaction that has written, or
 	// without committing a transaction with [Lease.Complete].
 	ErrUncommitted = lease.ErrUncommitted
 	// ErrAlreadyCompleted means that an earlier transaction of this run has committed [Lease.Complete], so the

@@ -26,14 +26,11 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 	}
 	for {
 		held, err := c.service.Acquire(ctx, settings)
-		isOutage := lease.IsOutage(err)
-		isLost := errors.Is(err, ErrLeaseLost)
+		campaignsAgain := lease.IsOutage(err) || errors.Is(err, ErrLeaseLost)
 		if err == nil {
-			isLost, err = c.runTerm(ctx, held, work)
-			// The work's error may as well be about a file or another server.
-			isOutage = lease.IsOutage(err) && held.LastOutage() != nil
+			campaignsAgain, err = c.runTerm(ctx, held, work)
 		}
-		if !isOutage && !isLost {
+		if !campaignsAgain {
 			return err
 		} else if c.service.IsClosed() {
 			return ErrClosed
@@ -45,28 +42,33 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 	}
 }
 
-// runTerm is run for a leader, and also tells whether the leader's own lease was lost.
-func (c *Client) runTerm(ctx context.Context, held *lease.Lease, work Work) (isLost bool, _ error) {
+// runTerm is run for a leader, and also tells whether the loss of its lease or an outage has ended the term.
+func (c *Client) runTerm(ctx context.Context, held *lease.Lease, work Work) (wasCutShort bool, _ error) {
 	var workErr error
+	hasFailedInOutage := false
 	err := c.run(ctx, held, func(leased context.Context) error {
-		switch workErr = work(leased); {
-		case ctx.Err() != nil:
+		if workErr = work(leased); workErr == nil || ctx.Err() != nil {
 			return nil // A leader that was shut down has not failed.
-		case errors.Is(workErr, ErrLeaseLost) && held.Err() == nil:
+		}
+		hasFailedInOutage = c.service.HasOutage(leased)
+		if errors.Is(workErr, ErrLeaseLost) && held.Err() == nil {
 			return errOtherLeaseLost
 		}
 		return workErr
 	})
+	isLost := errors.Is(err, ErrLeaseLost)
 	if err == nil || err == errOtherLeaseLost {
-		return false, workErr
+		err = workErr
 	}
-	return errors.Is(err, ErrLeaseLost), err
+	// Unless the client has seen a connection fail, the error is about a file or another server.
+	isDisconnection := (lease.IsOutage(err) || lease.IsRejectedLogin(err)) && held.LastOutage() != nil
+	return isLost || hasFailedInOutage || isDisconnection, err
 }
 
 // run runs the work, and releases the lease. The work has succeeded if it returned nil, its lease was
 // unbroken, and it left no writes uncommitted.
 func (c *Client) run(ctx context.Context, held *lease.Lease, work Work) error {
-	return c.runAndEnd(ctx, held, work, false, func(problem error) error {
+	return c.runAndEnd(ctx, held, work, func(problem error) error {
 		if problem != nil {
 			return cmp.Or(problem, held.Release(lease.Failed))
 		}
@@ -77,7 +79,7 @@ func (c *Client) run(ctx context.Context, held *lease.Lease, work Work) error {
 // runAndEnd releases the lease after an error or a panic of the work. Otherwise it leaves that to `end`, and
 // passes it the loss of the lease or the error for uncommitted writes, if there is one.
 func (c *Client) runAndEnd(
-	ctx context.Context, held *lease.Lease, work Work, isScheduled bool, end func(problem error) error,
+	ctx context.Context, held *lease.Lease, work Work, end func(problem error) error,
 ) (err error) {
 	ctx, cancel := context.WithCancelCause(held.AddTo(ctx))
 	stop := held.AfterEnd(func() { cancel(held.Err()) })
@@ -86,7 +88,7 @@ func (c *Client) runAndEnd(
 		stop()
 		problem := held.Finish()
 		if problem == nil && hasReturnedNil {
-			problem = c.service.RequireCommitted(held, isScheduled)
+			problem = c.service.RequireCommitted(held)
 		}
 		// After RequireCommitted and before the release: database/sql now rolls back what is still open.
 		cancel(held.Err())

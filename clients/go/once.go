@@ -63,7 +63,7 @@ func (c *Client) OnceFor(
 }
 
 // OncePer runs the work unless a client has begun to within the period. A run that fails has used its period.
-// It fails as [Client.OnceFor] does.
+// It fails as [Client.OnceFor] does, but only logs a warning if it gets no verdict.
 // It never waits for a holder, and for the database at most for the period.
 func (c *Client) OncePer(
 	ctx context.Context, name string, period time.Duration, work Work, options ...Option,
@@ -95,16 +95,11 @@ func (c *Client) runJob(
 	} else if held == nil {
 		return c.reportSkip(ctx, name, skip), nil
 	}
-	if settings.ScheduledFor == nil {
-		return Ran, c.run(ctx, held, func(leased context.Context) error {
-			return cmp.Or(work(leased), ctx.Err())
-		})
-	}
-	return Ran, c.runAndEnd(ctx, held, work, true, func(problem error) error {
+	return Ran, c.runAndEnd(ctx, held, work, func(problem error) error {
 		if problem != nil && ctx.Err() != nil {
 			problem = fmt.Errorf("%w: %w", problem, ctx.Err())
 		}
-		return c.service.EndRun(ctx, held, cmp.Or(problem, ctx.Err()))
+		return c.service.EndRun(ctx, held, settings, cmp.Or(problem, ctx.Err()))
 	})
 }
 

@@ -22,6 +22,9 @@ func (c conn) exec(ctx context.Context, sql string, args []any) (tag pgconn.Comm
 		tag, err = c.raw.Exec(ctx, sql, args...)
 		return err
 	})
+	if showsWrite(tag) {
+		c.guard.Writes.Add()
+	}
 	return tag, err
 }
 
@@ -43,7 +46,12 @@ func (c conn) query(ctx context.Context, sql string, args []any) (pgx.Rows, erro
 		c.release()
 		return failedRows(err)
 	}
-	guarded := &rows{Rows: inner, finish: c.releaseAfter(ctx, finish)}
+	guarded := &rows{Rows: inner, finish: func(err error) error {
+		if showsWrite(inner.CommandTag()) {
+			c.guard.Writes.Add()
+		}
+		return c.end(ctx, finish, err)
+	}}
 	if buffered, ok := inner.(*bufferedRows); ok && err != nil {
 		buffered.endWith(err)
 	}
@@ -55,12 +63,23 @@ func (c conn) sendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults 
 	for i, queued := range batch.QueuedQueries {
 		texts[i] = c.text(ctx, queued.SQL, queued.Arguments)
 	}
-	finish, err := c.guard.Start(ctx, guard.Classify(texts...))
+	statement := guard.Classify(texts...)
+	finish, err := c.guard.Start(ctx, statement)
 	if err != nil {
 		c.release()
 		return pgx.FailedBatchResults(batch, err)
 	}
-	return &batchResults{BatchResults: c.raw.SendBatch(ctx, batch), finish: c.releaseAfter(ctx, finish)}
+	hasWritten := false
+	results := sendNoting(ctx, c.raw, batch, func(tag pgconn.CommandTag) {
+		hasWritten = hasWritten || showsWrite(tag)
+	})
+	return &batchResults{BatchResults: results, finish: func(err error) error {
+		c.guard.Writes.Note(statement, err)
+		if hasWritten {
+			c.guard.Writes.Add()
+		}
+		return c.end(ctx, finish, err)
+	}}
 }
 
 func (c conn) copyFrom(
@@ -74,19 +93,19 @@ func (c conn) copyFrom(
 	count, err := c.raw.CopyFrom(ctx, table, columns, source)
 	if finish != nil {
 		err = finish(err)
+	} else if count > 0 {
+		c.guard.Writes.Add()
 	}
 	return count, c.guard.Observe(ctx, err)
 }
 
-// releaseAfter returns the end of a statement whose results the application reads. `finish` may be nil.
-func (c conn) releaseAfter(ctx context.Context, finish guard.Finish) guard.Finish {
-	return func(err error) error {
-		defer c.release()
-		if finish == nil {
-			return c.guard.Observe(ctx, err)
-		}
-		return finish(err)
+// end follows a statement whose results the application has read. `finish` may be nil.
+func (c conn) end(ctx context.Context, finish guard.Finish, err error) error {
+	defer c.release()
+	if finish == nil {
+		return c.guard.Observe(ctx, err)
 	}
+	return finish(err)
 }
 
 // text returns the SQL that pgx will send. If a rewriter fails, pgx gets the same error, and sends nothing.

@@ -3,7 +3,6 @@ package fencepgx
 import (
 	"context"
 	"fmt"
-	"reflect"
 
 	"fencegate.invalid/fencegate"
 	"fencegate.invalid/fencegate/internal/drivers"
@@ -85,7 +84,7 @@ func (t *tx) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDe
 	}
 	// The guard will see only the name.
 	named, statement := guard.Classify(name), guard.Classify(sql)
-	if name != "" && (named.IsControl() || statement.IsControl()) && !reflect.DeepEqual(named, statement) {
+	if name != "" && (named.IsControl() || statement.IsControl()) && !named.IsGuardedLike(statement) {
 		return nil, fmt.Errorf("%w: cannot tell whether the prepared statement %q controls the transaction",
 			fencegate.ErrUnguardable, name)
 	}
@@ -104,14 +103,21 @@ func (t *tx) Begin(ctx context.Context) (pgx.Tx, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &tx{shared: t.shared, conn: t.conn, inner: inner, parent: t}, nil
+	nested := &tx{shared: t.shared, conn: t.conn, inner: inner, parent: t}
+	t.conn.guard.Writes.SetSavepoint(nested.savepoint())
+	return nested, nil
 }
+
+// savepoint stands in for the name of the savepoint, which pgx hides.
+func (t *tx) savepoint() string { return fmt.Sprintf("%p", t) }
 
 // Commit enters the fences for what the application has sent through the connection itself. Only here does
 // the guard get the context of a lock that is younger than the transaction.
 func (t *tx) Commit(ctx context.Context) error {
 	return t.end(ctx, func(ctx context.Context) error {
-		if t.isExposed && t.parent == nil {
+		if t.parent != nil {
+			t.conn.guard.Writes.ReleaseSavepoint(t.savepoint())
+		} else if t.isExposed {
 			if err := t.conn.guard.Enter(ctx); err != nil {
 				_ = t.inner.Rollback(ctx)
 				return err
@@ -121,7 +127,14 @@ func (t *tx) Commit(ctx context.Context) error {
 	})
 }
 
-func (t *tx) Rollback(ctx context.Context) error { return t.end(ctx, t.inner.Rollback) }
+func (t *tx) Rollback(ctx context.Context) error {
+	return t.end(ctx, func(ctx context.Context) error {
+		if t.parent != nil {
+			t.conn.guard.Writes.RollBackTo(t.savepoint())
+		}
+		return t.inner.Rollback(ctx)
+	})
+}
 
 func (t *tx) end(ctx context.Context, send func(context.Context) error) error {
 	if err := t.check(); err != nil {

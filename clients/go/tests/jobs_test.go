@@ -84,3 +84,22 @@ func TestSemaphoreDoesNotWaitForItself(t *testing.T) {
 	expect(t, ctx.Err(), nil)
 	equal(t, depth, 3)
 }
+
+func TestLeadOutlastsARejectedLoginOfItsPoolOnlyIfThatHasWorked(t *testing.T) {
+	f, terms := parallel(t), 0
+	must(admin.Exec(f.sql("create role @ superuser")))
+	f.db = sql.OpenDB(f.locks.Guard(pgxConnector(directURL + "&user=" + f.name)))
+	f.db.SetMaxIdleConns(0)
+	ctx, cancel := context.WithTimeout(t.Context(), conditionTimeout)
+	defer cancel()
+	equal(t, strings.Contains(fmt.Sprint(f.locks.Lead(ctx, f.name, f.write)), "28000"), true)
+	expect(t, f.locks.Lead(ctx, f.name, func(ctx context.Context) error {
+		must(admin.Exec(f.sql("alter role @ login")))
+		if terms++; terms == 1 {
+			expect(t, f.write(ctx), nil)
+			must(admin.Exec(f.sql("alter role @ nologin")))
+		}
+		return f.write(ctx)
+	}), nil)
+	equal(t, terms, 2)
+}

@@ -16,11 +16,15 @@ import (
 	"github.com/lib/pq"
 )
 
+const slowRoundTrip = 200 * time.Millisecond
+
 // network is a dialer for both drivers. It counts round trips, and can have an outage.
 type network struct {
 	roundTrips atomic.Int32
 	// The connection of the next response is closed in its place.
 	losesResponse atomic.Bool
+	// Each round trip takes slowRoundTrip longer.
+	isSlow atomic.Bool
 
 	mu     sync.Mutex
 	conns  []net.Conn
@@ -81,6 +85,9 @@ func (n *network) pq(url string) driver.Connector {
 func (c *countingConn) Write(data []byte) (int, error) {
 	if !c.isWaiting.Swap(true) {
 		c.network.roundTrips.Add(1)
+		if c.network.isSlow.Load() {
+			time.Sleep(slowRoundTrip)
+		}
 	}
 	return c.Conn.Write(data)
 }

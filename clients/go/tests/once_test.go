@@ -179,3 +179,23 @@ func TestOnceWorksOnASchemaThatGivesNoReason(t *testing.T) {
 	equal(t, must(locks.OncePer(t.Context(), "billing", time.Hour, nothing)), fencegate.Ran)
 	equal(t, must(locks.OncePer(t.Context(), "billing", time.Hour, nothing)), fencegate.Skipped)
 }
+
+// Such a schema has an end_run that would disconnect the reader.
+func TestOnceIsReleasedOnASchemaThatCannotJudgeIt(t *testing.T) {
+	connector := parallel(t).newDatabase()
+	locks := fencegate.New(connector)
+	db := sql.OpenDB(locks.GuardShared(connector))
+	defer locks.Close()
+	defer db.Close()
+	expect(t, locks.Migrate(t.Context()), nil)
+	must(db.Exec("alter function fencegate.has_written rename to hidden"))
+	reader := must(db.Begin())
+	must(locks.Once(t.Context(), "billing", time.Hour, func(ctx context.Context) error {
+		return only(reader.ExecContext(ctx, "select 1"))
+	}))
+	expect(t, reader.Commit(), nil)
+	eventually(t, "the release", func() bool {
+		return must(locks.OncePer(t.Context(), "billing", time.Hour, nothing)) == fencegate.AlreadyDone
+	})
+	expect(t, db.QueryRow("select from fencegate.latest_run").Scan(), sql.ErrNoRows)
+}

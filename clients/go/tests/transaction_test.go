@@ -68,7 +68,9 @@ func TestTransactionWhoseSessionHasEndedIsAnErrorUntilItIsRolledBack(t *testing.
 func TestFailedTransactionThatIsLeftOpenLeavesTheTimeDue(t *testing.T) {
 	f := parallel(t)
 	expect(t, only(f.locks.OnceFor(t.Context(), f.name, "2026-01-01", func(ctx context.Context) error {
-		_, _ = must(f.db.BeginTx(ctx, nil)).Exec(f.sql(insert + "; select 1 / 0"))
+		tx := must(f.db.BeginTx(ctx, nil))
+		must(tx.Exec(f.sql(insert)))
+		_, _ = tx.Exec("select 1 / 0")
 		return nil
 	})), fencegate.ErrUncommitted)
 	equal(t, must(f.locks.OnceFor(t.Context(), f.name, "2026-01-01", nothing)), fencegate.Ran)

@@ -18,6 +18,8 @@ const (
 	RequestTimeout = 10 * time.Second
 	// minConnectTimeout leaves time for TLS and authentication.
 	minConnectTimeout = 6 * time.Second
+	// featureNotSupported is the SQLSTATE of `begin read write` on a standby.
+	featureNotSupported = "0A000"
 )
 
 // Pool sends queries whose parameters and columns are texts. It is no sql.DB, which would repeat requests
@@ -157,8 +159,13 @@ func (p *Pool) take(ctx context.Context, timeout time.Duration) (*Conn, error) {
 		p.idle = p.idle[:last]
 		return conn, nil
 	}
+	hasLoggedIn := !p.answered.IsZero()
 	p.mu.Unlock()
-	return Connect(ctx, p.connector, timeout)
+	conn, err := Connect(ctx, p.connector, timeout)
+	if hasLoggedIn && lease.SQLState(err) != "" && !lease.IsOutage(err) {
+		err = fmt.Errorf("%w: %w", lease.ErrLoginSuspended, err)
+	}
+	return conn, err
 }
 
 func (p *Pool) keep(conn *Conn) {
@@ -239,7 +246,11 @@ func (c *Conn) requestDurably(ctx context.Context, sql string, args []string) ([
 }
 
 func (c *Conn) beginWith(ctx context.Context, sql string, args []string) ([]string, error) {
-	if err := c.Exec(ctx, "begin isolation level read committed, read write"); err != nil {
+	err := c.Exec(ctx, "begin isolation level read committed, read write")
+	if lease.SQLState(err) == featureNotSupported {
+		// Not wrapped: an error without a SQLSTATE counts as an outage.
+		return nil, fmt.Errorf("the server may be a standby: %v", err)
+	} else if err != nil {
 		return nil, err
 	}
 	return c.Query(ctx, sql, args...)

@@ -27,7 +27,7 @@ const (
 
 // startTransaction begins a transaction for one statement.
 func (g *Guard) startTransaction(
-	ctx context.Context, leases []*lease.Lease, preamble []string,
+	ctx context.Context, leases []*lease.Lease, preamble preamble,
 ) (Finish, error) {
 	g.status = statusOpen
 	if err := g.beginAndAdmit(ctx, leases, preamble); err != nil {
@@ -39,10 +39,13 @@ func (g *Guard) startTransaction(
 	return func(err error) error { return g.Observe(ctx, g.commit(ctx, err)) }, nil
 }
 
-func (g *Guard) beginAndAdmit(ctx context.Context, leases []*lease.Lease, preamble []string) error {
+func (g *Guard) beginAndAdmit(ctx context.Context, leases []*lease.Lease, preamble preamble) error {
 	query := g.conn.BeginAndQuery
 	if len(preamble) > 0 {
-		if err := g.execAll(ctx, append([]string{"begin"}, preamble...)); err != nil {
+		if err := g.conn.Exec(ctx, "begin"); err != nil {
+			return err
+		}
+		if err := preamble.send(ctx, g.conn); err != nil {
 			return err
 		}
 		query = g.conn.Query

@@ -39,6 +39,24 @@ func (c command) hasParameter() bool {
 	return false
 }
 
+// outerWords returns the tokens outside parentheses, in lower case unless they are quoted names.
+func (c command) outerWords() (words []string) {
+	s, depth := scanner{rest: c.text}, 0
+	for token := s.next(); token != "" && token != ";"; token = s.next() {
+		switch {
+		case token == "(":
+			depth++
+		case token == ")":
+			depth--
+		case depth == 0 && token[0] == '"':
+			words = append(words, token)
+		case depth == 0:
+			words = append(words, strings.ToLower(token))
+		}
+	}
+	return words
+}
+
 type scanner struct {
 	rest                             string
 	afterLastSemicolon               int

@@ -45,6 +45,9 @@ type Conn interface {
 
 // Guard is the guard of one connection.
 type Guard struct {
+	// Writes are those of the open transaction, since it first entered a fence.
+	Writes SeenWrites
+
 	policy Policy
 	conn   Conn
 
@@ -107,6 +110,7 @@ func (g *Guard) Close() {
 		l.RemoveTransaction(g)
 	}
 	g.registered = nil
+	g.Writes.clear()
 }
 
 // Forget notes that the transaction may have ended, or have been rolled back to a savepoint.
@@ -139,6 +143,7 @@ func (g *Guard) Query(ctx context.Context, statement Statement, send Send) (Fini
 		return nil, err
 	} else if finish == nil {
 		_, err := send(false)
+		g.Writes.Note(statement, err)
 		return nil, g.Observe(ctx, err)
 	}
 	isInOwnTransaction := g.status == statusOpen
@@ -264,7 +269,7 @@ func (g *Guard) isInTransaction(ctx context.Context) (bool, error) {
 }
 
 // enter lets the application's transaction write under the leases.
-func (g *Guard) enter(ctx context.Context, leases []*lease.Lease, preamble []string) error {
+func (g *Guard) enter(ctx context.Context, leases []*lease.Lease, preamble preamble) error {
 	missing := slices.DeleteFunc(slices.Clone(leases), func(l *lease.Lease) bool {
 		return slices.Contains(g.entered, l)
 	})
@@ -272,7 +277,7 @@ func (g *Guard) enter(ctx context.Context, leases []*lease.Lease, preamble []str
 	if len(missing) == 0 || g.status == statusFailed {
 		return nil
 	}
-	if err := g.execAll(ctx, preamble); err != nil {
+	if err := preamble.send(ctx, g.conn); err != nil {
 		return err
 	}
 	pid, err := g.admit(ctx, missing, g.conn.Query)
@@ -283,7 +288,10 @@ func (g *Guard) enter(ctx context.Context, leases []*lease.Lease, preamble []str
 	if pid == "" { // A transaction on a standby has no write to lose, and holds up no release.
 		return nil
 	}
-	open := lease.Transaction{PID: pid, Context: context.Background()}
+	if len(g.registered) == 0 {
+		g.Writes.clear()
+	}
+	open := lease.Transaction{PID: pid, Context: context.Background(), HasWritten: g.Writes.hasWritten.Load}
 	if g.tx != nil {
 		open.Context = g.tx.lifetime
 	}
@@ -291,15 +299,6 @@ func (g *Guard) enter(ctx context.Context, leases []*lease.Lease, preamble []str
 		l.AddTransaction(g, open)
 		if !slices.Contains(g.registered, l) {
 			g.registered = append(g.registered, l)
-		}
-	}
-	return nil
-}
-
-func (g *Guard) execAll(ctx context.Context, commands []string) error {
-	for _, sql := range commands {
-		if err := g.conn.Exec(ctx, sql); err != nil {
-			return err
 		}
 	}
 	return nil
@@ -321,7 +320,7 @@ func (g *Guard) admit(ctx context.Context, leases []*lease.Lease, query queryFun
 		return row[1], nil
 	}
 	// At read committed a refusal is final, even if a former primary still renews the lease.
-	isolation, err := g.conn.Query(ctx, "show transaction_isolation")
+	isSnapshotFixed, err := hasFixedSnapshot(ctx, g.conn)
 	if err != nil {
 		return "", err
 	}
@@ -331,7 +330,7 @@ func (g *Guard) admit(ctx context.Context, leases []*lease.Lease, query queryFun
 			return "", err
 		}
 		token, err := g.callEach(ctx, "enter", l)
-		if lives && lease.IsRefusal(err) && isolation[0] != "read committed" {
+		if lives && lease.IsRefusal(err) && isSnapshotFixed {
 			return "", fmt.Errorf("fencegate: the snapshot is older than the lease: begin again: %w", err)
 		} else if err != nil {
 			return "", l.Refused(token, err)

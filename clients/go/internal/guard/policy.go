@@ -3,6 +3,7 @@ package guard
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 
 	"fencegate.invalid/fencegate/internal/lease"
 )
@@ -15,6 +16,9 @@ type Policy struct {
 	IsShared bool
 	// Bound guard every statement, beside the leases of its context.
 	Bound []*lease.Lease
+
+	// Whether the login of the pool has ever worked.
+	hasLoggedIn *atomic.Bool
 }
 
 // scope has the leases of one statement, or of a transaction: `tx.Exec` has no context.
@@ -57,10 +61,16 @@ func (p Policy) extend(ctx context.Context, s *scope) ([]*lease.Lease, error) {
 // Observe shows the result of a request to the leases of its context, and returns it. By that, a leader tells
 // an outage of the database from other errors of its work.
 func (p Policy) Observe(ctx context.Context, err error) error {
-	if err != nil {
-		for _, l := range slices.Concat(p.Bound, lease.FromContext(ctx)) {
-			l.Observe(err)
-		}
+	if err == nil {
+		p.hasLoggedIn.Store(true)
+		return nil
+	}
+	observed := err
+	if lease.IsRejectedLogin(err) && p.hasLoggedIn.Load() {
+		observed = lease.ErrLoginSuspended
+	}
+	for _, l := range slices.Concat(p.Bound, lease.FromContext(ctx)) {
+		l.Observe(observed)
 	}
 	return err
 }

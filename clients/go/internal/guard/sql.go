@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql/driver"
 	"errors"
+	"sync/atomic"
 
 	"fencegate.invalid/fencegate/internal/drivers"
 	"fencegate.invalid/fencegate/internal/lease"
@@ -11,6 +12,7 @@ import (
 
 // NewConnector returns a connector for database/sql whose connections are guarded.
 func NewConnector(connector driver.Connector, policy Policy) driver.Connector {
+	policy.hasLoggedIn = new(atomic.Bool)
 	return &guardedConnector{connector, policy}
 }
 
@@ -41,6 +43,7 @@ type guardedConn struct {
 // Unwrap returns the driver's connection, for sql.Conn.Raw. What is sent through it is not guarded.
 func (c *guardedConn) Unwrap() driver.Conn {
 	c.guard.Forget()
+	c.guard.Writes.clear() // The application may commit them unnoticed.
 	return c.conn.Raw
 }
 
@@ -75,7 +78,17 @@ func (c *guardedConn) exec(
 	if !isSent {
 		return nil, asBadConn(err)
 	}
+	if err == nil && c.mayShowFirstWrite(statement) {
+		if count, _ := result.RowsAffected(); count > 0 {
+			c.guard.Writes.Add()
+		}
+	}
 	return result, err
+}
+
+// mayShowFirstWrite reports whether a row in the result would be the first write of a guarded transaction.
+func (c *guardedConn) mayShowFirstWrite(statement Statement) bool {
+	return len(c.guard.registered) > 0 && !c.guard.Writes.hasWritten.Load() && statement.endsWithChange()
 }
 
 func (c *guardedConn) query(
@@ -98,6 +111,8 @@ func (c *guardedConn) query(
 	switch {
 	case !isSent:
 		return nil, asBadConn(err)
+	case ahead == nil && err == nil && statement.isSingle && c.mayShowFirstWrite(statement):
+		return withColumnScanner(watchRows(raw, c.guard.Writes.Add), raw, c.conn.Pgx), nil
 	case ahead == nil:
 		return raw, err
 	case err != nil && (ahead.err == nil || len(ahead.results[0].rows) == 0):

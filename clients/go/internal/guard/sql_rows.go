@@ -8,14 +8,15 @@ import (
 	"reflect"
 )
 
-// rows is the result of a query in the guard's own transaction. It returns the rows that were read ahead, and
-// then streams the driver's.
+// rows is the result of a query. It returns the rows that were read ahead, and then streams the driver's.
 type rows struct {
 	// The present result comes first. The last one goes on in `live`.
 	results []resultSet
 	// The driver's rows, until they are closed.
 	live   driver.Rows
 	finish Finish
+	// If not nil, it is called for each row that is streamed.
+	onRow func()
 	// It follows the last row.
 	err error
 }
@@ -55,6 +56,12 @@ func readAhead(raw driver.Rows) *rows {
 		break
 	}
 	return r
+}
+
+// watchRows reads nothing ahead, and has no transaction to end.
+func watchRows(raw driver.Rows, onRow func()) *rows {
+	finish := func(err error) error { return err }
+	return &rows{results: []resultSet{describe(raw)}, live: raw, finish: finish, onRow: onRow}
 }
 
 // retain copies the buffers that the driver will reuse, and returns about how many bytes the server sent.
@@ -133,6 +140,9 @@ func (r *rows) advance(nextLive func() error) ([]driver.Value, error) {
 		return nil, io.EOF
 	} else if r.live != nil {
 		err := nextLive()
+		if err == nil && r.onRow != nil {
+			r.onRow()
+		}
 		if err == nil || err == io.EOF && hasNextResultSet(r.live) {
 			return nil, err
 		}

@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -21,8 +22,8 @@ type Statement struct {
 	// It has a `copy`, whose messages a driver does not expect in a batch.
 	hasCopy  bool
 	isSingle bool
-	// The guard sends these commands before `enter`, which takes the snapshot. The script repeats them.
-	preamble []string
+	preamble preamble
+	commands []command
 }
 
 // Plain is a single statement that neither begins nor ends a transaction.
@@ -48,6 +49,7 @@ func Classify(texts ...string) Statement {
 		keepsTransaction: true,
 		isSingle:         len(standard) == 1 && len(escaped) == 1,
 		preamble:         preambleOf(standard, escaped),
+		commands:         standard,
 	}
 	for _, c := range slices.Concat(standard, escaped) {
 		statement.isControl = statement.isControl && (c.isBoundary() || c.isSetting())
@@ -68,24 +70,10 @@ func (s Statement) FitsBatch() bool {
 // IsControl reports whether the guard sends the statement as it is.
 func (s Statement) IsControl() bool { return s.isControl }
 
-// preambleOf returns the first commands of a script that must precede the snapshot. The settings before a
-// `lock` belong to it, for example lock_timeout. The two arguments are the two readings of the script.
-func preambleOf(standard, escaped []command) []string {
-	var texts []string
-	needed := 0
-	for i, c := range standard {
-		// They are sent without a guard, so none may hide a write.
-		if !c.isSetting() || i >= len(escaped) || c != escaped[i] {
-			break
-		}
-		if slices.Contains([]string{"set", "reset", "lock"}, c.first) && !c.hasParameter() {
-			texts = append(texts, c.text)
-		}
-		if c.first == "lock" || c.first == "set" && c.second == "transaction" {
-			needed = len(texts)
-		}
-	}
-	return texts[:needed]
+// IsGuardedLike reports whether the guard treats the two statements alike.
+func (s Statement) IsGuardedLike(other Statement) bool {
+	s.commands, other.commands = nil, nil
+	return reflect.DeepEqual(s, other)
 }
 
 func (c command) isBoundary() bool {

@@ -54,7 +54,11 @@ func TestPreambleHasOnlyWhatMustPrecedeTheSnapshot(t *testing.T) {
 		"set a.b = $1; lock t; delete from t":                         " lock t;",
 		`set a.b = '\''; delete from t; --'; lock t; select 1`:        "",
 	} {
-		if got := strings.Join(Classify(text).preamble, ""); got != want {
+		got := ""
+		for _, c := range Classify(text).preamble {
+			got += c.text
+		}
+		if got != want {
 			t.Errorf("%q has the preamble %q, want %q", text, got, want)
 		}
 	}

@@ -25,6 +25,9 @@ var (
 	ErrClosed           = errors.New("fencegate: the client is closed")
 )
 
+// ErrLoginSuspended counts as an outage, because the rotation of a password may cause it.
+var ErrLoginSuspended = errors.New("fencegate: the database rejects a login that has worked before")
+
 // alreadyCompleted is the SQLSTATE of a complete that an earlier transaction has committed.
 const alreadyCompleted = "ZF008"
 
@@ -39,6 +42,9 @@ func SQLState(err error) string {
 
 // IsDenied reports whether the role lacks a privilege.
 func IsDenied(err error) bool { return SQLState(err) == "42501" }
+
+// IsRejectedLogin reports whether Postgres has rejected the role or its password.
+func IsRejectedLogin(err error) bool { return strings.HasPrefix(SQLState(err), "28") }
 
 // NameMissingGrant adds the remedy to the error of a statement that calls one of fencegate's functions.
 func NameMissingGrant(err error) error {
@@ -82,7 +88,8 @@ func IsOutage(err error) bool {
 	}
 	var network *net.OpError
 	return IsDisconnection(err) || errors.Is(err, ErrNoAnswer) || errors.Is(err, ErrOutcomeUnknown) ||
-		errors.Is(err, driver.ErrBadConn) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &network)
+		errors.Is(err, ErrLoginSuspended) || errors.Is(err, driver.ErrBadConn) ||
+		errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &network)
 }
 
 // IsUnanswered reports whether a request of the application may have got no response.

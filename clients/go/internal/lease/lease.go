@@ -62,6 +62,8 @@ type Transaction struct {
 	PID string
 	// Context is the one at whose end database/sql rolls it back.
 	Context context.Context
+	// HasWritten reports whether its guard has seen it write. Any goroutine may call it.
+	HasWritten func() bool
 }
 
 // Lease is the ownership of a lock, or of several. It is safe for concurrent use.
@@ -98,6 +100,9 @@ func (l *Lease) Tokens() Tokens { return l.tokens }
 
 // Database returns the database that has the fences.
 func (l *Lease) Database() Database { return l.database }
+
+// Grant returns the side of the lease that talks to its lock service.
+func (l *Lease) Grant() Grant { return l.grant }
 
 // Name returns the names of the locks, separated by commas.
 func (l *Lease) Name() string { return strings.Join(l.tokens.Fences(), ", ") }

@@ -159,7 +159,7 @@ func (a *acquisition) poll(waiting context.Context, waits bool) (*lease.Lease, t
 	}
 	tokens := a.tokensIn(row)
 	// After a slow response, little of the TTL may be left.
-	if time.Since(sent) > a.TTL/3 {
+	if time.Since(sent) > renewalInterval(a.TTL) {
 		sql, args := tokens.Call("renew")
 		sent = time.Now()
 		if row, err := s.renewer.pool.Query(ctx, timeout, sql, args...); err != nil || row[0] != "true" {

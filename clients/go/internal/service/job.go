@@ -59,11 +59,7 @@ func (s *Service) AcquireJob(ctx context.Context, request *Request) (*lease.Leas
 // outlastOutage retries during a restart of Postgres, because the scheduler may not call again for a day. It
 // returns no lease and no error if the job is to be skipped.
 func (a *acquisition) outlastOutage(ctx context.Context) (*lease.Lease, error) {
-	patience := longestOutage
-	if a.Once > 0 {
-		patience = min(patience, a.Once)
-	}
-	for end := time.Now().Add(patience); ; {
+	for end := time.Now().Add(a.outageLimit()); ; {
 		granted, err := a.tryJob(ctx)
 		if errors.Is(err, lease.ErrLockHeld) || lease.SQLState(err) == heldWithoutExpiry {
 			return nil, nil

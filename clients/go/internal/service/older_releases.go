@@ -8,6 +8,7 @@ package service
 //	0.1.3  backfill                 sends it only if it is true
 //	0.1.4  exactly_once             sends it only if it is true
 //	0.1.4  end_run                  releases, and reads what was stored
+//	0.1.6  end_run for Once         takes a clean release for a success
 
 import (
 	"context"
@@ -17,7 +18,13 @@ import (
 	"fencegate.invalid/fencegate/internal/lease"
 )
 
-const undefinedFunction = "42883"
+const (
+	undefinedFunction = "42883"
+
+	// requireVerdictForOnce fails with undefinedFunction if end_run cannot judge a lease of Once. It names a
+	// function that came with the same release.
+	requireVerdictForOnce = " where 'fencegate.has_written'::regproc is not null"
+)
 
 // flagArgument is left out unless it is true, because an older schema does not have it.
 func flagArgument(name string, isSet bool) string {
@@ -29,6 +36,7 @@ func flagArgument(name string, isSet bool) string {
 
 // endRunOnOldSchema does without end_run. The schema of 0.1.3 also lacks complete and has_succeeded.
 func (s *Service) endRunOnOldSchema(ctx context.Context, l *lease.Lease, report *runReport) (verdict, error) {
+	isScheduled := report.request.ScheduledFor != nil
 	v := verdict{reason: "lease-lost", detail: "ended before a success was stored"}
 	err := s.releaser.sendTwice(l, report.outcome(), report.failed)
 	if lease.SQLState(err) == objectInUse {
@@ -36,7 +44,7 @@ func (s *Service) endRunOnOldSchema(ctx context.Context, l *lease.Lease, report 
 		if !report.hasReaders {
 			v.reason, v.detail, report.failed = "open-transaction", "left a transaction open", true
 			err = s.releaser.sendTwice(l, lease.Failed, true)
-		} else if report.outcome() == lease.Succeeded {
+		} else if isScheduled && report.outcome() == lease.Succeeded {
 			// The lease may expire before the readers end, and the run would be repeated.
 			_, err = s.call(ctx, "complete", l)
 		}
@@ -48,8 +56,11 @@ func (s *Service) endRunOnOldSchema(ctx context.Context, l *lease.Lease, report 
 		v.reason, v.detail = "not-completed", "called complete, but that transaction did not commit"
 	}
 	v.detail = fmt.Sprintf("the job %q %s", l.Name(), v.detail)
-	if v.hasSucceeded, err = s.call(ctx, "has_succeeded", l); lease.SQLState(err) == undefinedFunction {
-		v.hasSucceeded, err = !isLost && report.outcome() == lease.Succeeded, nil
+	if isScheduled {
+		if v.hasSucceeded, err = s.call(ctx, "has_succeeded", l); lease.SQLState(err) != undefinedFunction {
+			return v, err
+		}
 	}
-	return v, err
+	v.hasSucceeded = !isLost && report.outcome() == lease.Succeeded
+	return v, nil
 }

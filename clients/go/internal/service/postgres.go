@@ -3,28 +3,10 @@ package service
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strings"
 
 	"fencegate.invalid/fencegate/internal/connection"
 	"fencegate.invalid/fencegate/internal/lease"
 )
-
-// selectWritten tells whether one of these server processes is in a guarded transaction that has written.
-// A transaction gets its id with its first write. Above read committed, it gets one already for the lock on
-// the fence's row. There, its locks on other tables tell.
-//
-// The second column tells whether one of the processes has ended, and so has rolled its transaction back.
-// The third is also true if a transaction has failed, because it then holds no lock.
-const selectWritten = `select exists (
-	select from pg_locks
-	 where pid = any (string_to_array($1, ' ')::int[])
-	 group by pid
-	having bool_or(locktype = 'advisory') and bool_or(locktype = 'transactionid')
-	   and (bool_or(relation = 'fencegate.current_token'::regclass and mode = 'RowShareLock') is not true
-	        or bool_or(locktype in ('relation', 'object') and mode like '%ExclusiveLock')))::text,
-	(not string_to_array($1, ' ')::int[] <@ array(select pid from pg_stat_activity))::text,
-	(not string_to_array($1, ' ')::int[] <@ array(select pid from pg_locks))::text`
 
 // postgresGrant is behind a lease that Postgres has granted to this process.
 type postgresGrant struct{ *releaser }
@@ -61,40 +43,10 @@ func (s *Service) check(ctx context.Context, l *lease.Lease) error {
 	return l.Refused(l.Tokens()[0], err)
 }
 
-// RequireCommitted returns an error if a transaction of this process has written under the lease, and is
-// still open. One whose session has ended may have written, so it counts until the application rolls it back.
-// So does a failed transaction of a scheduled run, whose time would be stored as done.
-// The query uses the client's own connection, because another goroutine may be using the transaction's.
-func (s *Service) RequireCommitted(l *lease.Lease, isScheduled bool) error {
-	var pids []string
-	for _, transaction := range l.OpenTransactions() {
-		if transaction.Context.Err() == nil { // Otherwise the application has asked for the rollback.
-			pids = append(pids, transaction.PID)
-		}
-	}
-	if pids == nil {
-		return nil
-	}
-	row, err := s.pool.Query(context.Background(), connection.RequestTimeout, selectWritten,
-		strings.Join(pids, " "))
-	l.Observe(err)
-	if err != nil || row[0] == "true" {
-		return errors.Join(uncommitted(l), err)
-	}
-	isRolledBack := row[1] == "true" || isScheduled && row[2] == "true"
-	// Another goroutine may have ended its transaction during the query.
-	if !isRolledBack || len(l.OpenTransactions()) == 0 {
-		return nil
-	}
-	// A takeover may have ended that session.
-	if err := s.verify(context.Background(), l); lease.IsFinalRefusal(err) {
-		return fmt.Errorf("%w: %w", lease.ErrLost, err)
-	}
-	return uncommitted(l)
-}
-
-func uncommitted(l *lease.Lease) error {
-	return fmt.Errorf("%w: commit before the work under the lock %q returns", lease.ErrUncommitted, l.Name())
+// HasOutage reports whether the database is out of reach now, or a standby.
+func (s *Service) HasOutage(ctx context.Context) bool {
+	row, err := s.pool.Query(ctx, connection.RequestTimeout, "select pg_catalog.pg_is_in_recovery()::text")
+	return lease.IsOutage(err) || err == nil && row[0] == "true"
 }
 
 // Is reports whether the leases of the other database guard the pools of this one. In doubt they do: then a

@@ -21,8 +21,11 @@ const (
 		fencegate.renew_many(string_to_array($1, '/'), string_to_array($2, '/')), ' ')`
 )
 
-// renewer renews all leases of a client, in batches: after a third of the TTL, and after a failure every
-// twentieth. Its goroutine runs while there are leases.
+// renewalInterval is a third of the TTL, so a lease outlasts a renewal that gets no response.
+func renewalInterval(ttl time.Duration) time.Duration { return ttl / 3 }
+
+// renewer renews all leases of a client, in batches. After a failure, it retries every twentieth of the TTL.
+// Its goroutine runs while there are leases.
 type renewer struct {
 	service *Service
 	pool    *connection.Pool
@@ -43,7 +46,7 @@ type renewal struct {
 // succeeded notes a grant or a renewal. The TTL counts from when its request was sent.
 func (r *renewal) succeeded(sent time.Time) {
 	r.lease.Extend(sent.Add(r.ttl))
-	r.due = sent.Add(r.ttl / 3)
+	r.due = sent.Add(renewalInterval(r.ttl))
 }
 
 func newRenewer(service *Service) *renewer {

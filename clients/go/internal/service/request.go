@@ -43,6 +43,14 @@ func (r *Request) wants(fence string) bool {
 	return isSlot && err == nil && 1 <= slot && slot <= r.Limit
 }
 
+// outageLimit is how long a job waits for the database, before its work and again after it.
+func (r *Request) outageLimit() time.Duration {
+	if r.Once > 0 {
+		return min(longestOutage, r.Once)
+	}
+	return longestOutage
+}
+
 func (r *Request) limitWait(ctx context.Context) (context.Context, context.CancelFunc) {
 	if r.Wait == Forever {
 		return ctx, func() {}

@@ -2,7 +2,7 @@
 //
 //	postgres.go       a lease that Postgres grants: acquisition.go waits for it, renewer.go keeps it
 //	job.go            the same for a job, which has no place in the queue
-//	verdict.go        the end of a scheduled run, which the database judges
+//	verdict.go        the end of a job, which the database judges
 //	external.go       a lease for a lock that the caller holds in another service: takeovers.go polls it
 //	outer.go          the lease of another process: of `fencegate run`, or an adopted one
 //	releaser.go       the end of all leases but those of another process

@@ -20,8 +20,9 @@ const (
 	lockNotAvailable = "55P03"
 )
 
-// runReport is what the client has seen of a scheduled run.
+// runReport is what the client has seen of a job's run.
 type runReport struct {
+	request                *Request
 	failed, calledComplete bool
 	// Transactions that have only read are open, and should stay connected.
 	hasReaders bool
@@ -35,12 +36,16 @@ type verdict struct {
 	isHeld bool
 }
 
-// EndRun ends a scheduled run whose work has returned nil, and returns nil only if the verdict is a
-// success. `problem` is why the work may not have been done, such as the loss of its lease, or nil.
-func (s *Service) EndRun(ctx context.Context, l *lease.Lease, problem error) error {
+// EndRun ends a job whose work has returned nil, and returns nil if the verdict is a success. `problem` is why
+// the work may not have been done, such as the loss of its lease, or nil.
+func (s *Service) EndRun(ctx context.Context, l *lease.Lease, request *Request, problem error) error {
+	if _, isOuter := l.Grant().(outerGrant); isOuter { // The verdict is up to `fencegate run`.
+		return cmp.Or(problem, l.Release(lease.Unused))
+	}
 	s.renewer.remove(l)
 	defer s.releaser.forget(l)
 	report := &runReport{
+		request:        request,
 		failed:         problem != nil,
 		calledComplete: l.IsCompleteCalled(),
 		hasReaders:     problem == nil && len(l.OpenTransactions()) > 0,
@@ -50,6 +55,9 @@ func (s *Service) EndRun(ctx context.Context, l *lease.Lease, problem error) err
 		s.releaser.putOff(l, pendingRelease{report.outcome(), time.Now().Add(maxReadingTime)})
 	}
 	switch {
+	case err != nil && request.Once > 0: // The period is used either way, so the caller has nothing to retry.
+		s.logger().Warn("job got no verdict: its release will be repeated", "lock", l.Name(), "error", err)
+		return problem
 	case err != nil:
 		return errors.Join(fmt.Errorf("%w: retry the job %q, which is skipped if it is done: %w",
 			lease.ErrOutcomeUnknown, l.Name(), err), problem)
@@ -66,7 +74,7 @@ func (s *Service) EndRun(ctx context.Context, l *lease.Lease, problem error) err
 
 // awaitVerdict repeats its request through an outage, until ctx ends.
 func (s *Service) awaitVerdict(ctx context.Context, l *lease.Lease, report *runReport) (verdict, error) {
-	for end := time.Now().Add(longestOutage); ; {
+	for end := time.Now().Add(report.request.outageLimit()); ; {
 		v, err := s.requestVerdict(context.WithoutCancel(ctx), l, report)
 		if lease.SQLState(err) == objectInUse && report.hasReaders {
 			// There is no verdict while a transaction that has written may still commit.
@@ -84,10 +92,14 @@ func (s *Service) awaitVerdict(ctx context.Context, l *lease.Lease, report *runR
 func (s *Service) requestVerdict(ctx context.Context, l *lease.Lease, report *runReport) (verdict, error) {
 	args := append(l.Tokens().Lists(), strconv.FormatBool(report.failed),
 		strconv.FormatBool(report.calledComplete), strconv.FormatBool(!report.hasReaders))
-	row, err := s.pool.Query(ctx, connection.RequestTimeout, selectVerdict, args...)
+	sql := selectVerdict
+	if report.request.Once > 0 {
+		sql += requireVerdictForOnce
+	}
+	row, err := s.pool.Query(ctx, connection.RequestTimeout, sql, args...)
 	if err == nil && row[4] != "" {
 		// The wait for a standby may have been cancelled. A repeated call waits again.
-		row, err = s.pool.QueryDurably(ctx, connection.RequestTimeout, selectVerdict, args...)
+		row, err = s.pool.QueryDurably(ctx, connection.RequestTimeout, sql, args...)
 	}
 	if lease.SQLState(err) == undefinedFunction {
 		return s.endRunOnOldSchema(ctx, l, report)

@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"log"
@@ -32,17 +34,20 @@ func (a *adapter) once(period time.Duration, name, value string) (fencegate.Resu
 	})
 }
 
-func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
+func (a *adapter) onceFor(args []string) (string, error) {
 	scheduled, name, value, ending := args[1], args[2], args[3], args[4]
 	options := []fencegate.Option{fencegate.TTL(milliseconds(args[0]))}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGUSR2)
 	defer stop()
+	via := ""
 	for _, word := range args[5:] {
 		switch option, value, _ := strings.Cut(word, "="); option {
 		case "max_hold":
 			options = append(options, fencegate.MaxHold(milliseconds(value)))
 		case "wait":
 			options = append(options, fencegate.WaitForRun(milliseconds(value)))
+		case "via":
+			via = value
 		case "cancelled":
 			stop()
 		case "backfill":
@@ -51,7 +56,33 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 			options = append(options, fencegate.ExactlyOnce())
 		}
 	}
-	return a.locks.OnceFor(ctx, name, scheduled, func(ctx context.Context) error {
+	work := a.job(scheduled, name, value, ending)
+	switch via {
+	case "once":
+		return a.answer(a.locks.OncePer(ctx, name, time.Hour, work, options...))
+	case "lead":
+		return a.leadOnce(ctx, name, work, options)
+	}
+	return a.answer(a.locks.OnceFor(ctx, name, scheduled, work, options...))
+}
+
+// leadOnce runs the work in the first term only.
+func (a *adapter) leadOnce(
+	ctx context.Context, name string, work fencegate.Work, options []fencegate.Option,
+) (answer string, _ error) {
+	err := a.locks.Lead(ctx, name, func(leased context.Context) error {
+		if answer != "" {
+			answer = "again"
+			return nil
+		}
+		answer = "ran"
+		return cmp.Or(work(leased), ctx.Err())
+	}, options...)
+	return answer, err
+}
+
+func (a *adapter) job(scheduled, name, value, ending string) fencegate.Work {
+	return func(ctx context.Context) error {
 		a.held.Store(&ctx)
 		if err := a.write(ctx, "-"+value); err != nil {
 			return err
@@ -79,9 +110,25 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 			defer reportAndHold()
 		case "forget-hold":
 			defer reportAndHold()
-			return a.begin([]string{value})
+			return a.begin(sql.LevelDefault, value)
 		case "read":
-			return errors.Join(a.write(ctx, value), a.begin(nil))
+			return errors.Join(a.write(ctx, value), a.begin(sql.LevelDefault))
+		case "read-hold":
+			defer reportAndHold()
+			return errors.Join(a.write(ctx, value), a.begin(sql.LevelDefault))
+		case "read-repeatable":
+			return errors.Join(a.write(ctx, value), a.begin(sql.LevelRepeatableRead))
+		case "read-abort":
+			return errors.Join(a.write(ctx, value), a.beginAndAbort())
+		case "forget-abort":
+			return a.beginAndAbort(value)
+		case "hold-fail":
+			defer reportAndHold()
+			return cmp.Or(a.write(ctx, value), errWorkFailed)
+		case "retry":
+			return a.retry(ctx, value)
+		case "retry-fail":
+			return cmp.Or(a.retry(ctx, value), errWorkFailed)
 		case "fail", "complete-fail", "complete-rollback":
 			return errWorkFailed
 		case "exit", "complete-exit":
@@ -100,10 +147,28 @@ func (a *adapter) onceFor(args []string) (fencegate.Result, error) {
 			time.Sleep(time.Second)
 			return err
 		case "forget":
-			return a.begin([]string{value})
+			return a.begin(sql.LevelDefault, value)
 		}
 		return a.write(ctx, value)
-	}, options...)
+	}
+}
+
+func (a *adapter) beginAndAbort(args ...string) error {
+	err := a.begin(sql.LevelDefault, args...)
+	if err == nil {
+		_, _ = a.tx.Exec("select 1/0")
+	}
+	return err
+}
+
+func (a *adapter) retry(ctx context.Context, value string) error {
+	if err := a.begin(sql.LevelDefault, value); err != nil {
+		return err
+	}
+	reportAndHold()
+	_, _ = a.tx.Exec("select 1")
+	_ = a.tx.Rollback()
+	return a.write(ctx, value)
 }
 
 func reportAndHold() {

@@ -109,7 +109,7 @@ func (a *adapter) run(command string, args []string) (string, error) {
 	case "why":
 		return a.why, nil
 	case "begin":
-		return "begun", a.begin(args)
+		return "begun", a.begin(sql.LevelDefault, args...)
 	case "commit":
 		return "committed", a.tx.Commit()
 	case "guarded":
@@ -148,7 +148,7 @@ func (a *adapter) run(command string, args []string) (string, error) {
 	case "once":
 		return a.answer(a.once(milliseconds(args[0]), args[1], args[2]))
 	case "once_for":
-		return a.answer(a.onceFor(args))
+		return a.onceFor(args)
 	case "lead":
 		ctx, cancel := context.WithCancel(context.Background())
 		var leader sync.WaitGroup
@@ -204,9 +204,9 @@ func (a *adapter) write(ctx context.Context, value string) error {
 }
 
 // begin leaves a transaction open. With the context of the work, database/sql would end it with the work.
-func (a *adapter) begin(args []string) (err error) {
+func (a *adapter) begin(isolation sql.IsolationLevel, args ...string) (err error) {
 	ctx := context.WithoutCancel(*a.held.Load())
-	if a.tx, err = a.db.BeginTx(ctx, nil); err != nil {
+	if a.tx, err = a.db.BeginTx(ctx, &sql.TxOptions{Isolation: isolation}); err != nil {
 		return err
 	} else if len(args) == 0 {
 		return a.tx.QueryRow("select count(*) from behaviour").Scan(new(int))
