@@ -206,10 +206,7 @@ final class Acquisition {
   private void keep(Grant grant) {
     // Before the registration: an exit must not release a job that has not begun as a success.
     if (terms.isJob()) {
-      grant.outcome.markJob();
-    }
-    if (terms.scheduledFor != null) {
-      grant.outcome.markScheduled();
+      grant.outcome.markRun(terms.scheduledFor != null);
     }
     grants.add(service.register(grant));
   }
@@ -287,7 +284,7 @@ final class Acquisition {
   /** Renews after a slow or repeated request, so that the work does not begin with a lost lease. */
   private void accept(List<Token> tokens, Deadline sent) {
     Deadline start = sent;
-    if (sent.plus(terms.ttl.dividedBy(3)).hasPassed()) {
+    if (sent.plus(Grant.renewalInterval(terms.ttl)).hasPassed()) {
       try {
         Deadline renewed = Deadline.after(Duration.ZERO);
         if (!tokens.stream().allMatch(service::renew)) {

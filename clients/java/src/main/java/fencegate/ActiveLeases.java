@@ -19,6 +19,7 @@ final class ActiveLeases {
   private final Map<Thread, Term> terms = new ConcurrentHashMap<>();
 
   private final AtomicBoolean hasWarned = new AtomicBoolean();
+  private final AtomicBoolean hasWarnedOfOtherClient = new AtomicBoolean();
 
   ActiveLeases(LeaseService service) {
     this.service = service;
@@ -50,6 +51,19 @@ final class ActiveLeases {
     return terms.isEmpty()
         ? List.of()
         : terms.values().stream().filter(Term::guardsAllThreads).map(Term::lease).toList();
+  }
+
+  /** Warns once if this thread sends a statement under a lock that another client has acquired. */
+  void noteLeasesOfOtherClients() {
+    for (Lease lease : Context.current().leases()) {
+      if (lease.service() != service && !hasWarnedOfOtherClient.getAndSet(true)) {
+        Errors.LOG.log(
+            System.Logger.Level.WARNING,
+            ("a statement under the lock \"%s\" uses the pool of another client, whose guard ignores"
+                    + " that lock. Use one Fencegate for each database")
+                .formatted(lease.name()));
+      }
+    }
   }
 
   /** Warns once if this thread, which has no lease, sends a statement while the process leads. */

@@ -55,6 +55,11 @@ final class Errors {
     return hasState(error, "08", "57P", "53300", "25P03") && !hasState(error, LOGIN_IMPOSSIBLE);
   }
 
+  /** Whether Postgres has rejected the role or its password. */
+  static boolean isRejectedLogin(SQLException error) {
+    return hasState(error, "28", LOGIN_IMPOSSIBLE);
+  }
+
   /** Whether Postgres or a pooler has ended the session with this error. */
   static boolean isFatal(SQLException error) {
     return error instanceof PSQLException e

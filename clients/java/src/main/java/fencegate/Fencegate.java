@@ -154,7 +154,7 @@ public final class Fencegate implements AutoCloseable {
   /**
    * Runs the job unless a client has begun to within the period. A run that fails has used its
    * period. It never waits for a holder. For a database that is out of reach, it waits up to 30
-   * seconds, and at most for the period.
+   * seconds, and at most for the period. If it gets no verdict on its run, it logs a warning.
    */
   public <E extends Exception> JobResult oncePer(String name, Duration period, Job<E> job)
       throws E {
@@ -186,6 +186,8 @@ public final class Fencegate implements AutoCloseable {
    * thread, waits for its end, and campaigns again. It also does if the job fails in an outage of
    * the database. Otherwise it returns or throws when the job does. To resign, interrupt the
    * caller, or close this client.
+   *
+   * @throws FencegateException if the job returns without committing a write
    */
   public <E extends Exception> void lead(String name, Job<E> job) throws E, InterruptedException {
     lead(name, LockOptions.defaults(), job);

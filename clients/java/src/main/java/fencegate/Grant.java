@@ -40,10 +40,13 @@ final class Grant {
     /** Whether the work under this grant has begun it, and not the caller of that work. */
     boolean wasBegunUnder(Grant grant);
 
-    /** Whether it has changed a table. Only its own thread may ask. */
+    /**
+     * Whether it has written. Once it is aborted, only a write that the guard has seen counts. Only
+     * its own thread may ask.
+     */
     boolean hasWritten();
 
-    /** Whether it has failed, or its session has ended. Only its own thread may ask. */
+    /** Whether the work has left it failed, or without its session. Only its own thread may ask. */
     boolean isAborted();
   }
 
@@ -133,9 +136,13 @@ final class Grant {
     return !isRenewable() || last != null && last.plus(ttl).hasPassed();
   }
 
-  /** When a third of the ttl has passed. */
+  /** A third of the ttl, so a lease outlasts a renewal that gets no response. */
+  static Duration renewalInterval(Duration ttl) {
+    return Duration.ofNanos(ttl.toNanos() / 3);
+  }
+
   Deadline nextRenewal() {
-    return renewed.get().plus(ttl.dividedBy(3));
+    return renewed.get().plus(renewalInterval(ttl));
   }
 
   void limitHold(Duration maxHold) {
@@ -292,6 +299,33 @@ final class Grant {
     }
   }
 
+  /**
+   * Judges the aborted transactions of this thread, which the database cannot see any more, and has
+   * the release no longer wait for them. Returns whether one of them had written.
+   */
+  boolean dropAbortedTransactions() {
+    boolean hasLostWrite = false;
+    for (Object open : transactions.keySet()) {
+      if (isOwn(open, Transaction::isAborted)) {
+        boolean hasWritten = isOwn(open, Transaction::hasWritten);
+        noteAborted(hasWritten);
+        removeTransaction(open, false);
+        hasLostWrite |= hasWritten;
+      }
+    }
+    return hasLostWrite;
+  }
+
+  /** An aborted transaction fails the work only if its guard has seen it write. */
+  void noteAborted(boolean hasWritten) {
+    if (hasWritten) {
+      outcome.markFailed();
+    }
+    String finding = hasWritten ? "its writes are lost" : "no write of it was seen";
+    Errors.LOG.log(
+        System.Logger.Level.WARNING, "open transaction was aborted, and " + finding + ": " + token);
+  }
+
   /** Whether its block has ended, and a transaction of this thread keeps it. */
   boolean isKeptByThisThread() {
     Thread thread = Thread.currentThread();
@@ -311,9 +345,12 @@ final class Grant {
         && transactions.keySet().stream().allMatch(open -> isOwn(open, condition));
   }
 
-  /** Whether such a transaction of this thread delays its release. */
-  boolean isKeptBy(Predicate<Transaction> condition) {
-    return transactions.keySet().stream().anyMatch(open -> isOwn(open, condition));
+  /**
+   * Whether the work has begun a transaction in this thread, has written, and has not committed.
+   */
+  boolean hasUncommittedWrite() {
+    return transactions.keySet().stream()
+        .anyMatch(open -> isOwn(open, own -> own.wasBegunUnder(this) && own.hasWritten()));
   }
 
   private boolean isOwn(Object open, Predicate<Transaction> condition) {
@@ -402,7 +439,7 @@ final class Grant {
   void revoke() {
     lock.lock();
     try {
-      if (outcome.isJob() && isInUse()) {
+      if (outcome.isJob() && isInUse() && !outcome.isSuccessStored()) {
         outcome.markFailed();
       }
       sendRelease(true);

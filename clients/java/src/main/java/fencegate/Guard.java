@@ -61,6 +61,7 @@ final class Guard implements Grant.Transaction {
   }
 
   final ActiveLeases leases;
+  final SeenWrites writes = new SeenWrites();
   private final Pgjdbc connection;
   private final Enter enter;
   private final Set<Guard> siblings = BORROWED.get();
@@ -116,7 +117,7 @@ final class Guard implements Grant.Transaction {
   @Override
   public boolean isReader() {
     try {
-      return !enclosesLease && connection.state() == OPEN && connection.transactionId() == null;
+      return !enclosesLease && connection.state() != IDLE && !hasWritten();
     } catch (SQLException e) {
       return false;
     }
@@ -130,14 +131,17 @@ final class Guard implements Grant.Transaction {
   @Override
   public boolean hasWritten() {
     try {
-      return connection.isInTransaction() && connection.hasWritten();
+      return connection.isInTransaction() ? connection.writerId() != null : writes.hasWritten();
     } catch (SQLException e) {
-      return true;
+      return writes.hasWritten();
     }
   }
 
   @Override
   public boolean isAborted() {
+    if (enclosesLease && !writes.hasWritten()) {
+      return false; // It is judged when the caller ends it, after JPA has tried to flush.
+    }
     try {
       if (connection.isInTransaction()) {
         connection.ping();
@@ -148,8 +152,19 @@ final class Guard implements Grant.Transaction {
     }
   }
 
+  /** Whether the open transaction runs under a lease. */
+  boolean hasGrants() {
+    return !grants.isEmpty();
+  }
+
+  void noteWrite() {
+    if (hasGrants()) {
+      writes.add();
+    }
+  }
+
   boolean hasLease() {
-    return !grants.isEmpty() || !leases.grants().isEmpty();
+    return hasGrants() || !leases.grants().isEmpty();
   }
 
   /** Whether a lease applies. Of two guards around one connection, the inner one does the work. */
@@ -173,6 +188,7 @@ final class Guard implements Grant.Transaction {
       throws SQLException {
     user = Thread.currentThread();
     isBetweenTransactions = false;
+    leases.noteLeasesOfOtherClients();
     if (!isActive()) {
       if (!hasLease()) {
         leases.noteStatementWithoutLease();
@@ -184,6 +200,9 @@ final class Guard implements Grant.Transaction {
     boolean endsItsTransaction = connection.isAutocommit() && !text.begins();
     try {
       return explaining(() -> guard(text, preamble, mode, call));
+    } catch (SQLException e) {
+      noteFailure(text, texts);
+      throw e;
     } finally {
       pausedFrom = Deadline.after(PAUSE);
       if (text.mayUndoEnter()) {
@@ -195,6 +214,16 @@ final class Guard implements Grant.Transaction {
       } else {
         settle();
       }
+    }
+  }
+
+  private void noteFailure(StatementText text, List<String> texts) {
+    if (text.commits() || text.rollsBack()) {
+      // The program has tried to end the transaction, so it has not forgotten these writes.
+      writes.clear();
+    } else if (enclosesLease && !grants.stream().allMatch(Grant::isInBlock)) {
+      // JPA flushes the writes of a job after it has returned.
+      writes.note(texts, true);
     }
   }
 
@@ -399,7 +428,8 @@ final class Guard implements Grant.Transaction {
   }
 
   /** Runs a call that rolls back to a savepoint, which may be older than {@code enter}. */
-  <T> T rollbackToSavepoint(SqlCall<T> call) throws SQLException {
+  <T> T rollbackToSavepoint(Object savepoint, SqlCall<T> call) throws SQLException {
+    writes.rollBackTo(savepoint);
     enter.forgetTransaction();
     return cleanUp(call);
   }
@@ -465,14 +495,14 @@ final class Guard implements Grant.Transaction {
     for (Grant grant : grants) {
       if (grant.outcome.isJob() && (isClosing || !grant.isInBlock())) {
         try {
-          String id = connection.isInTransaction() ? connection.transactionId() : null;
+          String id = connection.isInTransaction() ? connection.writerId() : null;
           if (id != null) {
             grant.outcome.dependOn(id);
-          } else if (connection.isAborted() && !grant.isInBlock()) {
+          } else if (connection.isAborted() && writes.hasWritten() && !grant.isInBlock()) {
             grant.outcome.markFailed();
           }
         } catch (SQLException e) {
-          grant.outcome.markFailed();
+          grant.noteAborted(writes.hasWritten());
         }
       }
     }
@@ -552,6 +582,7 @@ final class Guard implements Grant.Transaction {
   private void forgetTransaction(boolean mayBeOpen) {
     List<Grant> ended = List.copyOf(grants);
     grants.clear();
+    writes.clear();
     enclosesLease = false;
     enter.forgetTransaction();
     refusal = null;

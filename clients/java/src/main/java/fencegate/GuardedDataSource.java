@@ -13,6 +13,7 @@ import javax.sql.DataSource;
 final class GuardedDataSource implements DataSource, Closeable {
   private final ActiveLeases leases;
   private final DataSource source;
+  private volatile boolean hasLoggedIn;
 
   GuardedDataSource(ActiveLeases leases, DataSource source) {
     this.leases = leases;
@@ -35,9 +36,11 @@ final class GuardedDataSource implements DataSource, Closeable {
 
   private Connection guard(SqlCall<Connection> connect) throws SQLException {
     try {
-      return JdbcProxy.guard(leases, connect.run());
+      Connection connection = connect.run();
+      hasLoggedIn = true;
+      return JdbcProxy.guard(leases, connection);
     } catch (SQLException e) {
-      if (Errors.isDisconnection(e)) {
+      if (Errors.isDisconnection(e) || hasLoggedIn && Errors.isRejectedLogin(e)) {
         leases.grants().forEach(Grant::markOutage);
       }
       throw e;

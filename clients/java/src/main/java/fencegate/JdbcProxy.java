@@ -16,6 +16,7 @@ import java.sql.Statement;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.stream.Stream;
+import org.postgresql.copy.CopyIn;
 import org.postgresql.copy.CopyManager;
 import org.postgresql.copy.CopyOperation;
 import org.postgresql.core.BaseConnection;
@@ -111,11 +112,17 @@ final class JdbcProxy implements Guard.Handler {
   private Object dispatch(String name, Object first, SqlCall<Object> call) throws SQLException {
     if (target instanceof Blob || target instanceof Clob) {
       boolean writes = name.startsWith("set") || name.equals("truncate");
-      return writes ? send(WRITE, Mode.ONCE, call) : call.run();
+      return writes ? write(call) : call.run();
     }
     return switch (name) {
       case "commit" -> guard.commit(call);
-      case "rollback" -> first == null ? guard.rollback(call) : guard.rollbackToSavepoint(call);
+      case "rollback" ->
+          first == null ? guard.rollback(call) : guard.rollbackToSavepoint(first, call);
+      case "setSavepoint" -> {
+        Object savepoint = call.run();
+        guard.writes.setSavepoint(savepoint);
+        yield savepoint;
+      }
       case "setAutoCommit" -> guard.setAutoCommit((Boolean) first, call);
       case "close" -> target instanceof Connection ? guard.close(call) : call.run();
       case "cancel" -> {
@@ -125,16 +132,32 @@ final class JdbcProxy implements Guard.Handler {
       case "addBatch" -> addBatch(first, call);
       case "clearBatch" -> clearBatch(call);
       case "executeBatch", "executeLargeBatch" -> executeBatch(call);
-      case "insertRow", "updateRow", "deleteRow", "fastpathCall", "alterUserPassword" ->
-          send(WRITE, Mode.ONCE, call);
+      case "insertRow", "updateRow", "deleteRow", "alterUserPassword" -> write(call);
+      case "fastpathCall" -> send(WRITE, Mode.ONCE, call);
       case "startCopy" -> guard.isActive() ? startCopy(call) : call.run();
       default -> name.startsWith("exec") ? execute(first, call) : call.run();
     };
   }
 
   private Object send(List<String> texts, Mode mode, SqlCall<Object> call) throws SQLException {
-    preamble = new Preamble(texts, target instanceof Statement statement ? statement : null);
-    return guard.execute(texts, preamble, mode, call);
+    Statement statement = target instanceof Statement own ? own : null;
+    preamble = new Preamble(texts, statement);
+    SqlCall<Object> noted =
+        () -> {
+          Object result = call.run();
+          if (statement != null && guard.hasGrants()) {
+            guard.writes.noteResult(texts, statement, result);
+          }
+          return result;
+        };
+    return guard.execute(texts, preamble, mode, noted);
+  }
+
+  /** Sends a call that has written if it succeeds. */
+  private Object write(SqlCall<Object> call) throws SQLException {
+    Object result = send(WRITE, Mode.ONCE, call);
+    guard.noteWrite();
+    return result;
   }
 
   /** Returns the proxy of a result that needs one. */
@@ -271,6 +294,9 @@ final class JdbcProxy implements Guard.Handler {
                 return guard.explaining(() -> call(operation, method, arguments));
               } finally {
                 if (wasActive && !operation.isActive()) {
+                  if (operation instanceof CopyIn && operation.getHandledRowCount() > 0) {
+                    guard.noteWrite();
+                  }
                   guard.endCopy(hasOwnTransaction);
                 }
               }

@@ -20,8 +20,8 @@ final class Jobs {
 
   /**
    * Runs a job, and closes its lease. The history shows a success only if the job has returned
-   * without an interrupt, its lease was unbroken, and no transaction that it left open was rolled
-   * back. A success that {@link Lease#complete} has stored counts in any case.
+   * without an interrupt, its lease was unbroken, and no write that it left open was rolled back. A
+   * success that {@link Lease#complete} has stored counts in any case.
    *
    * @param afterReturn runs before the lease is closed, unless the job has thrown
    */
@@ -33,9 +33,10 @@ final class Jobs {
       boolean hasSucceeded = false;
       try {
         job.run(lease);
+        lease.grants().forEach(Grant::dropAbortedTransactions);
         hasSucceeded =
             !Thread.currentThread().isInterrupted()
-                && lease.grants().stream().allMatch(Jobs::isIntact);
+                && lease.grants().stream().allMatch(Grant::isRenewable);
       } finally {
         if (hasSucceeded) {
           lease.markSucceeded();
@@ -47,11 +48,6 @@ final class Jobs {
       afterReturn.run();
     }
     return resultOf(lease);
-  }
-
-  /** The database cannot see a transaction that it has rolled back, but the driver can. */
-  private static boolean isIntact(Grant grant) {
-    return grant.isRenewable() && !grant.isKeptBy(Grant.Transaction::isAborted);
   }
 
   /** Returns how the job of a closed lease has ended, as far as that is known yet. */
@@ -89,12 +85,14 @@ final class Jobs {
       }
       Throwable failure;
       boolean isLost;
+      boolean isOutage = false;
       try {
         FutureTask<Void> term = new FutureTask<>(inBlockOf(lease, job));
         isLost = supervise(lease, term);
         failure = failureOf(term);
         if (failure != null && !isLost) {
           lease.markFailed();
+          isOutage = isDisconnection(lease, failure) || service.hasOutage();
         }
       } finally {
         release(lease);
@@ -105,7 +103,7 @@ final class Jobs {
         continue;
       } else if (failure == null) {
         return;
-      } else if (!isOutage(lease, failure)) {
+      } else if (!isOutage) {
         @SuppressWarnings("unchecked") // The job throws E, or an unchecked exception.
         E error = (E) failure;
         throw error;
@@ -128,8 +126,19 @@ final class Jobs {
         () -> {
           Context.replace(Context.current().withAcquired(lease));
           job.run(lease);
+          lease.grants().forEach(Jobs::requireCommitted);
           return null;
         });
+  }
+
+  /** As after any lock, the release waits for a transaction that is still open. */
+  private static void requireCommitted(Grant grant) {
+    if (grant.dropAbortedTransactions() || grant.hasUncommittedWrite()) {
+      throw new FencegateException(
+          "the leader of \"%s\" left a transaction open that had written: commit before it returns"
+              .formatted(grant.token.fence()),
+          null);
+    }
   }
 
   /** Runs the term until it ends, or the lease is lost. Returns whether it was lost. */
@@ -160,13 +169,15 @@ final class Jobs {
   }
 
   /** Only the client's and the guard's own connections count, not others that the job has. */
-  private static boolean isOutage(Lease lease, Throwable failure) {
+  private static boolean isDisconnection(Lease lease, Throwable failure) {
     boolean wasSeen = lease.grants().stream().anyMatch(Grant::hasSeenOutage);
     return Errors.causes(failure)
         .anyMatch(
             cause ->
                 cause instanceof NoAnswerException
-                    || wasSeen && cause instanceof SQLException e && Errors.isDisconnection(e));
+                    || wasSeen
+                        && cause instanceof SQLException e
+                        && (Errors.isDisconnection(e) || Errors.isRejectedLogin(e)));
   }
 
   private static void release(Lease lease) {

@@ -10,9 +10,17 @@ package fencegate;
  * 0.1.3  backfill                 sends it only if it is true           Acquisition
  * 0.1.4  exactly_once             sends it only if it is true           Acquisition
  * 0.1.4  end_run                  releases, and reads what was stored   Verdicts
+ * 0.1.6  end_run for oncePer      takes a clean release for a success   Verdicts
  * </pre>
  */
 final class OlderReleases {
+  /**
+   * Fails like a missing function if end_run cannot judge a run of {@code oncePer}. It names a
+   * function that came with the same release.
+   */
+  static final String REQUIRE_VERDICT_FOR_ONCE =
+      " where 'fencegate.has_written'::regproc is not null";
+
   private OlderReleases() {}
 
   static String flagArgument(String name, boolean isSet) {

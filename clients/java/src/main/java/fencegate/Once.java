@@ -62,8 +62,7 @@ final class Once {
       Optional<List<Grant>> granted = acquire();
       if (granted.isPresent()) {
         Lease lease = begin.apply(granted.get());
-        return Jobs.run(
-            lease, job, terms.scheduledFor() == null ? () -> {} : () -> awaitVerdict(lease));
+        return Jobs.run(lease, job, () -> awaitVerdict(lease));
       }
       Skip skip = querySkip();
       if (wait.isZero() && skip.mayBeRunning() && acquisition.mayHoldUnknowingly()) {
@@ -92,10 +91,14 @@ final class Once {
     }
   }
 
+  private Deadline outageLimit() {
+    return Deadline.after(
+        terms.once() == null ? MAX_OUTAGE : Deadline.min(MAX_OUTAGE, terms.once()));
+  }
+
   /** Waits for no holder. An interrupt ends the wait for Postgres, and stays set. */
   private Optional<List<Grant>> acquire() {
-    Deadline end =
-        Deadline.after(terms.once() == null ? MAX_OUTAGE : Deadline.min(MAX_OUTAGE, terms.once()));
+    Deadline end = outageLimit();
     while (true) {
       try {
         return acquisition.attempt();
@@ -107,9 +110,9 @@ final class Once {
     }
   }
 
-  /** Ends a scheduled run whose job has returned, also through an outage. */
+  /** Ends a run whose job has returned, also through an outage. */
   private void awaitVerdict(Lease lease) {
-    Deadline end = Deadline.after(MAX_OUTAGE);
+    Deadline end = outageLimit();
     while (true) {
       try {
         lease.release();
@@ -119,36 +122,46 @@ final class Once {
         boolean mayPass =
             e instanceof NoAnswerException || Errors.hasState(e, Errors.LOCK_NOT_AVAILABLE);
         if (!mayPass || end.hasPassed() || service.isClosed() || !sleep(RETRY_PAUSE)) {
-          throw new NoAnswerException(
-              "the outcome of the job \"%s\" is unknown: %s. ".formatted(name, e.getMessage())
-                  + "Retry the job, which is skipped if it is done",
-              e);
+          reportMissingVerdict(e);
+          return;
         }
       }
     }
   }
 
+  /** The period of {@code oncePer} is used either way, so its caller has nothing to retry. */
+  private void reportMissingVerdict(FencegateException cause) {
+    String message =
+        "the outcome of the job \"%s\" is unknown: %s".formatted(name, cause.getMessage());
+    if (terms.scheduledFor() != null) {
+      throw new NoAnswerException(
+          message + ". Retry the job, which is skipped if it is done", cause);
+    }
+    Errors.LOG.log(Level.WARNING, message);
+  }
+
   /** Without {@code withExactlyOnce}, a transaction of the job's caller ends the run later. */
   private void requestVerdict(Grant grant) {
+    if (grant.kind == Grant.Kind.OUTER) {
+      return; // The verdict is up to `fencegate run`.
+    }
     if (grant.isKeptOnlyByReaders()) {
       unlessWritten(grant, () -> service.verdicts.endRunBesideReaders(grant.token, grant.outcome));
-    } else if (terms.isExactlyOnce() || grant.isKeptOnlyBy(Grant.Transaction::isAborted)) {
+    } else if (terms.isExactlyOnce()) {
       grant.revoke();
     } else if (!grant.isKeptOnlyBy(transaction -> transaction.wasBegunUnder(grant))) {
       grant.repeatRelease();
-    } else if (grant.isKeptOnlyBy(transaction -> !transaction.isAborted())) {
-      if (grant.isKeptBy(Grant.Transaction::hasWritten)) {
+    } else {
+      if (grant.hasUncommittedWrite()) {
         // The server may roll it back before it gives the verdict, and would then see no writer.
         grant.outcome.markFailed();
       }
       unlessWritten(grant, () -> service.verdicts.endRun(grant.token, grant.outcome, false));
-    } else {
-      grant.revoke();
     }
   }
 
   /** Ends the run beside its open transactions. If one of them has written, the run fails. */
-  private static void unlessWritten(Grant grant, Runnable endRun) {
+  private void unlessWritten(Grant grant, Runnable endRun) {
     try {
       endRun.run();
     } catch (FencegateException e) {
@@ -156,7 +169,11 @@ final class Once {
         throw e;
       }
       Errors.LOG.log(Level.WARNING, "job left a transaction open that had written: " + grant.token);
-      grant.revoke();
+      grant.outcome.markFailed();
+      // A scheduled time is run again, so its writes must not commit later. A period is not.
+      if (terms.scheduledFor() != null) {
+        grant.revoke();
+      }
     }
     Verdict verdict = grant.outcome.verdict();
     if (verdict != null && verdict.isLeaseLost()) {

@@ -16,6 +16,7 @@ final class Outcome {
   private final Set<String> transactionIds = ConcurrentHashMap.newKeySet();
   private final AtomicReference<Result> result = new AtomicReference<>(Result.SUCCEEDED);
   private volatile boolean isJob;
+  private volatile boolean isRun;
   private volatile boolean isScheduled;
   private volatile boolean isCompleteCalled;
   private volatile Verdict verdict;
@@ -24,9 +25,11 @@ final class Outcome {
     isJob = true;
   }
 
-  /** Notes that the job runs for a scheduled time, whose success the database stores. */
-  void markScheduled() {
-    isScheduled = true;
+  /** Notes a job of {@code onceFor} or {@code oncePer}, which ends with the database's verdict. */
+  void markRun(boolean hasScheduledTime) {
+    isJob = true;
+    isRun = true;
+    isScheduled = hasScheduledTime;
   }
 
   /** A failure is final: neither of the next two methods undoes it. */
@@ -56,7 +59,7 @@ final class Outcome {
     }
   }
 
-  /** The verdict on a scheduled run, or null as long as there is none. */
+  /** The verdict on a run, or null as long as there is none. */
   Verdict verdict() {
     return verdict;
   }
@@ -72,6 +75,10 @@ final class Outcome {
 
   boolean isJob() {
     return isJob;
+  }
+
+  boolean isRun() {
+    return isRun;
   }
 
   boolean isScheduled() {

@@ -15,11 +15,16 @@ import org.postgresql.jdbc.AutoSave;
 
 /** What the {@link Guard} needs of pgjdbc: the state of a connection, and statements of its own. */
 final class Pgjdbc {
-  private static final String HAS_WRITTEN =
+  /**
+   * The rule of {@code fencegate.has_written}. On an older schema, or after {@code set role}, a
+   * call of that function could abort the program's transaction.
+   */
+  private static final String WRITER_ID =
       """
-      select 1 from pg_locks
+      select pg_current_xact_id_if_assigned() from pg_locks
        where pid = pg_backend_pid() and pg_current_xact_id_if_assigned() is not null
-         and locktype in ('relation', 'object') and mode not in ('AccessShareLock', 'RowShareLock')""";
+      having not bool_or(mode = 'RowShareLock')
+          or bool_or(locktype in ('relation', 'object') and mode not in ('AccessShareLock', 'RowShareLock'))""";
 
   private final Connection connection;
   private BaseConnection driver;
@@ -92,7 +97,7 @@ final class Pgjdbc {
   }
 
   void run(Preamble preamble, String prefix) throws SQLException {
-    preamble.run(connection, prefix);
+    preamble.run(connection, prefix, this::hasFixedSnapshot);
   }
 
   /**
@@ -126,14 +131,9 @@ final class Pgjdbc {
     value("show transaction_isolation");
   }
 
-  /** Whether the open transaction has changed a table. A row lock gives it an id, too. */
-  boolean hasWritten() throws SQLException {
-    return value(HAS_WRITTEN) != null;
-  }
-
-  /** Returns the id of the open transaction, or null if it has written nothing. */
-  String transactionId() throws SQLException {
-    return value("select pg_current_xact_id_if_assigned()");
+  /** Returns the id of the open transaction, or null if it has only read and locked rows. */
+  String writerId() throws SQLException {
+    return value(WRITER_ID);
   }
 
   private String value(String sql) throws SQLException {

@@ -42,6 +42,7 @@ final class Pool {
   private final Deque<Idle> idle = new ConcurrentLinkedDeque<>();
   private volatile Deadline lastAnswer = Deadline.after(Duration.ZERO);
   private volatile Deadline lastLostAnswer = Deadline.after(Duration.ZERO);
+  private volatile boolean hasLoggedIn;
   private volatile boolean isClosed;
 
   Pool(Connector connector, int maxConnections) {
@@ -186,12 +187,22 @@ final class Pool {
         return next.session;
       }
     }
-    return open();
+    try {
+      return open();
+    } catch (SQLException e) {
+      if (!hasLoggedIn || Errors.isDisconnection(e)) {
+        throw e;
+      }
+      // It counts as an outage, because the rotation of a password may cause it.
+      throw new NoAnswerException(
+          "Postgres rejects a login that has worked before: " + Errors.message(e), e);
+    }
   }
 
   /** Opens a connection that the caller has to close. */
   Session open() throws SQLException {
     Connection connection = connector.connect();
+    hasLoggedIn = true;
     try {
       connection.setAutoCommit(true);
       connection.setNetworkTimeout(Runnable::run, (int) REQUEST_TIMEOUT.toMillis());

@@ -182,7 +182,7 @@ final class Postgres implements LeaseService {
         outcome.markFailed();
       }
     }
-    return outcome.isScheduled() && !outcome.isUnrecorded()
+    return outcome.isRun() && !outcome.isUnrecorded()
         ? endRun(token, outcome, endsWriters)
         : sendRelease(token, outcome, endsWriters);
   }
@@ -248,6 +248,15 @@ final class Postgres implements LeaseService {
   @Override
   public void reportRefusal(Token token, RefusalReason reason) {
     refusals.add(token, reason.sqlName);
+  }
+
+  /** Whether the database is out of reach now, or a standby. */
+  boolean hasOutage() {
+    try {
+      return (Boolean) pool.query("select pg_catalog.pg_is_in_recovery()")[0];
+    } catch (FencegateException e) {
+      return e instanceof NoAnswerException;
+    }
   }
 
   boolean isClosed() {

@@ -6,15 +6,30 @@ import java.sql.Statement;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
 
 /**
  * The first commands of a script that have to precede its snapshot, such as {@code lock table}.
  * {@code enter} takes that snapshot, so the guard runs them first. The script then repeats them.
+ *
+ * <p>At read committed, each command gets a new snapshot, so {@code enter} can come first. That
+ * matters after {@code set role}, because the new role may not be allowed to call it.
  */
 final class Preamble {
   static final Preamble NONE = new Preamble(List.of(), null);
 
   private static final Set<String> REPEATABLE = Set.of("begin", "start", "set", "lock");
+
+  record Command(String text, List<String> words) {
+    boolean setsIsolation() {
+      return !isLock() && (words.contains("isolation") || words.contains("transaction_isolation"));
+    }
+
+    boolean isLock() {
+      return words.indexOf("lock") == 0;
+    }
+  }
 
   private final List<String> texts;
   private final Statement origin;
@@ -27,9 +42,9 @@ final class Preamble {
   }
 
   /** Leaves out settings after the last such command: after {@code set role}, enter may fail. */
-  static String read(List<String> texts) {
-    var commands = new ArrayList<String>();
-    String preamble = "";
+  static List<Command> read(List<String> texts) {
+    var commands = new ArrayList<Command>();
+    List<Command> preamble = List.of();
     for (String text : texts) {
       var scanner = new SqlScanner(text, false);
       do {
@@ -40,36 +55,46 @@ final class Preamble {
             return preamble;
           }
         }
-        String command = text.substring(start, Math.min(scanner.position(), text.length()));
-        if (command.contains("\\")) {
+        int end = Math.min(scanner.position(), text.length());
+        var command = new Command(text.substring(start, end), words);
+        if (command.text.contains("\\")) {
           // The server may end a string elsewhere, and find further commands.
           return preamble;
         }
         commands.add(command);
-        if (precedesSnapshot(words)) {
-          preamble = String.join("\n;", commands);
+        if (command.isLock() || command.setsIsolation()) {
+          preamble = List.copyOf(commands);
         }
       } while (scanner.skipToNextCommand());
     }
     return preamble;
   }
 
-  private static boolean precedesSnapshot(List<String> words) {
-    return words.indexOf("lock") == 0
-        || words.contains("isolation")
-        || words.contains("transaction_isolation");
+  static String join(Stream<Command> commands) {
+    return commands.map(Command::text).collect(Collectors.joining("\n;"));
   }
 
   /** The prefix begins the transaction, unless the driver does. */
-  void run(Connection connection, String prefix) throws SQLException {
-    String sql = read(texts);
+  void run(Connection connection, String prefix, SqlCall<Boolean> hasFixedSnapshot)
+      throws SQLException {
+    List<Command> commands = read(texts);
+    if (commands.isEmpty()) {
+      return;
+    }
+    execute(connection, prefix + join(commands.stream().filter(Command::setsIsolation)));
+    if (hasFixedSnapshot.run()) {
+      execute(connection, join(commands.stream()));
+    }
+  }
+
+  private void execute(Connection connection, String sql) throws SQLException {
     if (sql.isEmpty()) {
       return;
     }
     try (Statement statement = connection.createStatement()) {
       statement.setQueryTimeout(origin == null ? 0 : origin.getQueryTimeout());
       running = statement;
-      statement.execute(prefix + sql);
+      statement.execute(sql);
     } finally {
       running = null;
     }

@@ -49,8 +49,8 @@ final class Renewer {
     pool.close();
   }
 
-  private static Duration interval(Grant grant) {
-    return Duration.ofNanos(grant.ttl().toNanos() / 3);
+  private boolean isNearlyDue(Grant grant) {
+    return due.get(grant).remaining().toNanos() < Grant.renewalInterval(grant.ttl()).toNanos() / 2;
   }
 
   private void run() {
@@ -148,9 +148,7 @@ final class Renewer {
               .reduce((one, other) -> one.isBefore(other) ? one : other)
               .orElse(Deadline.after(IDLE_TIMEOUT));
       if (wakeUp.hasPassed()) {
-        return due.keySet().stream()
-            .filter(grant -> due.get(grant).remaining().toNanos() < interval(grant).toNanos() / 2)
-            .toList();
+        return due.keySet().stream().filter(this::isNearlyDue).toList();
       }
       try {
         TimeUnit.NANOSECONDS.timedWait(this, wakeUp.remaining().toNanos());

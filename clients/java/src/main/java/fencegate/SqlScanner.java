@@ -31,6 +31,16 @@ final class SqlScanner {
         : String.valueOf(at(start));
   }
 
+  /** Reads the rest of the command, and returns its last token as the name that Postgres sees. */
+  String lastName() {
+    String name = "";
+    int start = position;
+    for (String word; (word = nextWord()) != null; start = position) {
+      name = word.equals("\"") ? text.substring(start, position).strip().replace("\"", "") : word;
+    }
+    return name;
+  }
+
   int position() {
     return position;
   }

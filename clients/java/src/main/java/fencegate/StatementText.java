@@ -50,7 +50,7 @@ final class StatementText {
     if (!commands.contains(Command.OTHER) && !commands.contains(Command.PROCEDURE)) {
       return commits() ? Kind.COMMIT : Kind.CONTROL;
     }
-    if (begins() || commits() || commands.contains(Command.ROLLBACK)) {
+    if (begins() || commits() || rollsBack()) {
       return Kind.SPANNING;
     }
     return commands.contains(Command.PROCEDURE) ? Kind.PROCEDURE : Kind.OTHER;
@@ -64,9 +64,13 @@ final class StatementText {
     return commands.contains(Command.COMMIT);
   }
 
+  boolean rollsBack() {
+    return commands.contains(Command.ROLLBACK);
+  }
+
   /** Whether it may undo an earlier {@code enter}, or reset the setting that has the token. */
   boolean mayUndoEnter() {
-    return commits() || commands.contains(Command.ROLLBACK) || commands.contains(Command.RESET);
+    return commits() || rollsBack() || commands.contains(Command.RESET);
   }
 
   private void read(SqlScanner scanner) {

@@ -1,6 +1,6 @@
 package fencegate;
 
-/** Requests the verdict on a scheduled run, and notes it in the run's {@link Outcome}. */
+/** Requests the verdict on a job's run, and notes it in the run's {@link Outcome}. */
 final class Verdicts {
   private static final String END_RUN =
       """
@@ -19,7 +19,7 @@ final class Verdicts {
     Object[] row =
         OlderReleases.queryUnlessOld(
             pool,
-            END_RUN,
+            outcome.isScheduled() ? END_RUN : END_RUN + OlderReleases.REQUIRE_VERDICT_FOR_ONCE,
             token.fence(),
             token.text(),
             outcome.hasFailed(),
@@ -38,7 +38,7 @@ final class Verdicts {
     }
     boolean isHeld = true;
     try {
-      if (!outcome.isReleasedAsFailed()) {
+      if (outcome.isScheduled() && !outcome.isReleasedAsFailed()) {
         OlderReleases.queryUnlessOld(pool, Lease.COMPLETE, token.fence(), token.text());
       }
     } catch (FencegateException e) {
@@ -51,10 +51,14 @@ final class Verdicts {
   }
 
   /**
-   * Reads what a plain release or {@code complete} has stored. The schema of 0.1.3 does not tell.
+   * Reads what a plain release or {@code complete} has stored for a scheduled time. The schema of
+   * 0.1.3 does not tell.
    */
   void readStored(Token token, Outcome outcome, boolean wasHeld) {
-    Object[] row = OlderReleases.queryUnlessOld(pool, HAS_SUCCEEDED, token.fence(), token.text());
+    Object[] row =
+        outcome.isScheduled()
+            ? OlderReleases.queryUnlessOld(pool, HAS_SUCCEEDED, token.fence(), token.text())
+            : null;
     boolean hasSucceeded =
         row != null ? (Boolean) row[0] : wasHeld && !outcome.isReleasedAsFailed();
     String cause =

@@ -21,6 +21,7 @@ import java.util.concurrent.FutureTask;
 import java.util.logging.Level;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.function.Executable;
+import org.postgresql.PGConnection;
 
 /** The servers that tools/test-java has started, and what an operator does with them. */
 public final class Fixtures {
@@ -87,6 +88,12 @@ public final class Fixtures {
     try (Statement statement = connection.createStatement()) {
       statement.execute(text);
     }
+  }
+
+  static void terminate(Connection connection) throws SQLException {
+    sql(
+        "select pg_terminate_backend(%d, 60000)",
+        connection.unwrap(PGConnection.class).getBackendPID());
   }
 
   /** Gives the fence to another client, and returns its token. */

@@ -11,6 +11,7 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Function;
 import java.util.function.IntConsumer;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterEach;
@@ -20,6 +21,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** What the history says of a job, and when a leader campaigns again. */
@@ -126,6 +128,40 @@ class JobsTest {
   void leaderEndsIfTheDriverCannotLogIn() {
     try (var locks = new Fencegate(URL + "&sslmode=require")) {
       assertThrows(FencegateException.class, () -> locks.lead(fence, lease -> {}));
+    }
+  }
+
+  @Test
+  void leaderOutlastsARejectedLoginOfItsPoolOnlyIfThatHasWorked() throws Exception {
+    sql("create role %s", fence);
+    DataSource own = LOCKS.guard(new DriverManagerDataSource(URL + "&user=" + fence));
+    assertThrows(SQLException.class, () -> LOCKS.lead(fence, lease -> own.getConnection()));
+    var terms = new AtomicInteger();
+    LOCKS.lead(
+        fence,
+        lease -> {
+          sql("alter role %s login", fence);
+          if (terms.incrementAndGet() == 1) {
+            own.getConnection().close();
+            sql("alter role %s nologin", fence);
+          }
+          own.getConnection().close();
+        });
+    assertEquals(2, terms.get());
+  }
+
+  @Test
+  void jobIsWarnedOnceOfThePoolOfAnotherClient() {
+    try (var other = new Fencegate(URL)) {
+      Runnable query = () -> new JdbcTemplate(other.guard(pool)).execute("select 1");
+      Function<Runnable, Long> countWarnings =
+          task ->
+              warningsOf(() -> LOCKS.once(name(), PERIOD, lease -> task.run())).stream()
+                  .filter(text -> text.contains("the pool of another client"))
+                  .count();
+      assertEquals(0, countWarnings.apply(() -> Fencegate.unguarded(query)));
+      assertEquals(1, countWarnings.apply(query));
+      assertEquals(0, countWarnings.apply(query));
     }
   }
 

@@ -22,7 +22,6 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
-import org.postgresql.PGConnection;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 
 /** What {@code onceFor} and {@code oncePer} do beyond the behaviour table. */
@@ -207,11 +206,7 @@ class OnceTest {
   }
 
   @ParameterizedTest
-  @CsvSource({
-    "select 1, RAN",
-    "create temp table written (), RAN_AND_FAILED",
-    "select 1 / 0, RAN_AND_FAILED"
-  })
+  @CsvSource({"select 1, RAN", "create temp table written (), RAN_AND_FAILED", "select 1 / 0, RAN"})
   void resultIsFinalIfTheJobLeavesItsOwnTransactionOpen(String statement, JobResult expected)
       throws Exception {
     try (var pool = pool(URL, 1)) {
@@ -315,12 +310,6 @@ class OnceTest {
     assertEquals(List.of("released"), history(fence));
   }
 
-  private static void terminate(Connection connection) throws SQLException {
-    sql(
-        "select pg_terminate_backend(%d, 60000)",
-        connection.unwrap(PGConnection.class).getBackendPID());
-  }
-
   /** As after a failover, the first request of the release finds its connection closed. */
   @ParameterizedTest
   @ValueSource(booleans = {true, false})
@@ -359,6 +348,34 @@ class OnceTest {
             execute(connection, (writes ? "delete from " : "select from ") + table);
           });
       assertEquals(writes, sql("select fencegate.done_for('%s')", fence) == null);
+    }
+  }
+
+  @Test
+  void oncePerLeavesAnOpenWriteToItsCaller() throws Exception {
+    String table = invoices();
+    try (Connection connection = LOCKS.guard(new DriverManagerDataSource(URL)).getConnection()) {
+      Job<SQLException> job =
+          lease -> {
+            connection.setAutoCommit(false);
+            pay(connection, table, 1);
+          };
+      assertEquals(RAN_AND_FAILED, LOCKS.oncePer(fence, PERIOD, job));
+      connection.commit();
+    }
+    assertEquals(List.of(1), paid(table));
+    assertEquals(List.of("failed"), history(fence));
+  }
+
+  @Test
+  void onceIsReleasedOnASchemaThatCannotJudgeIt() throws Exception {
+    sql("create database %s", fence);
+    try (var locks = new Fencegate(URL.replace("/postgres?", "/" + fence + "?"))) {
+      locks.migrate();
+      locks.service.pool.query("alter function fencegate.has_written rename to hidden; select 1");
+      assertEquals(RAN, locks.oncePer(fence, PERIOD, NOTHING));
+      assertEquals(ALREADY_DONE, locks.oncePer(fence, PERIOD, NOTHING));
+      assertNull(locks.service.pool.query("select from fencegate.latest_run"));
     }
   }
 

@@ -22,6 +22,7 @@ class PreambleTest {
       set a.b = '\\''; commit; --'; lock t          | ""
       """)
   void endsWithTheLastCommandThatHasToPrecedeTheSnapshot(String script, String preamble) {
-    assertEquals(preamble, Preamble.read(List.of(script)).replace("\n", ""));
+    assertEquals(
+        preamble, Preamble.join(Preamble.read(List.of(script)).stream()).replace("\n", ""));
   }
 }

@@ -32,6 +32,7 @@ import java.util.UUID;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
 import org.postgresql.ds.PGSimpleDataSource;
 
@@ -262,6 +263,7 @@ public final class Main {
           switch (pair[0]) {
             case "max_hold" -> options.withMaxHold(time(pair[1]));
             case "wait" -> options.withWaitForRun(time(pair[1]));
+            case "via" -> options;
             case "backfill" -> options.withBackfill();
             case "exactly_once" -> options.withExactlyOnce();
             case "cancelled" -> {
@@ -273,13 +275,33 @@ public final class Main {
     }
     String scheduled = words.get(2);
     Job<Exception> job = own -> runJob(own, scheduled, words.get(4), words.get(5));
-    JobResult result = locks.onceFor(words.get(3), scheduled, options, job);
+    if (words.contains("via=lead")) {
+      return leadOnce(words.get(3), options, job);
+    }
+    JobResult result =
+        words.contains("via=once")
+            ? locks.oncePer(words.get(3), Duration.ofHours(1), options, job)
+            : locks.onceFor(words.get(3), scheduled, options, job);
     if (result == JobResult.SKIPPED && locks.isSuperseded(words.get(3), scheduled)) {
       why = "superseded";
       return "skipped";
     }
     // The job has been told of its loss, so the client reports it as a result.
     return result == JobResult.RAN_AND_FAILED && !lease.release() ? "LeaseLost" : describe(result);
+  }
+
+  /** Runs the job in the first term only. */
+  private String leadOnce(String name, LockOptions options, Job<Exception> job) throws Exception {
+    var terms = new AtomicInteger();
+    locks.lead(
+        name,
+        options,
+        own -> {
+          if (terms.incrementAndGet() == 1) {
+            job.run(own);
+          }
+        });
+    return terms.get() == 1 ? "ran" : "again";
   }
 
   private void runJob(Lease own, String scheduled, String value, String ending) throws Exception {
@@ -292,9 +314,8 @@ public final class Main {
           !List.of("complete-rollback", "complete-forget", "complete-again").contains(ending));
     }
     switch (ending) {
-      case "complete", "complete-forget" -> {}
-      case "fail", "complete-fail", "complete-rollback" ->
-          throw new UnsupportedOperationException();
+      case "complete", "complete-forget", "fail", "complete-fail" -> {}
+      case "complete-rollback" -> throw new UnsupportedOperationException();
       case "complete-again" -> complete(own, value, true);
       case "complete-twice" -> complete(own, "-" + value, true);
       case "complete-retry" -> {
@@ -304,18 +325,34 @@ public final class Main {
           System.err.println(e.getMessage());
         }
       }
-      case "hold", "complete-hold" -> {
-        System.out.println(write(own, value));
-        awaitGoFile();
+      case "hold", "complete-hold", "hold-fail" -> {
+        write(own, value);
+        reportAndHold();
       }
       case "forget-hold" -> {
         begin(List.of("begin", value));
-        System.out.println("written");
-        awaitGoFile();
+        reportAndHold();
       }
-      case "read" -> {
+      case "forget-abort" -> {
+        begin(List.of("begin", value));
+        ignoreErrorOf("select 1/0");
+      }
+      case "read" -> writeAndRead(value, Connection.TRANSACTION_READ_COMMITTED);
+      case "read-repeatable" -> writeAndRead(value, Connection.TRANSACTION_REPEATABLE_READ);
+      case "read-hold" -> {
+        writeAndRead(value, Connection.TRANSACTION_READ_COMMITTED);
+        reportAndHold();
+      }
+      case "read-abort" -> {
+        writeAndRead(value, Connection.TRANSACTION_READ_COMMITTED);
+        ignoreErrorOf("select 1/0");
+      }
+      case "retry", "retry-fail" -> {
+        begin(List.of("begin", value));
+        reportAndHold();
+        ignoreErrorOf("select 1");
+        transaction.close();
         write(own, value);
-        begin(List.of("begin"));
       }
       case "exit" -> System.exit(0);
       case "complete-exit" -> Runtime.getRuntime().halt(0);
@@ -334,6 +371,30 @@ public final class Main {
       case "forget" -> begin(List.of("begin", value));
       default -> write(own, value);
     }
+    if (ending.endsWith("fail")) {
+      throw new UnsupportedOperationException();
+    }
+  }
+
+  /** Commits the value, and leaves a read open on the same connection. */
+  private void writeAndRead(String value, int isolation) throws SQLException {
+    begin(List.of("begin", value));
+    transaction.commit();
+    transaction.setTransactionIsolation(isolation);
+    transaction.createStatement().execute("select count(*) from behaviour");
+  }
+
+  private void ignoreErrorOf(String sql) {
+    try {
+      transaction.createStatement().execute(sql);
+    } catch (SQLException e) {
+      System.err.println(e.getMessage());
+    }
+  }
+
+  private static void reportAndHold() throws InterruptedException {
+    System.out.println("written");
+    awaitGoFile();
   }
 
   private static void awaitGoFile() throws InterruptedException {
