@@ -7,6 +7,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"fencegate.invalid/fencegate"
 	"github.com/jackc/pgx/v5"
@@ -30,7 +31,8 @@ var showsWrite = map[string]bool{
 
 // abort sends the statements, and then makes their transaction fail.
 func (f *fixture) abort(statements string, send func(string) error) error {
-	for _, text := range strings.Split(strings.ReplaceAll(statements, "INSERT", insert+" returning n"), " | ") {
+	statements = strings.ReplaceAll(statements, "INSERT", insert+" returning n")
+	for _, text := range strings.Split(statements, " | ") {
 		if err := send(f.sql(text)); err != nil && !errors.Is(err, sql.ErrNoRows) {
 			return err
 		}
@@ -94,7 +96,9 @@ func TestDisconnectedTransactionOfPgxFailsTheWorkOnlyForASeenWrite(t *testing.T)
 			return errors.Join(only(nested.Exec(ctx, write)), nested.Rollback(ctx))
 		})
 	}
-	check("no rows", false, func(tx pgx.Tx) error { return only(tx.Exec(ctx, f.sql("delete from @.written"))) })
+	check("no rows", false, func(tx pgx.Tx) error {
+		return only(tx.Exec(ctx, f.sql("delete from @.written")))
+	})
 	check("CopyFrom", true, func(tx pgx.Tx) error {
 		table := pgx.Identifier{f.name, "written"}
 		return only(tx.CopyFrom(ctx, table, []string{"n"}, pgx.CopyFromRows([][]any{{1}})))
@@ -107,7 +111,7 @@ func TestPostgresJudgesATransactionThatIsStillOpen(t *testing.T) {
 		"create table if not exists @.written ()": false,
 		"do $$ begin " + insert + "; end $$":      true,
 	} {
-		_, err := f.locks.Once(t.Context(), f.name+text[:2], conditionTimeout, func(ctx context.Context) error {
+		_, err := f.locks.Once(t.Context(), f.name+text[:2], time.Hour, func(ctx context.Context) error {
 			return only(must(f.db.BeginTx(ctx, nil)).Exec(f.sql(text)))
 		})
 		expectUncommitted(t, text, err, hasWritten)
@@ -134,7 +138,8 @@ func TestIdleReadTimesOutAndFailsNoJob(t *testing.T) {
 	for _, connector := range []driver.Connector{pgxConnector(directURL), pqConnector(directURL)} {
 		f := newFixture(t, connector)
 		expect(t, only(f.locks.OnceFor(t.Context(), f.name, day, func(ctx context.Context) error {
-			const read = "select pg_backend_pid() from set_config('idle_in_transaction_session_timeout', '50', true)"
+			const read = `select pg_backend_pid()
+				from set_config('idle_in_transaction_session_timeout', '50', true)`
 			var pid int
 			expect(t, f.write(ctx), nil)
 			expect(t, must(f.db.BeginTx(ctx, nil)).QueryRow(read).Scan(&pid), nil)

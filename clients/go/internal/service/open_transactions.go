@@ -26,8 +26,8 @@ const selectOpen = `select bool_or(has_written)::text, string_agg(pid::text, ' '
 	       group by pid
 	      having bool_or(locktype = 'advisory')) guarded`
 
-// RequireCommitted returns an error if the work has left a write uncommitted. Postgres judges the transactions
-// that are still open. Any other one counts only if its guard has seen it write.
+// RequireCommitted returns an error if the work has left a write uncommitted. Postgres judges the
+// transactions that are still open. Any other one counts only if its guard has seen it write.
 //
 // The query uses the client's own connection, because another goroutine may be using the transaction's.
 func (s *Service) RequireCommitted(l *lease.Lease) error {

@@ -36,8 +36,8 @@ type verdict struct {
 	isHeld bool
 }
 
-// EndRun ends a job whose work has returned nil, and returns nil if the verdict is a success. `problem` is why
-// the work may not have been done, such as the loss of its lease, or nil.
+// EndRun ends a job whose work has returned nil, and returns nil if the verdict is a success. `problem` is
+// why the work may not have been done, such as the loss of its lease, or nil.
 func (s *Service) EndRun(ctx context.Context, l *lease.Lease, request *Request, problem error) error {
 	if _, isOuter := l.Grant().(outerGrant); isOuter { // The verdict is up to `fencegate run`.
 		return cmp.Or(problem, l.Release(lease.Unused))
