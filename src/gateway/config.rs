@@ -80,7 +80,7 @@ settings! {
     /// Maximum memory for the bodies of all requests and responses in progress, in bytes. Bodies of up to 16
     /// KiB are not counted.
     max_bodies: usize = 24 * MIB;
-    /// Maximum number of client connections. Each needs up to 25 KiB of memory. The process's limit on open
+    /// Maximum number of client connections. Each needs up to 120 KiB of memory. The process's limit on open
     /// files may lower this maximum.
     max_connections: usize = 4_000;
     /// Maximum length of the headers of a request, in bytes; at least 8 KiB.
@@ -106,7 +106,8 @@ settings! {
     fence_keep: Duration = 30 * 24 * 3600 * SECOND;
     /// Longest `wait` that a lease request may specify.
     max_wait: Duration = 300 * SECOND;
-    /// Maximum number of lease requests that wait at the same time.
+    /// Maximum number of lease requests that wait at the same time. Over HTTP/1, a request may also wait only
+    /// while a tenth of `max_connections` is free, so that renewals find room.
     max_waiting: usize = 5_000;
     /// Maximum number of clients that listen to `/v1/events` at the same time.
     max_listeners: usize = 1_000;

@@ -52,6 +52,8 @@ pub(super) struct ConnectionLimit {
     reserved_slots: Arc<Semaphore>,
     /// Number of both.
     total_slots: usize,
+    /// The slots that waiting lease requests must leave free.
+    headroom: usize,
 }
 
 impl ConnectionLimit {
@@ -71,7 +73,13 @@ impl ConnectionLimit {
             slots: Arc::new(Semaphore::new(slots)),
             reserved_slots: Arc::new(Semaphore::new(reserved_slots)),
             total_slots: slots + reserved_slots,
+            headroom: slots / 10,
         })
+    }
+
+    /// Returns whether the remaining slots are needed for renewals and writes.
+    pub(super) fn is_nearly_reached(&self) -> bool {
+        self.slots.available_permits() < self.headroom
     }
 
     /// Returns the number of connections.

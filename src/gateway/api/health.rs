@@ -159,7 +159,8 @@ pub(super) async fn live() -> Response {
 /// Check whether the gateway can serve requests
 #[utoipa::path(
     get, path = "/readyz", operation_id = "ready", tag = "monitoring",
-    responses((status = 200, description = "Ready, at least in part: see `store` and `lock_service`", body = GatewayHealth),
+    responses((status = 200, description = "Ready, at least in part: see `store` and `lock_service`", body = GatewayHealth,
+               headers(("Degraded" = bool, description = "Present if the database or the lock service fails its check"))),
               (status = 503, description = "Not ready, or shutting down", body = GatewayHealth), responses::Ready),
 )]
 pub(super) async fn ready(State(gateway): State<Arc<Gateway>>, client: Principal) -> Response {
@@ -172,6 +173,9 @@ pub(super) async fn ready(State(gateway): State<Arc<Gateway>>, client: Principal
     let (store, lock_service) = (gateway.store.describe(), gateway.locks.service_name().to_owned());
     let is_admin = client.rights().include_all_fences(Right::Admin);
     let has_rights = *client.rights() != Rights::default();
+    // For load balancers, which have no credentials.
+    let is_degraded = report.is_ready && (report.store.is_some() || report.lock_service.is_some());
+    let degraded = is_degraded.then_some([("degraded", "true")]);
     let body = GatewayHealth {
         status: status.into(),
         servers: if has_rights {
@@ -189,7 +193,7 @@ pub(super) async fn ready(State(gateway): State<Arc<Gateway>>, client: Principal
         }),
         date: None,
     };
-    (code, uncached(body)).into_response()
+    (code, degraded, uncached(body)).into_response()
 }
 
 /// The metrics of this gateway, for Prometheus

@@ -7,10 +7,11 @@ use std::{
 
 use axum::{
     extract::State,
-    http::{HeaderValue, StatusCode},
+    http::{HeaderValue, StatusCode, Version},
     response::{IntoResponse, Response},
 };
 use serde::{Deserialize, Deserializer};
+use tokio::sync::SemaphorePermit;
 use utoipa::{IntoParams, ToSchema};
 
 use super::fences::uncached;
@@ -184,6 +185,7 @@ pub(super) async fn acquire(
     client: Principal,
     LeasableFence(fence): LeasableFence,
     NoQuery: NoQuery,
+    version: Version,
     OptionalJson(request): OptionalJson<LeaseRequest>,
 ) -> Result<Response, ApiError> {
     let kind = request.kind()?;
@@ -206,13 +208,7 @@ pub(super) async fn acquire(
     }
     let waiter = match options.wait {
         Duration::ZERO => None,
-        _ => Some(gateway.lease_waiters.try_acquire().map_err(|_| {
-            let detail = format!(
-                "{} lease requests are already waiting: try again later",
-                config.max_waiting
-            );
-            ApiError::new(TOO_MANY_WAITING, detail)
-        })?),
+        _ => Some(admit_waiter(&gateway, version)?),
     };
     let timeout = options.wait + config.lease_timeout;
     let (started, label) = (Instant::now(), options.label.clone());
@@ -246,6 +242,20 @@ pub(super) async fn acquire(
             Err(ApiError::new(LOCK_SERVICE_UNAVAILABLE, detail))
         }
     }
+}
+
+fn admit_waiter(gateway: &Gateway, version: Version) -> Result<SemaphorePermit<'_>, ApiError> {
+    // Over HTTP/1, a waiter occupies its whole connection.
+    if version < Version::HTTP_2 && gateway.connections.is_nearly_reached() {
+        let detail = "the gateway keeps its last connections for renewals and writes: try again later, or \
+            raise --max-connections";
+        return Err(ApiError::new(TOO_MANY_WAITING, detail));
+    }
+    gateway.lease_waiters.try_acquire().map_err(|_| {
+        let waiting = gateway.config.max_waiting;
+        let detail = format!("{waiting} lease requests are already waiting: try again later");
+        ApiError::new(TOO_MANY_WAITING, detail)
+    })
 }
 
 pub(super) fn draining() -> ApiError {

@@ -29,7 +29,7 @@ use crate::{
     text,
 };
 
-/// How much of a refused body is read and discarded, and for how long. A client that is still sending when
+/// How far beyond its limit a refused body is read, and for how long. A client that is still sending when
 /// the connection closes would see a broken pipe instead of the answer.
 const MAX_DISCARDED_BYTES: usize = 4 * 1024 * 1024;
 const MAX_DISCARD_TIME: Duration = Duration::from_secs(2);
@@ -175,7 +175,7 @@ async fn collect(body: Body, limit: usize, memory: &BodyMemory) -> Result<(Vec<u
         Ok(read) => return Ok(read),
         Err(error) => error,
     };
-    discard(chunks, MAX_DISCARDED_BYTES).await;
+    discard(chunks, announced.max(MAX_DISCARDED_BYTES)).await;
     Err(error)
 }
 

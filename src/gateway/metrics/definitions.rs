@@ -62,7 +62,7 @@ metrics! {
     LOSSES, Counter, "lease_losses_total", [],
         "Renewals that failed because the lease was over.";
     LEASES, Gauge, "leases", [],
-        "Leases that were acquired or renewed through this gateway and have not ended since, as far as it knows.";
+        "Leases that were acquired or renewed through this gateway and have not ended since, as far as it knows. With several gateways, this overcounts: query the view `fencegate.fences` instead.";
     WAITING, Gauge, "lease_requests_waiting", [],
         "Lease requests that are waiting.";
     JOB_LAST_SUCCESS, Gauge, "job_last_success_timestamp_seconds", ["fence"],
@@ -74,7 +74,7 @@ metrics! {
     BATCH_WRITES, Histogram(BATCH_LENGTHS), "batch_writes", [],
         "Writes in a batch (Postgres).";
     BATCH_SECONDS, Histogram(SECONDS_BUCKETS), "batch_commit_seconds", [],
-        "Duration of a batch, including its commit (Postgres).";
+        "Duration of a batch of records, including its commit (Postgres).";
     BATCH_QUEUE, Gauge, "batch_queue_writes", [],
         "Writes that are waiting for a batch (Postgres).";
     STORE_CONNECTIONS, Gauge, "store_connections", ["state"],

@@ -2,6 +2,7 @@
 
 pub(super) mod access_log;
 mod authentication;
+mod connection_close;
 pub(super) mod origin_check;
 mod trace_context;
 mod unread_body;
@@ -11,7 +12,7 @@ use std::{panic::AssertUnwindSafe, sync::Arc};
 
 use axum::{
     extract::{MatchedPath, Request, State},
-    http::{HeaderValue, Version, header},
+    http::{HeaderValue, Version},
     middleware::Next,
     response::{IntoResponse, Response},
 };
@@ -23,13 +24,17 @@ use access_log::REQUEST_ID;
 use authentication::authenticate;
 
 /// Runs a request. All of this is one middleware, because each further one costs every request a dozen allocations.
-pub(super) async fn handle(State(gateway): State<Arc<Gateway>>, request: Request, next: Next) -> Response {
+pub(super) async fn handle(
+    State(gateway): State<Arc<Gateway>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let connection = write_timeout::http2_connection(&request);
     let trace_id = trace_context::trace_id(request.headers());
     let mut entry = gateway.access_log.begin(&request, trace_id);
     let span = trace_context::request_span(&entry, request.headers());
     let is_http1 = request.version() < Version::HTTP_2;
-    let request = unread_body::read_rest(request);
+    let body_abandoned = unread_body::watch(&mut request);
     let answer = answer(&gateway, request, next, &mut entry.client).instrument(span.clone());
     let mut response = answer_panics(answer).await;
     let error = response.extensions_mut().remove::<ApiError>();
@@ -40,11 +45,12 @@ pub(super) async fn handle(State(gateway): State<Arc<Gateway>>, request: Request
     if let Ok(id) = HeaderValue::from_str(&entry.request_id) {
         response.headers_mut().insert(REQUEST_ID, id);
     }
-    if is_http1 && gateway.draining.is_cancelled() {
-        // Behind a balancer of TCP connections, only a new connection reaches another gateway.
-        response
-            .headers_mut()
-            .insert(header::CONNECTION, HeaderValue::from_static("close"));
+    let problem = error.as_ref().map(ApiError::problem);
+    if (is_http1 && gateway.draining.is_cancelled())
+        || problem.is_some_and(connection_close::may_be_local)
+        || body_abandoned.is_some_and(|abandoned| abandoned.is_set())
+    {
+        connection_close::announce(&mut response, connection.as_ref());
     }
     let status = response.status().as_u16();
     trace_context::record_response(&span, status, error.as_ref());

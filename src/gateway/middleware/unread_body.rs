@@ -1,9 +1,14 @@
-//! Request bodies that no handler reads, because the request was refused before. Over HTTP/1, hyper then closes the connection without notice,
-//! and the client's next request on it is lost.
+//! Request bodies that no handler reads to their end, because the request was refused. Over HTTP/1, hyper then
+//! closes the connection without notice, and the client's next request on it is lost. So the gateway reads
+//! the rest of a short body, and announces the close after any other.
 
 use std::{
     pin::Pin,
-    task::{Context, Poll},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, ready},
 };
 
 use axum::{
@@ -19,20 +24,41 @@ use crate::gateway::extract::discard;
 /// How much of a body is read and discarded.
 const MAX_LENGTH: usize = 64 * 1024;
 
-/// Has the rest of a short body read if the handler does not.
-pub(super) fn read_rest(request: Request) -> Request {
-    let may_be_long = request.body().size_hint().lower() > MAX_LENGTH as u64;
-    // A client that asks first does not send the body of a refused request.
-    let asks_first = request.headers().contains_key(header::EXPECT);
-    if request.version() > Version::HTTP_11 || request.body().is_end_stream() || may_be_long || asks_first {
-        return request;
+/// Tells whether the handler has left a body unfinished, so that the connection is of no further use.
+#[derive(Clone, Default)]
+pub(super) struct Abandoned(Arc<AtomicBool>);
+
+impl Abandoned {
+    pub(super) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
     }
-    request.map(|body| Body::new(ReadBody(body)))
 }
 
-struct ReadBody(Body);
+/// Watches the body of a request over HTTP/1.
+pub(super) fn watch(request: &mut Request) -> Option<Abandoned> {
+    if request.version() > Version::HTTP_11 || request.body().is_end_stream() {
+        return None;
+    }
+    let abandoned = Abandoned::default();
+    *request.body_mut() = Body::new(WatchedBody {
+        body: std::mem::take(request.body_mut()),
+        asks_first: request.headers().contains_key(header::EXPECT),
+        was_polled: false,
+        abandoned: abandoned.clone(),
+    });
+    Some(abandoned)
+}
 
-impl HttpBody for ReadBody {
+struct WatchedBody {
+    body: Body,
+    /// A client that asks first does not send the body of a refused request.
+    asks_first: bool,
+    /// A handler that stops in the middle may have given up on a slow client.
+    was_polled: bool,
+    abandoned: Abandoned,
+}
+
+impl HttpBody for WatchedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -40,24 +66,36 @@ impl HttpBody for ReadBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.0).poll_frame(context)
+        self.was_polled = true;
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if frame.is_none() {
+            // A chunked body does not remember that it has ended.
+            self.body = Body::empty();
+        }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
+        self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.size_hint()
+        self.body.size_hint()
     }
 }
 
-impl Drop for ReadBody {
+impl Drop for WatchedBody {
     fn drop(&mut self) {
-        let (false, Ok(runtime)) = (self.0.is_end_stream(), Handle::try_current()) else {
+        let (false, Ok(runtime)) = (self.body.is_end_stream(), Handle::try_current()) else {
             return;
         };
-        let body = std::mem::take(&mut self.0);
-        runtime.spawn(discard(body.into_data_stream(), MAX_LENGTH));
+        let rest = self.body.size_hint();
+        let discards = !self.asks_first && rest.lower() <= MAX_LENGTH as u64;
+        if discards {
+            let body = std::mem::take(&mut self.body);
+            runtime.spawn(discard(body.into_data_stream(), MAX_LENGTH));
+        }
+        let will_end = discards && rest.exact().is_some() && !self.was_polled;
+        self.abandoned.0.store(!will_end, Ordering::Relaxed);
     }
 }

@@ -67,6 +67,39 @@ async fn writes_go_on_without_the_lock_service() {
 }
 
 #[tokio::test]
+async fn gateway_without_a_server_sends_clients_and_balancers_elsewhere() {
+    let mut backend = GatewayBackend::etcd().await;
+    let client = backend.client().await;
+    let token = client.acquire("a").await;
+    let held = client.lease("a", json!({})).await.expect(409);
+    assert_eq!(held.header("connection"), None);
+    eventually(CONDITION_TIMEOUT, async || {
+        let ready = client.get("/readyz").await;
+        ready.status == 200 && ready.header("degraded").is_none()
+    })
+    .await;
+
+    backend.etcd.as_mut().unwrap().kill9();
+    eventually(CONDITION_TIMEOUT, async || {
+        client.get("/readyz").await.header("degraded") == Some("true")
+    })
+    .await;
+    let renewal = client.renew("a", &token).await.expect(503);
+    assert_eq!(renewal.header("connection"), Some("close"));
+
+    backend.postgres.as_mut().unwrap().kill9();
+    let write = client.put("a", "k", &token, "v").await.expect(503);
+    assert_eq!(write.header("connection"), Some("close"));
+
+    let (mut requests, connection) = h2::client::handshake(client.connect().await).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let read = axum::http::Request::get(format!("http://localhost{}", record("a", "k")));
+    let (response, _) = requests.send_request(read.body(()).unwrap(), true).unwrap();
+    assert_eq!(response.await.unwrap().status(), 503);
+    eventually(CONDITION_TIMEOUT, async || connection.is_finished()).await;
+}
+
+#[tokio::test]
 async fn leases_are_renewed_without_the_database() {
     let mut backend = GatewayBackend::etcd().await;
     let client = backend.client().await;

@@ -11,7 +11,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::*;
 use crate::support::{Postgres, Session, gateway::lease};
 
-/// The limit in `deploy/kubernetes` and `deploy/systemd`.
+/// Part of the limit in `deploy/`. The rest is for TLS and for buffers that large requests have grown, which
+/// `tests/deployment/shipped_limits.py` measures.
 const CONTAINER_MIB: usize = 256;
 
 const WAIT: &str = r#"{"wait": "5m"}"#;
@@ -89,13 +90,13 @@ async fn default_limits_fit_into_the_container() {
     gateway.assert_fits_into_container("none");
 
     // Nearly all waits and connections that there can be. They go on waiting.
-    let _waiters = gateway.wait_for_leases(3_600).await;
+    let _waiters = gateway.wait_for_leases(3_500).await;
     let mut http2_waiters = Vec::new();
-    for _ in 0..13 {
+    for _ in 0..14 {
         http2_waiters.push(gateway.send_http2("POST", &lease("a"), WAIT).await);
     }
     gateway.until_waiting(Config::default().max_waiting - 100).await;
-    gateway.assert_fits_into_container("4,900 lease requests that wait, on 3,613 connections");
+    gateway.assert_fits_into_container("4,900 lease requests that wait, on 3,514 connections");
 
     let upload = gateway.put_head(&format!("Content-Length: {BYTES_PER_MIB}\r\n\r\n"))
         + &"x".repeat(BYTES_PER_MIB - 1);
@@ -136,6 +137,25 @@ async fn default_limits_fit_into_the_container() {
     );
     assert!(statuses.contains(&201));
     gateway.assert_fits_into_container("the same, and 240 writes of 1 MiB at once");
+}
+
+#[tokio::test]
+async fn waiters_leave_connections_for_renewals() {
+    let gateway = LoadedGateway::new(&[("FENCEGATE_MAX_CONNECTIONS", "50")]).await;
+    let mut waiters = Vec::new();
+    let rejected = loop {
+        let request = HttpClient::new(gateway.client.port()).lease("a", WAIT.parse().unwrap());
+        let mut waiter = AbortOnDropHandle::new(tokio::spawn(request.into_future()));
+        tokio::select! {
+            response = &mut waiter => break response.unwrap(),
+            () = gateway.until_waiting(waiters.len() + 1) => waiters.push(waiter),
+        }
+    };
+    assert!(waiters.len() >= 40, "{}", waiters.len());
+    assert_eq!(rejected.header("connection"), Some("close"));
+    rejected.problem(503, "too-many-waiting");
+    let holder = HttpClient::new(gateway.client.port());
+    holder.renew("a", &gateway.token).await.expect(200);
 }
 
 /// Starts a gateway that serves a table, and a function whose result has nearly 4 MiB.

@@ -85,6 +85,36 @@ async fn connection_of_a_refused_request_goes_on() {
 }
 
 #[tokio::test]
+async fn close_after_an_unread_body_is_announced() {
+    let client = sqlite_client().await;
+    let token = format!("Fencing-Token: {}\r\n", client.acquire("a").await);
+    for (token, rest, status, closes) in [
+        (&*token, "Content-Length: 1000000000\r\n\r\n", 413, true),
+        (&token, "Content-Length: 2000000\r\n\r\nstalls", 413, true),
+        ("", "Content-Length: 100000\r\n\r\n", 428, true),
+        ("", "Content-Length: 1\r\nExpect: 100-continue\r\n\r\n", 428, true),
+        ("", "Transfer-Encoding: chunked\r\n\r\n", 428, true),
+        (
+            &token,
+            "Transfer-Encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n",
+            201,
+            false,
+        ),
+        (&token, "Content-Length: 1\r\n\r\nv", 200, false),
+    ] {
+        let mut stream = client.connect().await;
+        let request = format!("PUT /v1/fences/a/records/k HTTP/1.1\r\nHost: localhost\r\n{token}{rest}");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap().into());
+        }
+        assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{rest}: {head}");
+        assert_eq!(head.contains("connection: close"), closes, "{rest}: {head}");
+    }
+}
+
+#[tokio::test]
 async fn waiting_requests_on_a_connection_keep_no_renewal_out() {
     let client = sqlite_client().await;
     let token = client.acquire("a").await;
