@@ -48,10 +48,13 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "Leases end before their holders renew them" }
       - alert: FencegateCommitsSlow
-        expr: histogram_quantile(0.99, sum by (le) (rate(fencegate_batch_commit_seconds_bucket[5m]))) > 0.25
+        expr: |
+          histogram_quantile(0.99, sum by (le) (rate(
+            fencegate_http_request_seconds_bucket{method!~"GET|HEAD", route=~".*/(tables|records|functions)/.*|/v1/transactions"}[5m]
+          ))) > 0.25
         for: 10m
         labels: { severity: warning }
-        annotations: { summary: "One commit in a hundred takes {{ $value | humanizeDuration }}" }
+        annotations: { summary: "One write in a hundred takes {{ $value | humanizeDuration }}" }
       - alert: FencegateServerSlow
         expr: histogram_quantile(0.9, sum by (le, server) (rate(fencegate_health_check_seconds_bucket[10m]))) > 0.25
         for: 10m

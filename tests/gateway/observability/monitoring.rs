@@ -5,12 +5,14 @@ use std::{
     process::Command,
 };
 
+use fencegate::internal::gateway::Config;
 use regex::Regex;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
-    in_process_gateway::GatewayBackend,
+    in_process_gateway::{GatewayBackend, InProcessGateway},
+    rows::ServedTables,
     support::{
         Process, eventually,
         eventually::CONDITION_TIMEOUT,
@@ -34,8 +36,9 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    /// Scrapes a gateway twice a second, and does not wait before an alert fires.
-    async fn start(gateway: u16) -> Self {
+    /// Scrapes the gateways twice a second, and does not wait before an alert fires.
+    async fn start(gateways: &[u16]) -> Self {
+        let targets = Vec::from_iter(gateways.iter().map(|port| format!("127.0.0.1:{port}")));
         with_free_ports(|| async {
             let (folder, port) = (folder("prometheus"), Port::reserve());
             let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
@@ -44,7 +47,7 @@ impl Prometheus {
             let configuration = format!(
                 "global: {{ scrape_interval: 500ms, scrape_timeout: 500ms, evaluation_interval: 500ms }}\n\
                  rule_files: [alerts.yml]\n\
-                 scrape_configs:\n  - {{ job_name: fencegate, static_configs: [{{ targets: ['127.0.0.1:{gateway}'] }}] }}\n"
+                 scrape_configs:\n  - {{ job_name: fencegate, static_configs: [{{ targets: {targets:?} }}] }}\n"
             );
             write("prometheus.yml", &configuration);
             let mut command = Command::new(program("prometheus"));
@@ -131,7 +134,7 @@ async fn alerts_fire_while_servers_are_down() {
     let mut backend = GatewayBackend::etcd().await;
     let gateway = backend.gateway().await;
     let client = gateway.client();
-    let prometheus = Prometheus::start(gateway.port).await;
+    let prometheus = Prometheus::start(&[gateway.port]).await;
     let token = client.acquire("a").await;
     client.put("a", "k", &token, "v").await.expect(201);
     prometheus.until_alert("FencegateDown", false).await;
@@ -163,4 +166,84 @@ async fn alerts_fire_while_servers_are_down() {
     }
     gateway.shutdown.cancel();
     prometheus.until_alert("FencegateDown", true).await;
+}
+
+/// Returns the query of a panel's line, with totals in place of rates, and counts in place of quantiles.
+fn total_of(title: &str, line: usize) -> String {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let mut panels = dashboard["panels"].as_array().unwrap().iter();
+    let panel = panels.find(|panel| panel["title"] == title).expect(title);
+    let query = panel["targets"][line]["expr"].as_str().unwrap();
+    let query = query.replace("rate(", "(").replace("[$__rate_interval]", "");
+    let quantile = Regex::new(r"histogram_quantile\([\d.]+,").unwrap();
+    format!(
+        "sum({})",
+        quantile.replace(&query, "(").replace("_bucket", "_count")
+    )
+}
+
+#[tokio::test]
+async fn panels_and_alerts_see_the_traffic_of_two_gateways() {
+    let slow_commits = "
+        create function slow() returns trigger language plpgsql
+            as 'begin perform pg_sleep(0.3); return null; end';
+        create constraint trigger slow after insert on invoice initially deferred
+            for each row execute function slow()";
+    let served = ServedTables::invoices(slow_commits).await;
+    let other = InProcessGateway::start(&served.backend.url, None, Config::default()).await;
+    let first = &served.client;
+    let second = other.client();
+    let prometheus = Prometheus::start(&[first.port(), second.port()]).await;
+    let insert = |token: &str| {
+        let request = first.request("POST", "/v1/fences/billing/tables/invoice");
+        request.token(token).body("{}")
+    };
+
+    let stale = first.acquire("billing").await;
+    second.release("billing", &stale).await.expect(204);
+    second.renew("billing", &stale).await.expect(412);
+    insert(&stale).await.expect(412);
+    let token = second.acquire("billing").await;
+    insert(&token).await.expect(201);
+    second.put("billing", "k", &token, "v").await.expect(201);
+    for client in [first, &second] {
+        client.renew("billing", &token).await.expect(200);
+        client.read("billing", "k").await.expect(200);
+        tokio::spawn(client.lease("billing", json!({"wait": "5m"})).try_send());
+    }
+    for (title, line, expected) in [
+        ("Database and lock service", 0, "1"),
+        ("Problems", 0, "2"),
+        ("Requests", 0, "11"),
+        ("Writes", 0, "3"),
+        ("Refused tokens", 0, "1"),
+        ("Duration of requests, 99 %", 0, "5"),
+        ("Waiting lease requests", 0, "2"),
+        ("Lease requests", 0, "2"),
+        ("Lease requests", 1, "1"),
+        ("Lease requests", 2, "2"),
+        ("Lease requests", 3, "1"),
+        ("Wait for a lease", 0, "2"),
+        ("Duration of writes, 99 %", 0, "3"),
+        ("Memory for bodies", 0, "0"),
+        ("Refused connections", 0, "0"),
+    ] {
+        let query = total_of(title, line);
+        println!("{query} must be {expected}");
+        eventually(CONDITION_TIMEOUT, async || {
+            let answer = prometheus.get("/api/v1/query", &[("query", &query)]).await;
+            answer["data"]["result"][0]["value"][1] == expected
+        })
+        .await;
+    }
+
+    // A rate needs an increase after the first scrape.
+    insert(&token).await.expect(201);
+    prometheus.until_alert("FencegateCommitsSlow", true).await;
+    insert(&stale).await.expect(412);
+    prometheus.until_alert("FencegateStaleWrites", true).await;
+    for _ in 0..100 {
+        second.renew("billing", &stale).await.expect(412);
+    }
+    prometheus.until_alert("FencegateLeasesLost", true).await;
 }
