@@ -12,7 +12,7 @@ WORKDIR /src
 COPY . .
 # The caches keep compiled dependencies between builds.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked --features otel --bin fencegate \
+    cargo build --profile dist --locked --features otel,zookeeper-tls --bin fencegate \
     && install -s target/dist/fencegate /usr/local/bin/fencegate
 
 FROM debian:bookworm-slim

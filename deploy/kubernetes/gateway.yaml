@@ -63,7 +63,7 @@ spec:
           resources:
             requests: { cpu: 100m, memory: 64Mi }
             # Enough for the default limits of the gateway. Raise it together with max-bodies or max-connections.
-            limits: { memory: 256Mi }
+            limits: { memory: 640Mi }
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
 ---
 apiVersion: v1

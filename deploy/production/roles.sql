@@ -1,23 +1,24 @@
 -- The roles of docs/production.md. An administrator runs this file once, in the application's database.
 --
 -- Privileges and objects belong to roles that cannot log in. Each login assumes one of these roles, so you
--- can replace a login without moving anything. `role current_user` is for administrators that are not
+-- can replace a login without moving anything. `role session_user` is for administrators that are not
 -- superusers, as on managed services.
 
 -- Owns fencegate's schema, and runs `fencegate migrate`.
-create role fencegate_owner role current_user;
+create role fencegate_owner role session_user;
 create schema fencegate authorization fencegate_owner;
 -- Lets a takeover disconnect a stalled writer of any role.
 grant pg_signal_backend to fencegate_owner;
--- Lets it tell that writer's session from a later one with the same process id.
-grant pg_read_all_stats to fencegate_owner;
+-- Lets it tell that writer's session from a later one with the same process id. That needs only
+-- pg_read_all_stats, which some managed services let you grant only as a part of this role.
+grant pg_monitor to fencegate_owner;
 
 -- The gateways. They use fencegate's tables, and get their privileges on your tables in tables.sql.
-create role fencegate_gateway role current_user;
+create role fencegate_gateway role session_user;
 grant fencegate_owner to fencegate_gateway;
 
 -- Owns your tables, and protects them. If you have such a role, use its name here and below.
-create role app role current_user;
+create role app role session_user;
 grant create on schema public to app;
 grant usage on schema fencegate to app;
 

@@ -130,25 +130,23 @@ async fn restart_behind(proxy: &str) {
         _ => start_nginx(NGINX, [port.number(), other.port]).await,
     };
     let has_metric = async |line: &str| direct.get("/metrics").await.text().contains(line);
-    let held = other.client().acquire("held").await;
     let mut waiters = Vec::new();
     eventually(CONDITION_TIMEOUT, async || {
-        let waiter = client.lease("held", json!({"ttl": "5m", "wait": "4m"}));
-        let client = client.clone();
-        waiters.push(tokio::spawn(async move {
-            let token = waiter.await.expect(201).token();
-            client.release("held", &token).await.expect(204);
-        }));
+        // The fence's name decides which gateway gets the request.
+        let fence = format!("held-{}", waiters.len());
+        let held = other.client().acquire(&fence).await;
+        let waiter = client.lease(&fence, json!({"ttl": "5m", "wait": "4m"}));
+        waiters.push((fence, held, tokio::spawn(waiter.into_future())));
         !has_metric("\nfencegate_lease_requests_waiting 0\n").await
     })
     .await;
 
     // nginx has no health checks, and sends requests up to the instant at which the port is closed.
     let (is_done, running) = (Cell::new(false), tokio::sync::RwLock::new(()));
-    let load = async |fence| {
-        while !is_done.get() {
+    let load = async |prefix| {
+        for number in (0..).take_while(|_| !is_done.get()) {
             let _running = running.read().await;
-            use_a_lease(&client, fence).await;
+            use_a_lease(&client, &format!("{prefix}-{number}")).await;
         }
     };
     let restart = async {
@@ -174,9 +172,9 @@ async fn restart_behind(proxy: &str) {
         drop(running.write().await);
     };
     tokio::join!(restart, load("a"), load("b"));
-    other.client().release("held", &held).await.expect(204);
-    for waiter in waiters {
-        waiter.await.unwrap();
+    for (fence, held, waiter) in waiters {
+        other.client().release(&fence, &held).await.expect(204);
+        waiter.await.unwrap().expect(201);
     }
     proxy_process.terminate().await;
 }

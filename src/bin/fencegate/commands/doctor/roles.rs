@@ -23,7 +23,7 @@ const ROLES_QUERY: &str = "
 const DISCONNECTION_QUERY: &str = "
     select fencegate.missing_grant(), fencegate.takeover_warning() is not null,
            case when not pg_has_role(n.nspowner, 'pg_read_all_stats', 'usage')
-                then 'grant pg_read_all_stats to ' || n.nspowner::regrole end
+                then 'grant pg_monitor to ' || n.nspowner::regrole end
       from pg_namespace n where n.nspname = 'fencegate'";
 
 /// The name is random, so that two checks do not wait for each other.
