@@ -89,6 +89,14 @@ test-failover: ## Fail over a Patroni cluster under load, and measure the outage
 	@$(BUILD)
 	@tests/failover/failover.py target/debug/fencegate $(CASES)
 
+test-outages: program node-client ## Break each part of the production setup under load, in ten minutes (OUTAGES=etcd:cut-locks)
+	@tools/install-dependencies gateways
+	@PYTHONPATH=tests python3 tests/outages/matrix.py --clusters 2 $(OUTAGES)
+
+test-outages-quick: program node-client
+	@PYTHONPATH=tests python3 tests/outages/matrix.py --quick \
+		etcd:cut-locks etcd:locks-slow zookeeper:gateway-silent
+
 # Debian 12 lacks these extensions, so they are not part of `make check`.
 EXTENSION_TEST := PYTHONPATH=clients:clients/behaviour $(PYTHON)
 CLIENTS ?= python
@@ -200,8 +208,8 @@ http-rust:
 
 test-workers: program clients ## Run docker-compose.yml and docs/production.md, and restart the gateways of busy workers
 	@tools/install-dependencies gateways test
-	@PYTHONPATH=clients $(MAKE) --no-print-directory -j4 \
-		workers-etcd workers-zookeeper workers-compose workers-page workers-doctor
+	@PYTHONPATH=tests $(MAKE) --no-print-directory -j4 \
+		workers-etcd workers-zookeeper workers-compose workers-page workers-doctor workers-limits
 
 workers-compose:
 	tools/with-version docker-compose docker-compose config --format json | $(PYTHON) tests/deployment/compose.py
@@ -214,6 +222,9 @@ workers-doctor:
 	$(PYTHON) tests/deployment/doctor.py etcd
 	$(PYTHON) tests/deployment/doctor.py zookeeper
 
+workers-limits:
+	$(PYTHON) tests/deployment/shipped_limits.py
+
 workers-etcd workers-zookeeper:
 	$(PYTHON) tests/deployment/restarts.py $(@:workers-%=%)
 
@@ -224,7 +235,7 @@ example-two-services: program clients examples/two_services/node_modules/.ready 
 
 dist: ## Build packages for this kind of machine: .deb, Python wheel, npm
 	@tools/install-dependencies dist
-	cargo build --profile dist --locked --features otel
+	cargo build --profile dist --locked --features otel,zookeeper-tls
 	@tools/dist target/dist/fencegate
 
 test-dist: ## Install and try each package that `make dist` has built
@@ -246,7 +257,7 @@ check: ## Run continuous integration with all versions and combinations, then th
 		RELEASES="dc9d976 09ff421 c57dc79 9b157b6" RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
 		.ci/run model each-feature test-dist-of-tests test-deploy \
-		test-rust-libraries test-service-versions test-kubernetes test-failover
+		test-rust-libraries test-service-versions test-kubernetes test-failover test-outages
 
 program:
 	@tools/install-dependencies build
@@ -309,11 +320,18 @@ chaos: ## Inject faults into running clients and servers, and check their histor
 	@tools/install-dependencies test
 	cargo test --all-features --test chaos -- --nocapture --test-threads 1
 
-bench: ## Measure the speed of leases and fenced writes beside peers, in 30 minutes (ROUNDS=1 SECONDS=1 for a trial)
+bench: ## Measure the speed of leases and fenced writes beside peers, in 35 minutes (ROUNDS=1 SECONDS=1 for a trial)
 	@tools/install-dependencies bench
 	@cargo bench --profile dist --bench speed
 	@echo
 	@$(MAKE) --no-print-directory bench-clients
+	@echo
+	@$(MAKE) --no-print-directory bench-fleet
+
+bench-fleet: ## Measure only a fleet of workers behind nginx, in five minutes (FLEET="--holders 10000")
+	@tools/install-dependencies build gateways go
+	@cargo build --quiet --profile dist --bin fencegate
+	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate PYTHONPATH=tests python3 benches/fleet/main.py $(FLEET)
 
 bench-clients: clients ## Measure only the clients' rows, in six minutes
 	@tools/install-dependencies build clients valgrind go

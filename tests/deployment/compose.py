@@ -19,9 +19,8 @@ from pathlib import Path
 from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
-from checks import query, wait_until
-
-from servers import ROOT, Servers, answers, fencegate, program
+from testbed.checks import query, wait_until
+from testbed.servers import ROOT, Servers, answers, fencegate, program
 
 
 class Project:

@@ -16,10 +16,9 @@ import sys
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from checks import query
-
-from production import SHIPPED, Production
-from servers import Servers, fencegate
+from testbed.checks import query
+from testbed.production import SHIPPED, Production
+from testbed.servers import Servers, fencegate
 
 # Otherwise the CLI reads the gateway's fencegate.toml, which is in the same folder.
 NO_SETTINGS = "--config=/dev/null"
@@ -87,7 +86,7 @@ def take_away_grants(setup: Production, doctor: Doctor) -> None:
         elif grant.startswith("grant fencegate_owner"):
             doctor.expect("down", remedy)
         else:
-            is_optional = grant.split()[1] in ("insert", "update", "delete", "pg_read_all_stats")
+            is_optional = grant.split()[1] in ("insert", "update", "delete", "pg_monitor")
             doctor.expect("note" if is_optional else "warning", remedy)
         query(admin, grant)
     query(admin, "revoke fencegate_gateway from fencegate_gateway_login")

@@ -13,14 +13,21 @@ import sys
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from checks import TIMEOUT
-
-from production import SHIPPED, replace, start_empty_database
-from servers import ROOT, Servers, fencegate, program
+from testbed.checks import TIMEOUT
+from testbed.production import SHIPPED, replace, start_empty_database
+from testbed.servers import ROOT, Servers, fencegate, program
 
 PAGE = (ROOT / "docs/production.md").read_text()
 # The heading of each lock service, and its address on the page.
 SERVICES = {"etcd": "127.0.0.1:2379", "zookeeper": "127.0.0.1:2181"}
+# The administrator has only the rights of the main user at Supabase or Neon.
+MAIN_USER = """
+    create role main login createrole password 'main';
+    grant pg_monitor, pg_signal_backend to main with admin option;
+    alter database app owner to main;
+    alter schema public owner to main"""
+# The backup of docs/operations.md.
+BACKUP = 'pg_dump "$ADMIN_URL" > backup.sql'
 
 
 def commands(service: str) -> str:
@@ -35,6 +42,7 @@ def follow_the_page(servers: Servers, service: str) -> str:
     start = servers.etcd if service == "etcd" else servers.zookeeper
     locks = start(is_quick=False)["LOCKS_URL"]
     database = start_empty_database(servers)["DATABASE_URL"]
+    servers.psql(database, "-c", MAIN_USER)
     gateways = {
         address: f"127.0.0.1:{servers.free_port()}" for address in ("127.0.0.1:7411", "127.0.0.1:7412")
     }
@@ -43,6 +51,7 @@ def follow_the_page(servers: Servers, service: str) -> str:
     nginx = shutil.copytree(ROOT / "deploy", servers.folder / "deploy") / "production/nginx.conf"
     nginx.write_text(replace(nginx.read_text(), gateways | {"listen 8443": f"listen 127.0.0.1:{proxy}"}))
     addresses = {
+        "//postgres@": "//main:main@",
         "127.0.0.1:5432": f"127.0.0.1:{urlsplit(database).port}",
         SERVICES[service]: urlsplit(locks).netloc,
         "localhost:8443": f"localhost:{proxy}",
@@ -53,7 +62,7 @@ def follow_the_page(servers: Servers, service: str) -> str:
         (programs / name).symlink_to(path)
     servers.start(
         "shell",
-        ["bash", "-e", "-o", "pipefail", "-c", replace(commands(service), addresses | gateways)],
+        ["bash", "-e", "-o", "pipefail", "-c", replace(commands(service) + BACKUP, addresses | gateways)],
         lambda: True,
         HOME=str(servers.folder),
         PATH=os.pathsep.join([str(programs), str(Path(program("psql")).parent), os.environ["PATH"]]),
@@ -84,13 +93,11 @@ def compare_proxies() -> None:
             "gateway-1:7411": "127.0.0.1:7411",
             "gateway-2:7411": "127.0.0.1:7412",
             "listen 7411": "listen 8443 ssl",
-            "http://gateways": "https://gateways",
+            "http://": "https://",
         },
     )
-    rules = plain.partition("http {\n")[2]
-    assert (SHIPPED / "nginx.conf").read_text().endswith(rules), (
-        f"{SHIPPED}/nginx.conf must end with:\n{rules}"
-    )
+    for rules in plain.partition("\n")[2].split("http {\n"):
+        assert rules in (SHIPPED / "nginx.conf").read_text(), f"{SHIPPED}/nginx.conf must contain:\n{rules}"
 
 
 if __name__ == "__main__":

@@ -15,10 +15,9 @@ import re
 import signal
 import sys
 
-from checks import TIMEOUT, query, wait_until
-
-from production import Production
-from servers import ROOT, Servers, fencegate
+from testbed.checks import TIMEOUT, query, wait_until
+from testbed.production import Production
+from testbed.servers import ROOT, Servers, fencegate
 
 REQUESTED_TTL = {"etcd": 15, "zookeeper": 600}
 GRANTED_TTL = {"etcd": 15, "zookeeper": 40}

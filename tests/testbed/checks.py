@@ -1,11 +1,13 @@
-"""How the tests in this folder observe their servers."""
+"""How tests observe their servers."""
 
+import re
 import subprocess
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import TypeVar
 
-from servers import program
+from .servers import program
 
 Result = TypeVar("Result")
 TIMEOUT = 90
@@ -13,6 +15,10 @@ TIMEOUT = 90
 
 def query(url: str, sql: str) -> str:
     return subprocess.check_output([program("psql"), "-XAtq", "-c", sql, url], text=True).strip()
+
+
+def memory_kib(pid: int, kind: str) -> int:
+    return int(re.findall(rf"{kind}:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0])
 
 
 def wait_until(event: str, observe: Callable[[], Result]) -> Result:

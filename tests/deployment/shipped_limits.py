@@ -1,0 +1,158 @@
+"""What the shipped proxies repeat and reject, and whether the shipped memory limit holds with TLS."""
+
+from __future__ import annotations
+
+import json
+import re
+import ssl
+from collections import Counter
+from http.client import HTTPResponse, HTTPSConnection
+from urllib.parse import urlsplit
+
+from testbed.checks import TIMEOUT, memory_kib, query, wait_until
+from testbed.production import Production, memory_limit_mib
+from testbed.servers import ROOT, Servers, program
+
+FENCE = "/v1/fences/a"
+WAIT = '{"wait": "5m"}'
+
+
+class Setup(Production):
+    """Postgres grants the leases, the key may force releases, and the certificate has two intermediates."""
+
+    def __init__(self, servers: Servers) -> None:
+        super().__init__(servers)
+        self.nginx = self.start("postgres", has_test_tables=False)["GATEWAY_URL"]
+        self.haproxy = self.start_haproxy(*self.gateway_ports)
+        self.gateways = {f"gateway-{port}": f"https://127.0.0.1:{port}" for port in self.gateway_ports}
+        self.tls = ssl.create_default_context(cafile=self.variables["GATEWAY_CA"])
+        self.headers = {"Authorization": f"Bearer {self.variables['GATEWAY_API_KEY']}"}
+        lease = self.request(self.nginx, "POST", f"{FENCE}/lease", '{"ttl": "1h"}')
+        assert lease.status == 201, lease.read()
+        self.headers["Fencing-Token"] = lease.headers["Fencing-Token"]
+
+    def start_lock_service(self, service: str) -> None:
+        self.variables["LOCKS_URL"] = service
+
+    def configure_gateways(self) -> None:
+        super().configure_gateways()
+        clients = self.folder / "clients.toml"
+        clients.write_text(clients.read_text().replace('"read"', '"read", "admin"'))
+        chain = ""
+        for issuer, name in (("ca", "policy"), ("policy", "issuing"), ("issuing", "tls")):
+            arguments = (
+                f"req -x509 -config tls.cnf -extensions {'gateway' if name == 'tls' else 'ca'} -nodes"
+                f" -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN={name}"
+                f" -CA {issuer}.pem -CAkey {issuer}.key -keyout {name}.key -out {name}.pem"
+            )
+            self.servers.run([program("openssl"), *arguments.split()])
+            chain = (self.folder / f"{name}.pem").read_text() + chain
+        (self.folder / "tls.pem").write_text(chain)
+
+    def send(self, url: str, method: str, path: str, body: str | None = None) -> HTTPSConnection:
+        connection = HTTPSConnection(urlsplit(url).netloc, context=self.tls, timeout=TIMEOUT)
+        connection.request(method, path, body, self.headers)
+        return connection
+
+    def request(self, url: str, method: str, path: str, body: str | None = None) -> HTTPResponse:
+        return self.send(url, method, path, body).getresponse()
+
+    def metric(self, pattern: str) -> Counter[str]:
+        """Returns each gateway's sum of the matching samples."""
+        sums: Counter[str] = Counter()
+        for name, url in self.gateways.items():
+            text = self.request(url, "GET", "/metrics").read().decode()
+            sums[name] = sum(map(int, re.findall(rf"(?m)^fencegate_{pattern} (\d+)$", text)))
+        return sums
+
+    def await_waiters(self, count: int) -> None:
+        wait_until(f"{count} requests wait", lambda: self.metric("lease_requests_waiting").total() == count)
+
+
+def memory_limit_holds_with_all_connections(setup: Setup) -> None:
+    """A connection is largest if it has carried a long request, and then waits for a lease."""
+    name, url = next(iter(setup.gateways.items()))
+    connections: list[HTTPSConnection] = []
+    sizes = []
+    for count in (20, 100):  # The first requests also fill caches.
+        while len(connections) < count:
+            connections.append(setup.send(url, "PUT", f"{FENCE}/records/k", "x" * 300_000))
+            response = connections[-1].getresponse()
+            assert response.read() and response.status < 300
+            connections[-1].request("POST", f"{FENCE}/lease", WAIT, setup.headers)
+        setup.await_waiters(count)
+        sizes.append(memory_kib(setup.servers.processes[name].pid, "RssAnon"))
+    each = (sizes[1] - sizes[0]) // 80
+    print(f"a connection needs {each} KiB")
+    settings = (ROOT / "docs/configuration.md").read_text()
+    [(most, stated)] = re.findall(r"`max_connections` \| NUMBER \| `(\d+)`.*? (\d+) KiB", settings)
+    assert each <= int(stated)
+    # The other amounts in docs/gateway.md: the process, further waiters, and bodies.
+    assert int(most) * int(stated) // 1024 + 20 + 15 + 5 * 24 <= memory_limit_mib()
+
+
+def nginx_limits_bodies_but_not_streams(setup: Setup) -> None:
+    response = setup.request(setup.nginx, "POST", f"{FENCE}/tables/payment", " " * 40_000_000)
+    assert response.status == 413, response.status
+    assert json.load(response)["type"] == "urn:fencegate:problem:body-too-large"
+    lines = (json.dumps({"key": str(number), "value": "x" * 15_000}) for number in range(300))
+    response = setup.request(setup.nginx, "POST", f"{FENCE}/records", "\n".join(lines))
+    assert response.status == 200, response.read()
+
+
+def renewal_passes_many_waiters(setup: Setup) -> None:
+    for proxy in (setup.nginx, setup.haproxy):
+        setup.await_waiters(0)
+        waiters = [setup.send(proxy, "POST", f"{FENCE}/lease", WAIT) for _ in range(300)]
+        setup.await_waiters(len(waiters))
+        assert setup.request(proxy, "PUT", f"{FENCE}/lease").status == 200
+        for waiter in waiters:
+            waiter.close()
+
+
+def acquisition_without_a_response_is_not_repeated(setup: Setup) -> None:
+    for proxy in (setup.haproxy, setup.nginx):
+        setup.await_waiters(0)
+        waiter = setup.send(proxy, "POST", f"{FENCE}/lease", WAIT)
+        setup.await_waiters(1)
+        [name] = setup.metric("lease_requests_waiting").elements()
+        setup.servers.processes[name].kill()
+        setup.servers.processes[name].wait()
+        assert waiter.getresponse().status == 502
+        setup.servers.starters[name]()
+
+
+def only_safe_requests_are_repeated_after_a_503(setup: Setup) -> None:
+    admin = setup.variables["DATABASE_URL"]
+    query(admin, "alter schema fencegate rename to hidden")
+    attempts = 'http_requests_total.route="/v1/.*status="503".'
+    for proxy in (setup.nginx, setup.haproxy):
+        for method, path, is_repeated in (
+            ("POST", "lease", True),
+            ("PUT", "lease", True),
+            ("DELETE", "lease?force=true", False),
+            ("DELETE", "lease?exit_code=0", False),
+            ("PUT", "records/lease", False),
+            ("PUT", "records/v1/fences/a/lease", False),
+            ("DELETE", "records/k", False),
+        ):
+            before = setup.metric(attempts).total()
+            response = setup.request(proxy, method, f"{FENCE}/{path}")
+            assert (response.status, json.load(response)["status"]) == (503, 503), (method, path)
+            count = setup.metric(attempts).total() - before
+            assert (count > 1) == is_repeated, f"{proxy} sent {method} {path} {count} times"
+    query(admin, "alter schema hidden rename to fencegate")
+
+
+if __name__ == "__main__":
+    with Servers() as started:
+        running = Setup(started)
+        for test in (
+            memory_limit_holds_with_all_connections,
+            nginx_limits_bodies_but_not_streams,
+            renewal_passes_many_waiters,
+            acquisition_without_a_response_is_not_repeated,
+            only_safe_requests_are_repeated_after_a_503,
+        ):
+            test(running)
+            print("ok ", test.__name__)

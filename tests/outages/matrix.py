@@ -1,0 +1,126 @@
+"""Breaks one part of the production setup at a time, and prints what that costs healthy workers.
+
+Workers reach the gateways through nginx, through HAProxy, and with a list of both addresses. On each route,
+no lease may be lost, no call may fail, and writes must be back to normal within 15 seconds. A failover of
+the primary ends the leases. Every answer must agree with the table.
+
+FENCEGATE_TEST_PROGRAM chooses another program than target/debug/fencegate.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import signal
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
+
+import workload
+from faults import FAULTS
+from workload import WORKERS, Call
+
+from testbed.cluster import Cluster
+from testbed.servers import ROOT, Servers
+
+SERVICES = ("etcd", "zookeeper")
+LOGS = ROOT / "target/outages"
+# All in seconds. A fault outlasts the default TTL, and in a full run also the clients' timeout for a write.
+QUICK_DURATION, FULL_DURATION = 32, 45
+RECOVERY_LIMIT = 15
+# Longer than a proxy's connect timeout: nginx tests a failed gateway with a client's request.
+SLOW_WRITE = 3
+
+
+def false_answers(cluster: Cluster, calls: list[Call]) -> Iterator[str]:
+    rows = set(cluster.query("select tenant, reference from payment").split())
+    for call in calls:
+        is_stored = f"{call.fence}|{call.reference}" in rows
+        if call.kind != "hold" and not call.error and not is_stored:
+            yield f"acknowledged, but missing: {call}"
+        if call.kind == "write" and call.error and "OutcomeUnknown" not in call.error and is_stored:
+            yield f"failed, but stored: {call}"
+
+
+def slow_writes(calls: list[Call]) -> list[Call]:
+    return [call for call in calls if call.kind == "write" and call.took > SLOW_WRITE]
+
+
+def missed_targets(fault: str, route: str, calls: list[Call], is_timed: bool) -> Iterator[str]:
+    if sum(call.kind in ("hold", "wait") for call in calls) != 2 * len(WORKERS):
+        yield "a holder or a waiter has not reported"
+    late = [call for call in calls if call.began > RECOVERY_LIMIT]
+    must_succeed = [call for call in late if call.kind == "task"] if fault == "primary-replaced" else calls
+    yield from (f"failed: {call}" for call in must_succeed if call.error)
+    # nginx counts a 503 against a gateway only if it resends the request, which it must not do with a write.
+    if is_timed and (fault, route) != ("cut-store", "nginx"):
+        yield from (f"still slow: {call}" for call in slow_writes(late))
+
+
+def costs(calls: list[Call]) -> list[object]:
+    writes = [call.took for call in calls if call.kind == "write"]
+    slow = slow_writes(calls)
+    return [
+        sum(call.kind == "hold" for call in calls if call.error),
+        sum(call.kind != "hold" for call in calls if call.error),
+        f"{len(slow)} of {len(writes)}",
+        f"{max([0, *(call.began for call in slow)]):.0f} s",
+        f"{max(writes):.1f} s",
+        f"{max(call.took for call in calls if call.kind == 'task'):.1f} s",
+    ]
+
+
+def print_row(*cells: object) -> None:
+    print(f"| {' | '.join(map(str, cells))} |", flush=True)
+
+
+def save_logs(servers: Servers, name: str) -> None:
+    (LOGS / name).mkdir(parents=True, exist_ok=True)
+    for log in [*servers.folder.glob("*.log"), *servers.folder.glob("nginx-*/*.log")]:
+        shutil.copy(log, LOGS / name)
+
+
+def run_faults(service: str, faults: list[str], is_quick: bool) -> list[str]:
+    """Runs these faults on one cluster, and returns the problems."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # Stops the servers, too.
+    problems = []
+    with Servers() as servers:
+        servers.callback(save_logs, servers, f"{service}-{faults[0]}")
+        cluster = Cluster(servers, service)
+        for fault in faults:
+            routes = workload.run(cluster, fault, QUICK_DURATION if is_quick else FULL_DURATION)
+            for route, calls in routes.items():
+                print_row(service, fault, route, *costs(calls))
+                found = [*false_answers(cluster, calls), *missed_targets(fault, route, calls, not is_quick)]
+                problems += [f"{service} {fault} {route}: {problem}" for problem in found]
+    return problems
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("cases", nargs="*", help=f"SERVICE, FAULT or SERVICE:FAULT. Faults: {list(FAULTS)}")
+    parser.add_argument("--clusters", type=int, default=1, help="how many run side by side for each service")
+    parser.add_argument("--quick", action="store_true", help="for a busy machine: allow slow writes")
+    options = parser.parse_args()
+    names = {(one, fault): {one, fault, f"{one}:{fault}"} for one in SERVICES for fault in FAULTS}
+    wanted = set(options.cases or SERVICES)
+    if unknown := wanted.difference(*names.values()):
+        parser.error(f"unknown cases: {', '.join(unknown)}")
+
+    shutil.rmtree(LOGS, ignore_errors=True)
+    columns = ["service", "fault", "route", "leases lost", "calls failed", f"writes over {SLOW_WRITE} s"]
+    columns += ["the last began at", "longest write", "longest task"]
+    print_row(*columns)
+    print_row(*["---"] * len(columns))
+    runs = []
+    with ProcessPoolExecutor(len(SERVICES) * options.clusters) as pool:
+        for service in SERVICES:
+            faults = [fault for fault in FAULTS if names[service, fault] & wanted]
+            shares = [faults[index :: options.clusters] for index in range(options.clusters)]
+            runs += [pool.submit(run_faults, service, share, options.quick) for share in shares if share]
+    if problems := [problem for run in runs for problem in run.result()]:
+        sys.exit("\n".join([*problems, f"The logs are in {LOGS}"]))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,9 @@
+"""The servers of all tests and benchmarks in Python. Each module uses only those above it.
+
+servers      single servers, and the members of a lock service
+checks       queries, and waiting for a condition
+relay        a network link that can be slow or cut
+production   the setup of docs/production.md on one machine
+cluster      the same with the redundancy of its section "Several machines"
+command      the program clients/servers.py
+"""
