@@ -135,9 +135,14 @@ def write(value: str) -> str:
     return "written"
 
 
-def begin(value: str | None = None) -> str:
+def begin(value: str | None = None, *, isolation: psycopg.IsolationLevel | None = None) -> str:
     global open_connection
     open_connection = psycopg.connect(URL)
+    open_connection.isolation_level = isolation
+    return begin_again(value)
+
+
+def begin_again(value: str | None = None) -> str:
     lease.enter(open_connection)
     if value is None:
         open_connection.execute("select count(*) from behaviour")
@@ -180,6 +185,16 @@ def wait_for_go_file() -> None:
         time.sleep(0.02)
 
 
+def hold() -> None:
+    print("written", flush=True)
+    wait_for_go_file()
+
+
+def run_and_ignore_error(statement: bytes) -> None:
+    with suppress(psycopg.Error):
+        open_connection.execute(statement)
+
+
 def release(how: str = "") -> str:
     if how == "failed":
         block.__exit__(WorkFailed, WorkFailed(), None)
@@ -198,16 +213,21 @@ def once(period: str, name: str, value: str) -> str:
 
 
 def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, *words: str) -> str:
+    terms: list[fencegate.Lease] = []
+
     def job(own: fencegate.Lease) -> None:
         global lease
         lease = own
+        terms.append(own)
+        if len(terms) > 1:
+            return
         write(f"-{value}")
         if ending.startswith("complete"):
             complete(value, commits=ending not in ("complete-rollback", "complete-forget", "complete-again"))
         match ending:
             case "return":
                 write(value)
-            case "fail" | "complete-fail" | "complete-rollback":
+            case "complete-rollback":
                 raise WorkFailed
             case "complete-again":
                 complete(value, commits=True)
@@ -216,16 +236,27 @@ def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, 
             case "complete-retry":
                 with suppress(fencegate.AlreadyCompleted):
                     complete(f"-{value}", commits=True)
-            case "hold" | "complete-hold":
-                print(write(value), flush=True)
-                wait_for_go_file()
+            case "hold" | "hold-fail" | "complete-hold":
+                write(value)
+                hold()
             case "forget-hold":
                 begin(value)
-                print("written", flush=True)
-                wait_for_go_file()
-            case "read":
+                hold()
+            case "read" | "read-abort" | "read-hold":
+                begin(value)
+                commit()
+                begin_again()
+                if ending == "read-hold":
+                    hold()
+            case "read-repeatable":
                 write(value)
-                begin()
+                begin(isolation=psycopg.IsolationLevel.REPEATABLE_READ)
+            case "retry" | "retry-fail":
+                begin(value)
+                hold()
+                run_and_ignore_error(b"select 1")
+                open_connection.close()
+                write(value)
             case "exit":
                 sys.exit(0)
             case "complete-exit":
@@ -236,26 +267,40 @@ def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, 
                 write(value)
                 print("written", flush=True)
                 own.wait(1)
-            case "forget":
+            case "forget" | "forget-abort":
                 begin(value)
             case "swallow":
                 write_until_refused(f"-{value}")
             case "nest":
                 locks.once_for(name, scheduled_time, lambda: None)
+        if ending.endswith("abort"):
+            run_and_ignore_error(b"select 1/0")
+        if ending.endswith("fail"):
+            raise WorkFailed
 
     async def async_job(own: fencegate.Lease) -> None:
         job(own)
 
-    async def call_when_cancelled() -> str:
+    async def call_when_cancelled() -> Any:
         for task in asyncio.all_tasks():
             task.cancel()
-        return outcome(await locks.once_for(name, scheduled_time, async_job, ttl=seconds(ttl)))
+        return await call(async_job)
 
-    if "cancelled=true" in words:
-        return asyncio.run(call_when_cancelled())
-    pairs = (word.split("=") for word in words)
-    options: dict[str, Any] = {key: text == "true" or seconds(text) for key, text in pairs}
-    return outcome(locks.once_for(name, scheduled_time, job, ttl=seconds(ttl), **options))
+    def call(work: Callable[[fencegate.Lease], Any]) -> Any:
+        if via == "lead":
+            return locks.lead(name, work, **options)
+        if via == "once":
+            return locks.once(name, 3600, work, **options)
+        return locks.once_for(name, scheduled_time, work, **options)
+
+    texts = dict(word.split("=") for word in words) | {"ttl": ttl}
+    via = texts.pop("via", None)
+    is_cancelled = texts.pop("cancelled", None)
+    options: dict[str, Any] = {key: text == "true" or seconds(text) for key, text in texts.items()}
+    result = asyncio.run(call_when_cancelled()) if is_cancelled else call(job)
+    if via == "lead":
+        return "again" if len(terms) > 1 else "ran"
+    return outcome(result)
 
 
 def complete(value: str, *, commits: bool) -> None:

@@ -74,17 +74,20 @@ def is_in_transaction(connection: Any) -> bool:
     return not connection.closed and bool(connection.info.transaction_status)  # libpq's: 0 is idle
 
 
-def was_rolled_back(connection: Any) -> bool:
-    """Whether the server has rolled back a transaction that the application has not ended."""
+def is_left_open(connection: Any) -> bool:
+    """Whether the application has a transaction to end, even if the server has rolled it back."""
     if hasattr(connection, "is_closed"):  # asyncpg notices a disconnection by itself, and keeps the status.
         try:
-            return connection.is_in_transaction() and was_disconnected(connection)
-        except AttributeError:  # The application has called `terminate`.
+            return bool(connection.is_in_transaction())
+        except AttributeError:  # The application has closed the connection.
             return False
     # libpq notices it only in a call of the application, which then gets the error.
-    if not is_in_transaction(connection):
-        return False
-    return connection.info.transaction_status == _IN_FAILED_TRANSACTION or was_disconnected(connection)
+    return is_in_transaction(connection)
+
+
+def is_aborted(connection: Any) -> bool:
+    """Whether libpq says that an error has aborted the transaction."""
+    return hasattr(connection, "info") and connection.info.transaction_status == _IN_FAILED_TRANSACTION
 
 
 def was_disconnected(connection: Any) -> bool:

@@ -13,16 +13,26 @@ from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from .._connection.connection import Parameters
+from .._guard.install import observe_connection
 from .._lease.commits import explain_loss
 from .._lease.context import begin_block, current, end_block
-from .._lease.errors import LeaseLost, NoAnswer, OpenTransaction, is_database_error, logger, message
+from .._lease.errors import (
+    LeaseLost,
+    NoAnswer,
+    OpenTransaction,
+    OutcomeUnknown,
+    is_database_error,
+    logger,
+    message,
+)
 from .._lease.lease import Lease
 from .._lease.token import Token, is_token
 from .._service.acquisition import Acquisition
 from .._service.external import ExternalGrant, prepare_take, take
 from .._service.postgres import Postgres
 from .._service.service import AdoptedGrant, LockService, Options, OwnGrant
-from .._service.verdict import end_run, has_uncommitted_write
+from .._service.uncommitted import has_disconnected_write, has_uncommitted_write
+from .._service.verdict import end_run
 from .._threads import wait_in_thread
 from .options import require_name
 from .watch import Watch
@@ -66,6 +76,7 @@ class Block:
 
     def _begin(self, lease: Lease) -> Lease:
         self._lease = lease
+        lease._observe_writes(observe_connection)
         begin_block(lease)
         return lease
 
@@ -86,13 +97,19 @@ class Block:
         await wait_in_thread(lambda: self._finish(lease, error))
 
     def _finish(self, lease: Lease, error: Raised) -> None:
-        is_rolled_back = error is None and lease._has_disconnected_transaction()
-        self._release(lease, error, failed=is_rolled_back or self._has_failed(lease, error))
-        if is_rolled_back:
+        if error is None and self._has_uncommitted_write(lease):
+            self._release(lease, None, failed=True)
             raise OpenTransaction(
-                f'the server has rolled back a transaction that was left open under the lock "{self.name}": '
-                "commit or roll back before the block ends"
+                f'the work under the lock "{self.name}" left a transaction open that had written: '
+                "commit or roll back before it returns"
             )
+        self._conclude(lease, error)
+
+    def _has_uncommitted_write(self, lease: Lease) -> bool:
+        return lease._is_own() and has_disconnected_write(lease)
+
+    def _conclude(self, lease: Lease, error: Raised) -> None:
+        self._release(lease, error, failed=self._has_failed(lease, error))
 
     def _release(self, lease: Lease, error: Raised, *, failed: bool) -> None:
         """Releases the block's lease. Raises LeaseLost if that is the cause of its error, or news to it."""
@@ -179,36 +196,41 @@ class Lock(Block):
 
         return cast(Function, call_async if inspect.iscoroutinefunction(function) else call)
 
-    def _finish(self, lease: Lease, error: Raised) -> None:
-        if error is None and self._options.is_job:
-            self._require_committed(lease)
-        if error is None and self._options.once_for is not None:
+    def _has_uncommitted_write(self, lease: Lease) -> bool:
+        if not (self._options.is_job or self._options.is_leader):
+            return super()._has_uncommitted_write(lease)
+        if self._options.exactly_once or lease._may_have_completed():  # Only `complete` decides.
+            return False
+        return has_uncommitted_write(lease, self._service.database)
+
+    def _conclude(self, lease: Lease, error: Raised) -> None:
+        is_returned_job = error is None and self._options.is_job
+        if is_returned_job and self._has_verdict(lease):
             return self._end_run(lease)
-        super()._finish(lease, error)
-        # `once` would skip a repetition, so work that was only told to stop gets no error.
-        if error is None and self._options.is_job and lease._was_refused():
+        super()._conclude(lease, error)
+        if is_returned_job and lease._was_refused():
             raise lease._loss()
 
-    def _require_committed(self, lease: Lease) -> None:
-        """Fails a job that has returned with an uncommitted write, unless only `complete` decides."""
-        report = lease._run_report()
-        if report is None or report.called_complete or self._options.exactly_once:
-            return
-        if has_uncommitted_write(
-            report.transactions, self._service.database, lease.tokens.values(), self._options.outage_timeout
-        ):
-            self._release(lease, None, failed=True)
-            raise OpenTransaction(
-                f'the job "{self.name}" left a transaction open that may have written, and has not '
-                "committed: commit or roll back before the job returns"
-            )
+    def _has_verdict(self, lease: Lease) -> bool:
+        """`once` has none for several fences, under `fencegate run`, or after the work's own release."""
+        if self._options.once_for is not None:
+            return True
+        return len(lease.tokens) == 1 and lease._is_own() and not lease._was_given_back()
 
     def _end_run(self, lease: Lease) -> None:
         """Raises an error unless the database's verdict on the run is a success."""
         report = lease._run_report()
         if report is None:
             return
-        verdict = end_run(cast(OwnGrant, lease._grant), report, self._options.outage_timeout)
+        try:
+            verdict = end_run(cast(OwnGrant, lease._grant), report, self._options)
+        except OutcomeUnknown as unknown:
+            if self._options.once_for is not None:
+                raise
+            if lease._was_refused():
+                raise lease._loss() from None
+            logger.warning("%s", unknown)  # An error would not help, because `once` skips a retry.
+            return
         if verdict.has_succeeded:
             return
         if report.failed:

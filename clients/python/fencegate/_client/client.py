@@ -238,7 +238,7 @@ class Client:
         """
         require_job_options("lead", options)
         # A request that is repeated finds the lease whose response the outage has swallowed.
-        lock = self.lock(name, **options)._with_options(outage_timeout=OUTAGE_TIMEOUT)
+        lock = self.lock(name, **options)._with_options(is_leader=True, outage_timeout=OUTAGE_TIMEOUT)
         run: Any = leader.lead_async if inspect.iscoroutinefunction(work) else leader.lead
         return run(lock, taking_lease(work), all_threads)  # type: ignore[no-any-return]
 

@@ -71,7 +71,9 @@ class GuardedAlias(Database):
 
 def _guard(connection: Any, **_: Any) -> None:
     if getattr(connection, "alias", None) in guarded_aliases and connection.connection is not None:
-        guard_connection(connection.connection, guarded_aliases[connection.alias])
+        database = guarded_aliases[connection.alias]
+        database.has_logged_in = True
+        guard_connection(connection.connection, database)
 
 
 @functools.cache

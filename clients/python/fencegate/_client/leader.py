@@ -6,14 +6,25 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import NamedTuple
 
-from .._lease.errors import is_database_error, is_from_driver, logger, lost_answer, message, with_causes
+from .._lease.commits import CommitOutcomeUnknown
+from .._lease.errors import (
+    LeaseLost,
+    is_database_error,
+    is_from_driver,
+    is_rejected_login,
+    logger,
+    lost_answer,
+    message,
+    with_causes,
+)
 from .._lease.leaders import Leader
 from .._lease.lease import Lease
 from .._service.releaser import exiting
 from .._service.service import LockService
-from .._threads import clock
+from .._threads import clock, wait_in_thread
 from .blocks import Lock
 from .work import Result, finished
 
@@ -59,7 +70,7 @@ async def lead_async(
                     _require_unbroken(lease)
                 return result
             except Exception as error:
-                if not _campaigns_again(lock, term, error):
+                if not await wait_in_thread(partial(_campaigns_again, lock, term, error)):
                     raise
             await asyncio.sleep(LEADER_PAUSE)
 
@@ -83,7 +94,9 @@ def _require_unbroken(lease: Lease) -> None:
 def _campaigns_again(lock: Lock, term: _Term | None, error: Exception) -> bool:
     """After a loss, and after an outage. The lease tells of a loss, because the work may wrap its error."""
     if term is None:  # The client's own request has failed.
-        is_transient = lost_answer(error)
+        is_transient = lost_answer(error) or _may_be_password_rotation(lock._service, error)
+    elif isinstance(error, LeaseLost | CommitOutcomeUnknown):  # Also of a lock that the work has acquired.
+        is_transient = True
     else:
         outages = (_is_outage(lock._service, term.elected, cause) for cause in with_causes(error))
         is_transient = term.lease._was_cut_short() or any(outages)
@@ -92,8 +105,14 @@ def _campaigns_again(lock: Lock, term: _Term | None, error: Exception) -> bool:
     return is_transient
 
 
+def _may_be_password_rotation(service: LockService, error: BaseException) -> bool:
+    return is_rejected_login(error) and bool(service.database and service.database.has_logged_in)
+
+
 def _is_outage(service: LockService, elected: float, error: BaseException) -> bool:
     """A failed connection of the work is an outage only if it leads to the client's own servers."""
+    if service.database and _may_be_password_rotation(service, error):
+        return service.has_failed_since(elected) or not service.database.accepts_login()
     if not lost_answer(error):
         return False
     if service.has_failed_since(elected):

@@ -18,10 +18,10 @@ from .._connection.connection import (
     in_loop,
 )
 from .._drivers import unwrap
-from .._guard.guard import sessions
 from .._guard.install import guard_connection, instances
 from .._lease.context import held
 from .._lease.errors import Error, is_database_error
+from .._lease.transactions import transactions
 from .._service.database import Database
 
 
@@ -55,13 +55,14 @@ class GuardedEngine(Database):
         return isinstance(error, exc.DBAPIError)
 
     def _guard(self, connection: Any, *_: object) -> None:
+        self.has_logged_in = True
         guard_connection(self._engine.dialect.get_driver_connection(connection), self)
 
     def _note_close(self, connection: Any, *_: object) -> None:
         """asyncpg itself does not tell whether the application has given up a broken transaction."""
         driver = unwrap(self._engine.dialect.get_driver_connection(connection))
-        if driver in sessions:
-            sessions[driver].end_transaction(driver)
+        if driver in transactions:
+            del transactions[driver]
 
     def _guard_older(self, connection: EngineConnection, *_: object) -> None:
         """The search above misses connections after `gc.freeze`, and those of a pool that was replaced."""

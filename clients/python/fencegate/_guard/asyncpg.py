@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any
 
 import asyncpg
 from asyncpg.cursor import BaseCursor
 from asyncpg.prepared_stmt import PreparedStatement
+from asyncpg.transaction import Transaction
 
 from .._drivers import Secret, unwrap
-from .guard import MARK, Guard, GuardedStore, Text, sessions
-from .methods import Method, replace_method
+from .guard import MARK, Guard, GuardedStore, sessions
+from .methods import Method, replace_method, within_async
+from .statement import Text
+from .writes import Completion, observing
 
 _execute, _fetch = unwrap(asyncpg.Connection.execute), unwrap(asyncpg.Connection.fetch)
 _prepare, _fetch_prepared = unwrap(asyncpg.Connection.prepare), unwrap(PreparedStatement.fetch)
@@ -25,6 +30,10 @@ _statements: dict[Any, dict[str, Any]] = {}
 
 def hook(connection: Any) -> None:
     """The import of this file has hooked all connections."""
+
+
+def observe(connection: Any) -> None:
+    """The import of this file has done that, too."""
 
 
 def new_mutex(connection: Any) -> None:
@@ -93,6 +102,46 @@ def _forget_statements(connection: Any) -> None:
     _statements.pop(connection, None)
 
 
+def _text(sender: Any, name: str, arguments: tuple[Any, ...], options: dict[str, Any]) -> Text:
+    if name == "copy_from_query":
+        return f"copy ({arguments[0] if arguments else options.get('query')})"
+    if name in _COPIES:
+        return "copy from stdin" if name.endswith("to_table") else "copy"
+    if isinstance(sender, PreparedStatement | BaseCursor):
+        return str(sender._query)
+    return arguments[0] if arguments else options.get("query", options.get("command"))
+
+
+def _completion(sender: Any, name: str, result: Any) -> Completion:
+    """Most methods of asyncpg drop the command tag. Then only the rows of `returning` show a write."""
+    if name == "execute" or name in _COPIES:
+        tag = result
+    elif name == "fetch" and isinstance(sender, PreparedStatement) and not sender._connection.is_closed():
+        tag = sender.get_statusmsg()
+    elif name in ("fetchrow", "fetchval"):
+        return Completion(rows=int(result is not None))
+    else:
+        return Completion(rows=len(result or ()))
+    count = (tag or "").rpartition(" ")[2]
+    return Completion(tag, int(count) if count.isdigit() else 0)
+
+
+def _observe_method(name: str, original: Method) -> Method:
+    async def method(sender: Any, *arguments: Any, **options: Any) -> Any:
+        connection = getattr(sender, "_connection", sender)
+        text = partial(_text, sender, name, arguments, options)
+        with observing(connection, text, lambda: _completion(sender, name, result)):
+            result = await original(sender, *arguments, **options)
+        return result
+
+    return method
+
+
+def _ending(transaction: Any, *_: object) -> AbstractContextManager[None]:
+    """After a disconnection, a commit or rollback fails before it reaches `execute`."""
+    return observing(transaction._connection, lambda: "")
+
+
 def _guard_method(name: str) -> Callable[[Method], Method]:
     # The others use up their input.
     is_repeatable = name in ("execute", "fetch", "fetchrow", "fetchval")
@@ -103,15 +152,7 @@ def _guard_method(name: str) -> Callable[[Method], Method]:
             session = sessions.get(connection)
             if session is None:
                 return await original(sender, *arguments, **options)
-
-            def text() -> Text:
-                if name == "copy_from_query":
-                    return f"copy ({arguments[0] if arguments else options.get('query')})"
-                if name.startswith("copy"):
-                    return "copy"
-                if sender is not connection:
-                    return str(sender._query)
-                return arguments[0] if arguments else options.get("query", options.get("command"))
+            text = partial(_text, sender, name, arguments, options)
 
             async def send(guard: AsyncpgGuard) -> Any:
                 guard.is_atomic = name in ("executemany", "fetchmany")
@@ -144,3 +185,6 @@ for _class, _names in (
     for _name in _names:
         if _name != "fetchmany" or hasattr(_class, _name):  # Since asyncpg 0.30
             replace_method(_class, _name, _guard_method(_name))
+            replace_method(_class, _name, partial(_observe_method, _name))
+for _name in ("commit", "rollback", "__aexit__"):
+    replace_method(Transaction, _name, within_async(_ending))

@@ -19,7 +19,7 @@ import weakref
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
 from .._drivers import Secret, array, was_disconnected
@@ -30,12 +30,12 @@ from .._lease.errors import Error, LeaseLost, logger, sqlstate
 from .._lease.grant import Store
 from .._lease.leaders import warn_of_missing_lease
 from .._lease.lease import Lease
+from .._lease.transactions import forget_ended_transaction
 from .._threads import wait_in_thread
 from .methods import complete
-from .statement import Kind, Statement, classify, has_commit
+from .statement import Kind, Statement, Text, classify, has_commit
 
 Result = TypeVar("Result")
-Text = str | bytes | None
 # Fences, and their tokens.
 Tokens = tuple[Secret, Secret]
 
@@ -90,15 +90,7 @@ class Session:
     mutex: Any
     # The fences and tokens of the leases that the marked transaction has entered.
     entered: Sequence[Mapping[str, str]] = ()
-    # The leases that know of the open transaction. Unlike `entered`, they outlast a rollback to a savepoint.
-    joined: weakref.WeakSet[Lease] = field(default_factory=weakref.WeakSet)
     is_pooled: bool | None = None
-
-    def end_transaction(self, connection: Any) -> None:
-        """The connection's next transaction may belong to other code."""
-        while self.joined:
-            with suppress(KeyError):  # The lease was garbage collected in this moment.
-                self.joined.pop()._forget_transaction(connection)
 
 
 sessions: weakref.WeakKeyDictionary[Any, Session] = weakref.WeakKeyDictionary()
@@ -106,7 +98,9 @@ sessions: weakref.WeakKeyDictionary[Any, Session] = weakref.WeakKeyDictionary()
 
 def committing(connection: Any) -> AbstractContextManager[None]:
     """For the block that sends a commit. After a pause, the next holder has usually ended the session."""
-    return sending(commits=not was_disconnected(connection)) if held() else nullcontext()
+    if connection in sessions and held():
+        return sending(commits=not was_disconnected(connection))
+    return nullcontext()
 
 
 class Guard(ABC):
@@ -219,8 +213,7 @@ class Guard(ABC):
         leases, store = held(), self.session.store
         if not leases or self.is_pipelined() or not (self.is_in_transaction() and self.is_marked()):
             self.session.entered = ()
-        if self.session.joined and not self.is_in_transaction():
-            self.session.end_transaction(self.connection)
+        forget_ended_transaction(self.connection)
         if not leases and is_subject_to_leaders():
             warn_of_missing_lease(store)
         if not leases or not store.is_guarded():
@@ -234,7 +227,6 @@ class Guard(ABC):
             return None
         for lease in self._leases:
             lease._note_transaction(self.connection)
-            self.session.joined.add(lease)
         self._preamble = statement.preamble
         if "%" in str(self._preamble):  # It may have parameters.
             self._preamble = classify(self._mogrify()).preamble if self._mogrify else ""

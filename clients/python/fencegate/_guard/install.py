@@ -1,4 +1,4 @@
-"""Puts a connection of any driver under the guard."""
+"""Puts a connection of any driver under the guard, or only observes its writes."""
 
 from __future__ import annotations
 
@@ -22,6 +22,12 @@ def guard_connection(connection: Any, store: GuardedStore) -> None:
             sessions.setdefault(connection, Session(store, driver.new_mutex(connection)))
     elif held():
         raise TypeError(f"cannot guard a {type(connection).__name__}: use psycopg, psycopg2 or asyncpg")
+
+
+def observe_connection(connection: Any) -> None:
+    """Lets the client see the later writes on a connection, without guarding them."""
+    if driver := _driver(connection.__class__):
+        driver.observe(connection)
 
 
 @functools.lru_cache

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from typing import Any, TypeVar, cast
 
 Result = TypeVar("Result")
@@ -21,6 +21,30 @@ def replace_method(owner: Any, name: str, wrap: Callable[[Method], Method]) -> N
         return bound(*arguments, **options)
 
     setattr(owner, name, functools.wraps(getattr(owner, name), updated=())(wrap(original)))
+
+
+def within(manager: Callable[..., AbstractContextManager[None]]) -> Callable[[Method], Method]:
+    """For `replace_method`: runs the method in a context manager, which gets the same arguments."""
+
+    def wrap(original: Method) -> Method:
+        def method(*arguments: Any, **options: Any) -> Any:
+            with manager(*arguments, **options):
+                return original(*arguments, **options)
+
+        return method
+
+    return wrap
+
+
+def within_async(manager: Callable[..., AbstractContextManager[None]]) -> Callable[[Method], Method]:
+    def wrap(original: Method) -> Method:
+        async def method(*arguments: Any, **options: Any) -> Any:
+            with manager(*arguments, **options):
+                return await original(*arguments, **options)
+
+        return method
+
+    return wrap
 
 
 def complete(awaitable: Awaitable[Result]) -> Result:

@@ -1,7 +1,7 @@
 """Hooks the guard into psycopg 3.
 
 It wraps the methods of the cursor classes, because a program can make a cursor without asking its
-connection. On connections that are not guarded, they call the original at once.
+connection. On connections that are not guarded, they only observe the writes.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import aclosing, asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, aclosing, asynccontextmanager, contextmanager
 from functools import partial
 from typing import Any
 
@@ -18,10 +18,11 @@ from psycopg import sql
 from psycopg.pq import TransactionStatus
 
 from .._drivers import Secret, plain_cursor, unwrap
-from .guard import MARK, Guard, Text, Tokens, committing, sessions
-from .methods import Method, blocking, replace_method
+from .guard import MARK, Guard, Tokens, committing, sessions
+from .methods import Method, blocking, replace_method, within, within_async
 from .pipeline import Pipeline
-from .statement import has_returning
+from .statement import Text, has_returning
+from .writes import Completion, observing
 
 # Datadog replaces these two classes by proxies.
 _Cursor, _AsyncCursor = unwrap(psycopg.Cursor), unwrap(psycopg.AsyncCursor)
@@ -31,6 +32,10 @@ _HAS_PIPELINE = psycopg.Pipeline.is_supported()
 
 def hook(connection: Any) -> None:
     """The import of this file has hooked all connections."""
+
+
+def observe(connection: Any) -> None:
+    """The import of this file has done that, too."""
 
 
 def new_mutex(connection: Any) -> object:
@@ -93,16 +98,21 @@ def _mogrify(cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -
     return cursor.mogrify(text, parameters) if hasattr(cursor, "mogrify") else text
 
 
+def _observing(cursor: Any, text: Callable[[], Text]) -> AbstractContextManager[None]:
+    return observing(cursor.connection, text, partial(Completion.of_cursor, cursor))
+
+
 @contextmanager
 def _guarding(cursor: Any, text: Callable[[], Text], *, is_streamed: bool = False) -> Iterator[bool]:
     """Yields whether the guard commits after the block."""
     session = sessions.get(cursor.connection)
-    if session is None:
-        yield False
-        return
-    guard = PsycopgGuard(cursor.connection, session)
-    with session.mutex, blocking(guard.guarding(text, is_streamed=is_streamed)):
-        yield guard.owns_transaction()
+    with _observing(cursor, text):
+        if session is None:
+            yield False
+            return
+        guard = PsycopgGuard(cursor.connection, session)
+        with session.mutex, blocking(guard.guarding(text, is_streamed=is_streamed)):
+            yield guard.owns_transaction()
 
 
 @asynccontextmanager
@@ -110,24 +120,25 @@ async def _guarding_async(
     cursor: Any, text: Callable[[], Text], *, is_streamed: bool = False
 ) -> AsyncIterator[bool]:
     session = sessions.get(cursor.connection)
-    if session is None:
-        yield False
-        return
-    guard = AsyncPsycopgGuard(cursor.connection, session)
-    async with session.mutex, guard.guarding(text, is_streamed=is_streamed):
-        yield guard.owns_transaction()
+    with _observing(cursor, text):
+        if session is None:
+            yield False
+            return
+        guard = AsyncPsycopgGuard(cursor.connection, session)
+        async with session.mutex, guard.guarding(text, is_streamed=is_streamed):
+            yield guard.owns_transaction()
 
 
 def _guard_execute(original: Method) -> Method:
     def execute(cursor: Any, *arguments: Any, **options: Any) -> Any:
         session = sessions.get(cursor.connection)
-        if session is None or cursor.closed:
-            return original(cursor, *arguments, **options)
-        with session.mutex:
+        text = partial(_text, cursor, arguments, options)
+        with _observing(cursor, text):
+            if session is None or cursor.closed:
+                return original(cursor, *arguments, **options)
             guard = PsycopgGuard(cursor.connection, session, partial(_mogrify, cursor, arguments, options))
-            return guard.run_blocking(
-                lambda: _text(cursor, arguments, options), lambda: original(cursor, *arguments, **options)
-            )
+            with session.mutex:
+                return guard.run_blocking(text, lambda: original(cursor, *arguments, **options))
 
     return execute
 
@@ -135,15 +146,15 @@ def _guard_execute(original: Method) -> Method:
 def _guard_execute_async(original: Method) -> Method:
     async def execute(cursor: Any, *arguments: Any, **options: Any) -> Any:
         session = sessions.get(cursor.connection)
-        if session is None or cursor.closed:
-            return await original(cursor, *arguments, **options)
-        async with session.mutex:
+        text = partial(_text, cursor, arguments, options)
+        with _observing(cursor, text):
+            if session is None or cursor.closed:
+                return await original(cursor, *arguments, **options)
             guard = AsyncPsycopgGuard(
                 cursor.connection, session, partial(_mogrify, cursor, arguments, options)
             )
-            return await guard.run(
-                lambda: _text(cursor, arguments, options), lambda: original(cursor, *arguments, **options)
-            )
+            async with session.mutex:
+                return await guard.run(text, lambda: original(cursor, *arguments, **options))
 
     return execute
 
@@ -214,24 +225,29 @@ def _guard_copy_async(original: Method) -> Method:
     return asynccontextmanager(copy)
 
 
-def _watch_commit(original: Method) -> Method:
-    def commit(connection: Any) -> None:
-        with committing(connection):
-            original(connection)
-
-    return commit
+# psycopg sends the commands of `tpc_begin` and of a `transaction()` block without a cursor.
+def _beginning(connection: Any, xid: object) -> AbstractContextManager[None]:
+    return observing(connection, lambda: "begin")
 
 
-def _watch_commit_async(original: Method) -> Method:
-    async def commit(connection: Any) -> None:
-        with committing(connection):
-            await original(connection)
-
-    return commit
+def _entering_block(block: Any) -> AbstractContextManager[None]:
+    return observing(block.connection, lambda: f'savepoint "{block.savepoint_name}"')
 
 
-replace_method(unwrap(psycopg.Connection), "commit", _watch_commit)
-replace_method(unwrap(psycopg.AsyncConnection), "commit", _watch_commit_async)
+def _leaving_block(block: Any, _kind: object, error: object, _trace: object) -> AbstractContextManager[None]:
+    name = f'"{block.savepoint_name}"'
+    rollback = f"rollback to {name}; " if error or block.force_rollback else ""
+    return observing(block.connection, lambda: f"{rollback}release {name}")
+
+
+replace_method(unwrap(psycopg.Connection), "commit", within(committing))
+replace_method(unwrap(psycopg.Connection), "tpc_begin", within(_beginning))
+replace_method(psycopg.Transaction, "__enter__", within(_entering_block))
+replace_method(psycopg.Transaction, "__exit__", within(_leaving_block))
+replace_method(unwrap(psycopg.AsyncConnection), "commit", within_async(committing))
+replace_method(unwrap(psycopg.AsyncConnection), "tpc_begin", within_async(_beginning))
+replace_method(psycopg.AsyncTransaction, "__aenter__", within_async(_entering_block))
+replace_method(psycopg.AsyncTransaction, "__aexit__", within_async(_leaving_block))
 replace_method(_Cursor, "execute", _guard_execute)
 replace_method(_Cursor, "executemany", _guard_executemany)
 replace_method(_Cursor, "stream", _guard_stream)

@@ -23,15 +23,18 @@ from psycopg2 import extensions, sql
 from .._drivers import Secret, unwrap
 from .._lease.context import held
 from .._lease.errors import LeaseLost, logger
-from .guard import MARK, Guard, GuardedStore, Session, Text, committing, sessions
+from .._lease.transactions import transactions
+from .guard import MARK, Guard, GuardedStore, Session, committing, sessions
 from .methods import Method, blocking, complete
+from .statement import Text
+from .writes import Completion, observing
 
 # The methods that send a statement, with the statement that they build. None: it is their first argument.
 _CURSOR_METHODS = {
     "execute": None,
     "executemany": None,
     "copy_expert": None,
-    "copy_from": "copy",
+    "copy_from": "copy from stdin",
     "copy_to": "copy",
     "callproc": "select",
 }
@@ -92,6 +95,12 @@ def hook(connection: Any) -> None:
         connection.cursor_factory = _default_cursors(factory)
 
 
+def observe(connection: Any) -> None:
+    """A plain connection would hide its commits, so a committed write could pass for an open one."""
+    if not is_plain(connection):
+        hook(connection)
+
+
 def add_factory(parameters: MutableMapping[str, Any]) -> None:
     """Changes the parameters of `psycopg2.connect`, so that it makes no plain connection."""
     factory = parameters.get("connection_factory") or extensions.connection
@@ -102,6 +111,8 @@ def add_factory(parameters: MutableMapping[str, Any]) -> None:
 def before_commit(connection: Any, *, is_two_phase: bool = False) -> None:
     """Enters the fences, if the transaction has written past the guarded cursors."""
     session = sessions.get(connection := unwrap(connection))
+    if transaction := transactions.get(connection):  # An unguarded cursor may begin the next one.
+        transaction.forget_writes()
     if session and held() and connection.info.transaction_status == extensions.TRANSACTION_STATUS_INTRANS:
         try:
             with session.mutex:
@@ -165,8 +176,12 @@ def _connection_class(base: Any) -> Any:
         with session.mutex, blocking(Psycopg2Guard(connection, session).guarding(lambda: "update")):
             return base.lobject(connection, *arguments, **options)
 
+    def rollback(connection: Any) -> Any:
+        with observing(connection, lambda: "rollback"):
+            return base.rollback(connection)
+
     commits = {name: _guard_commit(base, name) for name in ("commit", "tpc_prepare", "tpc_commit")}
-    return _subclass(base, {"cursor": cursor, "lobject": lobject, **commits})
+    return _subclass(base, {"cursor": cursor, "lobject": lobject, "rollback": rollback, **commits})
 
 
 def _subclass(base: Any, methods: dict[str, Method]) -> Any:
@@ -180,8 +195,7 @@ def _subclass(base: Any, methods: dict[str, Method]) -> Any:
 def _guard_cursor_method(base: Any, name: str) -> Method:
     def method(cursor: Any, *arguments: Any, **options: Any) -> Any:
         send = functools.partial(getattr(base, name), cursor, *arguments, **options)
-        session = cursor.connection and sessions.get(cursor.connection)
-        if not session:
+        if not cursor.connection:
             return send()
 
         def text() -> Text:
@@ -193,10 +207,15 @@ def _guard_cursor_method(base: Any, name: str) -> Method:
             parameters = arguments[1] if len(arguments) > 1 else options.get("vars")
             return bytes(extensions.cursor.mogrify(cursor, text(), parameters))
 
+        observed = observing(cursor.connection, text, functools.partial(Completion.of_cursor, cursor))
+        session = sessions.get(cursor.connection)
+        if session is None:
+            with observed:
+                return send()
         if session.store not in _warned and is_plain(cursor.connection) and held():
             _warn_of_plain_connection(session.store)
         guard = Psycopg2Guard(cursor.connection, session, mogrify if name == "execute" else None)
-        with session.mutex:
+        with session.mutex, observed:
             if name == "execute":
                 return guard.run_blocking(text, send)
             # A subclass of the application may read all parameters before it sends the first statement.

@@ -1,4 +1,4 @@
-"""The little that the guard reads from the text of a statement. Text never decides what writes."""
+"""The little that the guard reads from the text of a statement. Text never decides what may write."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
+Text = str | bytes | None
+
 _COMMITS = frozenset({"commit", "end", "prepare transaction"})
-_BOUNDARIES = _COMMITS | {"begin", "start", "rollback", "abort"}
+ENDINGS = _COMMITS | {"rollback", "abort"}
+_BOUNDARIES = ENDINGS | {"begin", "start"}
 _CONTROLS = _BOUNDARIES | {
     *("savepoint", "release", "set", "reset", "show", "lock", "listen", "unlisten", "discard")
 }
@@ -94,6 +97,22 @@ def _end_of_preamble(text: str, commands: list[_Command]) -> int:
         if command.name == "lock" or "transaction" in text[command.start : following.start].lower():
             end = following.start
     return end
+
+
+def split(text: Text) -> list[tuple[str, str]] | None:
+    """Returns the name and the text of each command, or None if it is unclear where they begin."""
+    if not isinstance(text, str | bytes) or (commands := _commands(script := _decode(text))) is None:
+        return None
+    pairs = itertools.pairwise([*commands, _Command("", len(script))])
+    return [(command.name, script[command.start : following.start]) for command, following in pairs]
+
+
+def savepoint_name(command: str) -> str:
+    """For `savepoint`, `release` and `rollback`. It is empty for the rollback of a whole transaction."""
+    words = [token[0] for token in _tokens(command) if token[0] != ";"]
+    if words[0].lower() == "rollback" and "to" not in map(str.lower, words):
+        return ""
+    return words[-1].strip('"') if words[-1].startswith('"') else words[-1].lower()
 
 
 def has_commit(text: str | bytes | None) -> bool:

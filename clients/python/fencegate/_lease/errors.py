@@ -157,18 +157,31 @@ def is_fatal(error: BaseException) -> bool:
     return bool(severities & {"FATAL", "PANIC"} or (error.__cause__ and is_fatal(error.__cause__)))
 
 
+def is_rejected_login(error: BaseException) -> bool:
+    if state := sqlstate(error):
+        # 28: the role or its password. 3D000: the database does not exist.
+        return state.startswith(("28", "3D000", INSUFFICIENT_PRIVILEGE)) and is_fatal(error)
+    return is_database_error(error) and bool(_REJECTED_LOGIN.search(str(error)))
+
+
 def lost_answer(error: BaseException) -> bool:
     """Whether the connection broke. Then the statement may have been executed all the same."""
     state = sqlstate(error)
     if state:
-        # 08: connection failures. 57P: the server stops or starts. 53300: it has too many connections.
-        # 26000: a pooler has lost the statement.
-        return state.startswith(("08", "57P", "53300", "26000"))
+        # 08: connection failures. 57P: the server stops, starts or is a standby. 53300: it has too many
+        # connections. 26000: a pooler has lost the statement. 25P03, 25P04: a timeout has ended the session.
+        return state.startswith(("08", "57P", "53300", "26000", "25P03", "25P04"))
     if isinstance(error, TimeoutError) and error.errno is None:
         return False  # A time limit of the program.
     if type(error).__name__ in ("OperationalError", "InterfaceError"):
-        return not _REJECTED_LOGIN.search(str(error))
+        return not is_rejected_login(error)
     return isinstance(error, OSError)
+
+
+def is_outage(error: BaseException) -> bool:
+    """Whether the server that has granted a lease may accept its release later."""
+    # The password may be in rotation. 25006: the server is a standby.
+    return lost_answer(error) or is_rejected_login(error) or sqlstate(error) == "25006"
 
 
 def with_causes(error: BaseException) -> Iterator[BaseException]:

@@ -19,14 +19,14 @@ from .._threads import clock, wait_in_thread
 from .commits import LeaseLostAndOutcomeUnknown
 from .context import held, holding
 from .enter import AsyncConnection, call, driver_connection, is_in_test_case, naming_missing_grant
-from .errors import AlreadyCompleted, LeaseLost, lost_answer, message, sqlstate
+from .errors import AlreadyCompleted, LeaseLost, is_outage, message, sqlstate
 from .grant import Grant, RunReport, State, Store
 from .refusal_reasons import refusal_reason
 from .row_request import RowRequest, RowResponse, fence_path, without_blocking
 from .row_transaction import RowTransaction
 from .table import AsyncTable, Columns, Table
 from .token import Token
-from .transactions import OpenTransactions
+from .transactions import OpenTransactions, forget_ended_transaction
 from .values import to_json
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -60,6 +60,7 @@ class Lease:
         self._may_have_written = False
         self._is_release_unconfirmed = False
         self._transactions = OpenTransactions()
+        self._observe: Callable[[Any], None] | None = None
         grant.keep_for(self)
 
     def __repr__(self) -> str:
@@ -214,6 +215,7 @@ class Lease:
             await call(connection, "complete", self.tokens)
 
     def _enter(self, connection: Any) -> Awaitable[None] | None:
+        forget_ended_transaction(driver_connection(connection))
         # It raises no error, which would abort the transaction: after a restart, a renewal is the remedy.
         with naming_missing_grant():
             is_admitted = call(connection, "try_enter", self.tokens)
@@ -248,6 +250,8 @@ class Lease:
         # asyncpg does not tell whether the application knows of a disconnection. A retry shows that it does.
         self._transactions.discard_closed()
         self._note_transaction(connection)
+        if self._observe:
+            self._observe(connection)
 
     def release(self, *, failed: bool = False) -> bool:
         """Gives the lock back. Returns false if another client has had it since.
@@ -268,7 +272,7 @@ class Lease:
         try:
             was_held = self._grant.release(failed=failed, unused=unused, may_be_in_use=may_be_in_use)
         except Exception as error:
-            self._is_release_unconfirmed |= lost_answer(error)
+            self._is_release_unconfirmed |= is_outage(error)
             raise
         self._is_release_unconfirmed |= not was_held
         return was_held
@@ -281,11 +285,16 @@ class Lease:
         self._may_have_written = True
         self._transactions.add(connection)
 
-    def _forget_transaction(self, connection: object) -> None:
-        self._transactions.discard(connection)
+    def _observe_writes(self, observe: Callable[[Any], None]) -> None:
+        """Sets the function that makes the client see the writes on a connection that has called `enter`."""
+        self._observe = observe
 
-    def _has_disconnected_transaction(self) -> bool:
-        return self._process == os.getpid() and self._is_own() and self._transactions.is_any_disconnected()
+    def _open_transactions(self) -> OpenTransactions:
+        """There are none after a fork: they belong to the parent."""
+        return self._transactions if self._process == os.getpid() else OpenTransactions()
+
+    def _may_have_completed(self) -> bool:
+        return self._has_called_complete
 
     def _store(self) -> Store | None:
         return self._grant.store

@@ -1,57 +1,101 @@
-"""The application's transactions that have entered a lease, as their drivers see them."""
+"""The application's transactions that have entered a lease, and the writes that the client has seen in them.
+
+Postgres can tell whether an open transaction has written. Once an error or a disconnection has rolled the
+transaction back, only this record is left. _guard/writes.py keeps it up to date.
+"""
 
 from __future__ import annotations
 
-import time
 import weakref
 from contextlib import suppress
 from typing import Any
 
-from .._drivers import is_closed, is_in_transaction, was_disconnected, was_rolled_back
-from .._threads import clock
+from .._drivers import is_aborted, is_closed, is_in_transaction, is_left_open, was_disconnected
 
-# For a moment, the response to another thread's statement looks like a disconnection.
-_RESPONSE_TIMEOUT = 0.5
+
+class Transaction:
+    """What the client has seen of one transaction."""
+
+    def __init__(self) -> None:
+        self.has_written = False
+        # Whether the server has rejected its last statement. asyncpg has no status for that.
+        self.has_failed = False
+        # Those that were set after the first write. A rollback to any other savepoint undoes all writes.
+        self._savepoints: list[str] = []
+
+    def forget_writes(self) -> None:
+        self.has_written = False
+        self._savepoints.clear()
+
+    def set_savepoint(self, name: str) -> None:
+        if self.has_written:
+            self._savepoints.append(name)
+
+    def release_savepoint(self, name: str) -> None:
+        while self._savepoints:
+            if self._savepoints.pop() == name:
+                return
+
+    def roll_back_to(self, name: str) -> None:
+        self.has_written = name in self._savepoints
+        self.release_savepoint(name)
+        self.set_savepoint(name)
+
+
+# The transaction of each connection, if it has entered a lease.
+transactions: weakref.WeakKeyDictionary[Any, Transaction] = weakref.WeakKeyDictionary()
+
+
+def forget_ended_transaction(connection: Any) -> None:
+    """Call it before a statement, which may begin a transaction that belongs to other code."""
+    if connection in transactions and not is_in_transaction(connection):
+        transactions.pop(connection, None)
 
 
 class OpenTransactions:
-    """The connections on which such a transaction may still be open. Any thread may use it."""
+    """The transactions of one lease that the application has not ended. Any thread may use it."""
 
     def __init__(self) -> None:
-        self._connections: weakref.WeakKeyDictionary[Any, None] = weakref.WeakKeyDictionary()
+        self._entered: weakref.WeakKeyDictionary[Any, Transaction] = weakref.WeakKeyDictionary()
 
     def add(self, connection: object) -> None:
         if type(connection).__weakrefoffset__:  # The proxies of asyncpg's pool allow no weak references.
-            self._connections[connection] = None
-
-    def discard(self, connection: object) -> None:
-        self._connections.pop(connection, None)
+            self._entered[connection] = transactions.setdefault(connection, Transaction())
 
     def discard_closed(self) -> None:
         for connection in filter(is_closed, self._snapshot()):
-            self.discard(connection)
+            self._entered.pop(connection, None)
 
     def is_any_open(self) -> bool:
         return any(map(is_in_transaction, self._snapshot()))
 
-    def is_any_disconnected(self) -> bool:
-        """Whether the server has ended a session, and its driver has yet to notice."""
-        end = clock() + _RESPONSE_TIMEOUT
-        while any(map(_seems_disconnected, self._snapshot())):
-            if clock() >= end:
-                return True
-            time.sleep(0.01)
-        return False
+    def has_any_written(self) -> bool:
+        return any(transaction.has_written for transaction in self._snapshot().values())
 
-    def is_any_rolled_back(self) -> bool:
-        return any(map(was_rolled_back, self._snapshot()))
+    def disconnected(self) -> list[Transaction]:
+        """For a moment, the response to another thread's statement looks like a disconnection, too."""
+        return [each for connection, each in self._snapshot().items() if _seems_disconnected(connection)]
 
-    def _snapshot(self) -> list[Any]:
-        connections = (reference() for reference in self._connections.keyrefs())
-        return [connection for connection in connections if connection is not None]
+    def rolled_back(self) -> list[Transaction]:
+        """Those that the server has disconnected, or that an error has aborted."""
+        return [
+            transaction
+            for connection, transaction in self._snapshot().items()
+            if transaction.has_failed or is_aborted(connection) or _seems_disconnected(connection)
+        ]
+
+    def _snapshot(self) -> dict[Any, Transaction]:
+        found = {}
+        for reference in self._entered.keyrefs():
+            connection = reference()
+            if connection is not None and is_left_open(connection):
+                transaction = self._entered.get(connection)
+                if transaction and transaction is transactions.get(connection):
+                    found[connection] = transaction
+        return found
 
 
 def _seems_disconnected(connection: Any) -> bool:
     with suppress(Exception):  # Another thread may close it meanwhile. Each driver has its own error.
-        return is_in_transaction(connection) and was_disconnected(connection)
+        return was_disconnected(connection)
     return False

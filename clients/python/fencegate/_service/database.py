@@ -18,6 +18,7 @@ from .._lease.errors import (
     Error,
     OldSchema,
     Skipped,
+    is_rejected_login,
     lost_answer,
     sqlstate,
 )
@@ -70,6 +71,8 @@ class Database:
         self._identity: Row | None = None
         # When a guarded connection has last failed.
         self.failed_at = -math.inf
+        # Whether the server has ever accepted the login.
+        self.has_logged_in = False
 
     def prepare(self) -> None:
         """Called before a block acquires a lock, in the thread that will write."""
@@ -87,8 +90,16 @@ class Database:
 
     def note_error(self, error: BaseException) -> None:
         """Called with each error of a guarded connection."""
-        if lost_answer(error):
+        if lost_answer(error) or is_rejected_login(error):
             self.failed_at = clock()
+
+    def accepts_login(self) -> bool:
+        """Tries a new connection. The open ones outlast a change of the password."""
+        try:
+            self.open().close()
+        except Exception:
+            return False
+        return True
 
     def would_have_seen(self, error: BaseException) -> bool:
         """Whether `note_error` gets all errors of this kind that come from this database."""
@@ -208,6 +219,7 @@ class Database:
             if explained is error:
                 raise
             raise explained from error
+        self.has_logged_in = True
         return rows[0] if rows else []
 
     def _explain(self, error: Exception) -> Exception:

@@ -10,6 +10,7 @@
     0.1.4  `exactly_once`                   sends it only if it is true            database.py, gateway.py
     0.1.4  end_run                          releases, and reads what was stored    this file
     0.1.4  renewal of any ZooKeeper lease   follows the gateway's redirect         _connection/http.py
+    0.1.6  a verdict on `once`              takes a clean release for a success    verdict.py
 
 The client never queries a version. It sends the newest request, and falls back if the server rejects it.
 """
@@ -28,6 +29,8 @@ from .service import OwnGrant
 
 _HAS_SUCCEEDED = "select fencegate.has_succeeded({fence}, {token})"
 _COMPLETE = "select fencegate.complete({fence}, {token})"
+# An older end_run would accept the lease, and misjudge it. This fails there, because has_written is as new.
+IF_END_RUN_TAKES_ONCE = "where 'fencegate.has_written()'::regprocedure is not null"
 
 
 def has_succeeded_without_end_run(grant: OwnGrant, report: RunReport) -> bool:

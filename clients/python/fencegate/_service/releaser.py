@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from .._connection.connection import REQUEST_TIMEOUT
-from .._lease.errors import LockHeld, OpenTransaction, logger, lost_answer, message, sqlstate
+from .._lease.errors import LockHeld, OpenTransaction, is_outage, logger, message, sqlstate
 from .._lease.grant import State
 from .._threads import clock, in_thread
 from .database import Usage
@@ -69,16 +69,11 @@ class Releaser:
                 usage = _usage(grant) if may_be_in_use else Usage.NONE
                 if usage is Usage.READ:
                     return self._release_after_reader(grant, failed)
-                if may_be_in_use and grant.is_job and grant.service.disconnects_writers:
-                    # The rollback must not pass for a success.
-                    if usage is Usage.WRITTEN:
-                        raise open_transaction(grant)
-                    if grant.store is None:
-                        logger.warning("the job %r counts as failed: it left a transaction open", grant.name)
-                        failed = True
+                if usage is Usage.WRITTEN and grant.is_job:  # A gateway would roll it back.
+                    raise open_transaction(grant)
                 return self._release_now(grant, failed, unused)
             except Exception as error:
-                if lost_answer(error):
+                if is_outage(error):
                     grant.service.failed_at = clock()
                     self.postpone(grant, failed=failed, unused=unused)
                 raise
@@ -182,7 +177,7 @@ class Releaser:
                     return False
             except Exception as error:
                 postponed.usage = None
-                may_pass = lost_answer(error) or sqlstate(error) == OBJECT_IN_USE
+                may_pass = is_outage(error) or sqlstate(error) == OBJECT_IN_USE
                 if not may_pass or clock() >= grant.deadline:
                     logger.warning("gave up the release of the lock %r: %s", grant.name, message(error))
                     del self._postponed[grant]

@@ -46,6 +46,7 @@ class Options(NamedTuple):
     outage_timeout: float = 0
     # A refusal is a skipped run, and has to tell its reason.
     may_skip: bool = False
+    is_leader: bool = False
 
     @property
     def is_job(self) -> bool:
@@ -71,7 +72,7 @@ class OwnGrant(Grant):
         self.caller: object = None
         # The lease of a job's block: an exit in the middle of it is a failure.
         self.is_job = False
-        # The verdict on a scheduled run, from a gateway's response to its release.
+        # The verdict on a job, from a gateway's response to its release.
         self.run_succeeded: bool | None = None
         self.run_reason: str | None = None
         # The lease that the application has. Without it, renewal ends.

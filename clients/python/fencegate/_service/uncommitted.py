@@ -1,0 +1,72 @@
+"""Decides whether work has returned with a write that it has not committed.
+
+Postgres judges a transaction that is still open. One that it has rolled back counts only if the client has
+seen it write. Doubt is no failure, because a job that fails after its commit runs twice.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from .._lease.errors import logger, message
+from .._lease.lease import Lease
+from .._threads import clock
+from .database import Database, Usage
+
+# How long the end of the work waits for another thread's commit. Postgres waits as long.
+COMMIT_TIMEOUT = 0.5
+COMMIT_POLL_INTERVAL = 0.05
+
+
+def has_disconnected_write(lease: Lease) -> bool:
+    """For a plain block. Its release finds an open write, and the application knows of an aborted one."""
+    transactions = lease._open_transactions()
+    if _persists(lambda: any(each.has_written for each in transactions.disconnected())):
+        return True
+    if transactions.disconnected():
+        _warn_of_rollback(lease)
+    return False
+
+
+def has_uncommitted_write(lease: Lease, database: Database | None) -> bool:
+    """For a job or a leader. Their release would take a write that times out meanwhile for a commit."""
+    transactions = lease._open_transactions()
+
+    def is_uncommitted() -> bool:
+        # In this order, because the server tells the driver before it releases a transaction's locks.
+        usage = _usage(lease, database) if database and transactions.is_any_open() else None
+        if usage is Usage.READ:
+            return any(each.has_written for each in transactions.rolled_back())
+        return usage is Usage.WRITTEN or transactions.has_any_written()
+
+    if _persists(is_uncommitted):
+        return True
+    if transactions.rolled_back():
+        _warn_of_rollback(lease)
+    return False
+
+
+def _persists(condition: Callable[[], bool]) -> bool:
+    end = clock() + COMMIT_TIMEOUT
+    while condition():
+        if clock() >= end:
+            return True
+        time.sleep(COMMIT_POLL_INTERVAL)
+    return False
+
+
+def _usage(lease: Lease, database: Database) -> Usage | None:
+    try:
+        return database.usage(lease.tokens.values())
+    except Exception as error:
+        logger.warning("could not check the open transactions of the lock %r: %s", lease.name, message(error))
+        return None
+
+
+def _warn_of_rollback(lease: Lease) -> None:
+    logger.warning(
+        "the server has rolled back a transaction that was left open under the lock %r. The client saw no "
+        "write in it, so that is no failure. Commit or roll back before the work returns",
+        lease.name,
+    )
