@@ -3,7 +3,7 @@
 import pytest
 from support import ROOT
 
-from fencegate._guard.statement import Kind, Statement, classify
+from fencegate._guard.statement import Kind, Preamble, Statement, classify
 
 LINES = (ROOT / "clients/behaviour/statements.txt").read_text(encoding="utf-8").splitlines()
 CASES = [[*line.split(maxsplit=1), ""][:2] for line in LINES if line.strip() and not line.startswith("#")]
@@ -18,9 +18,17 @@ def test_case_that_all_clients_share(kinds, text):
 @pytest.mark.parametrize(
     ("text", "statement"),
     [
-        ("set a = ';'; lock a; set role b; table a", Statement(Kind.OTHER, preamble="set a = ';'; lock a; ")),
+        (
+            "set a = ';'; lock a; set role b; table a",
+            Statement(Kind.OTHER, preamble=Preamble("", "set a = ';'; lock a; ")),
+        ),
+        (
+            "set transaction read only; lock a; table a",
+            Statement(Kind.OTHER, preamble=Preamble("set transaction read only; ", "lock a; ")),
+        ),
+        ("set role a; set idle_in_transaction_session_timeout = 1; table a", Statement(Kind.OTHER)),
         ("set a = %s; update a set b = 1", Statement(Kind.OTHER)),
-        ("lock é; table é".encode(), Statement(Kind.OTHER, preamble="lock é; ".encode())),
+        ("lock é; table é".encode(), Statement(Kind.OTHER, preamble=Preamble(b"", "lock é; ".encode()))),
         (b"(select ';commit', \"; end\", $a$; end; $$ $a$, e'\\';end') ;", Statement(Kind.QUERY, True)),
         ("/* a */ update a set b = '\\';;", Statement(Kind.OTHER, True)),
         ("update a set b = 1; update a set b = 2", Statement(Kind.OTHER)),

@@ -33,7 +33,7 @@ from .._lease.lease import Lease
 from .._lease.transactions import forget_ended_transaction
 from .._threads import wait_in_thread
 from .methods import complete
-from .statement import Kind, Statement, Text, classify, has_commit
+from .statement import Kind, Preamble, Statement, Text, classify, has_commit
 
 Result = TypeVar("Result")
 # Fences, and their tokens.
@@ -115,7 +115,7 @@ class Guard(ABC):
         self.connection, self.session = connection, session
         self._mogrify = mogrify
         self._leases: Sequence[Lease] = ()
-        self._preamble: str | bytes = ""
+        self._preamble: Preamble | None = None
         # Whether the guard has begun a transaction for the statement.
         self._has_begun = False
         # Whether the session has adopted the tokens of an open transaction, along with its own.
@@ -127,6 +127,10 @@ class Guard(ABC):
 
         It reads no value, because the application may have taught its driver to read types otherwise.
         """
+
+    @abstractmethod
+    async def isolation_level(self) -> str:
+        """That of the present transaction. It uses `show`, because a query would take the snapshot."""
 
     @abstractmethod
     async def close(self) -> None: ...
@@ -229,7 +233,7 @@ class Guard(ABC):
             lease._note_transaction(self.connection)
         self._preamble = statement.preamble
         if "%" in str(self._preamble):  # It may have parameters.
-            self._preamble = classify(self._mogrify()).preamble if self._mogrify else ""
+            self._preamble = classify(self._mogrify()).preamble if self._mogrify else None
         return statement
 
     async def _run_at_once(self, send: Callable[[], Awaitable[Result]]) -> list[Result]:
@@ -280,11 +284,18 @@ class Guard(ABC):
         """Enters the fences in the present transaction, or raises LeaseLost."""
         was_marked = self.is_marked()
         if self._preamble and not (self.session.entered or self.is_autocommit()):
-            await self.execute(self._preamble)  # Entering takes the snapshot. The script repeats it.
+            await self._run_preamble(self._preamble)
         for lease in self._leases:
             if lease.tokens not in self.session.entered and not await self._try_enter(lease):
                 await self._enter_or_refuse(_ENTER, lease)
         self._note_entered(was_marked)
+
+    async def _run_preamble(self, preamble: Preamble) -> None:
+        """Entering takes the snapshot. The script repeats these commands."""
+        if preamble.modes:
+            await self.execute(preamble.modes)
+        if preamble.locks and await self.isolation_level() not in ("read committed", "read uncommitted"):
+            await self.execute(preamble.locks)
 
     def _note_entered(self, was_marked: bool) -> None:
         # An older mark would outlast a rollback to a savepoint in between.

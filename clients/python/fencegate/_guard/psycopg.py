@@ -48,6 +48,11 @@ class PsycopgGuard(Guard):
             _execute(cursor, sql, parameters or None, prepare=None if parameters else False)
             return bool(sql[:6] == "select" and cursor.fetchall())
 
+    async def isolation_level(self) -> str:
+        with plain_cursor(self.connection) as cursor:
+            _execute(cursor, "show transaction_isolation", prepare=False)
+            return str(cursor.pgresult.get_value(0, 0), "ascii")
+
     async def send_with_enter(self, tokens: Tokens, send: Callable[[], Awaitable[object]]) -> bool:
         return _HAS_PIPELINE and await Pipeline(self.connection, self.session).send(tokens, send)
 
@@ -77,6 +82,11 @@ class AsyncPsycopgGuard(PsycopgGuard):
         async with plain_cursor(self.connection) as cursor:
             await _execute_async(cursor, sql, parameters or None, prepare=None if parameters else False)
             return bool(sql[:6] == "select" and await cursor.fetchall())
+
+    async def isolation_level(self) -> str:
+        async with plain_cursor(self.connection) as cursor:
+            await _execute_async(cursor, "show transaction_isolation", prepare=False)
+            return str(cursor.pgresult.get_value(0, 0), "ascii")
 
 
 def _text(cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Text:

@@ -42,6 +42,7 @@ _TOKEN = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
+_TRANSACTION_MODE = re.compile(r"\btransaction(_isolation|_read_only|_deferrable)?\b", re.IGNORECASE)
 _COMMENT_SIGN = re.compile(r"/\*|\*/")
 
 
@@ -57,12 +58,20 @@ class Kind(enum.Enum):
     OTHER = enum.auto()
 
 
+class Preamble(NamedTuple):
+    """The `set` and `lock` commands that begin a script, as far as they must precede the first snapshot."""
+
+    # Up to the last `set transaction`.
+    modes: str | bytes
+    # From there up to the last `lock`. That order matters only above read committed.
+    locks: str | bytes
+
+
 class Statement(NamedTuple):
     kind: Kind
     # A single select, insert, update, delete or merge. It behaves alike in a pipeline and outside.
     is_plain: bool = False
-    # The start of a script, up to a `lock` or `set transaction`. It has to precede the first snapshot.
-    preamble: str | bytes = ""
+    preamble: Preamble | None = None
     # A `copy (... returning ...)`, whose rows the caller may use before it has read them all.
     copies_written_rows: bool = False
 
@@ -84,19 +93,21 @@ def classify(text: str | bytes | None) -> Statement:
         return Statement(kind, copies_written_rows=has_returning(text))
     if len(names) == 1:
         return Statement(Kind.PROCEDURE if names[0] in _PROCEDURES else kind, is_plain=names[0] in _PLAIN)
-    preamble = text[: _end_of_preamble(_decode(text), commands)]
+    preamble = _preamble(text, commands)
     return Statement(kind if _BOUNDARIES.isdisjoint(names) else Kind.SPANNING, preamble=preamble)
 
 
-def _end_of_preamble(text: str, commands: list[_Command]) -> int:
+def _preamble(text: str | bytes, commands: list[_Command]) -> Preamble | None:
     """It is as short as possible, because after `set role` the guard would need another grant."""
-    end = 0
+    end_of_modes = end = 0
     for command, following in itertools.pairwise(commands):
         if command.name not in _PREAMBLES:
             break
-        if command.name == "lock" or "transaction" in text[command.start : following.start].lower():
+        if command.name == "lock":
             end = following.start
-    return end
+        elif _TRANSACTION_MODE.search(_decode(text[command.start : following.start])):
+            end_of_modes = end = following.start
+    return Preamble(text[:end_of_modes], text[end_of_modes:end]) if end else None
 
 
 def split(text: Text) -> list[tuple[str, str]] | None:
