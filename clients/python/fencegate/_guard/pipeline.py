@@ -18,8 +18,11 @@ from .._lease.refusal_reasons import refusal_reason
 from .guard import ENTER_ON_PRIMARY, MARK, Session, Tokens
 
 _ENTER = f"""
-    select pg_backend_pid(), set_config('{MARK}', 'on', true), bool_and({ENTER_ON_PRIMARY})
+    select pg_backend_pid(), current_setting('idle_in_transaction_session_timeout') <> '0',
+           current_setting('idle_session_timeout', true) <> '0',
+           set_config('{MARK}', 'on', true), bool_and({ENTER_ON_PRIMARY})
       from unnest(%s::text[], %s::text[]) held(fence, token)"""
+_EMPTY_QUERY = "-- fencegate: restart the idle timeout"
 
 
 class Pipeline:
@@ -81,6 +84,16 @@ class Pipeline:
                 # An open transaction would swallow the later writes of the application.
                 if connection.info.transaction_status != TransactionStatus.IDLE:
                     connection.pgconn.finish()
+        elif self._has_idle_timeout():
+            # Postgres stops that timer at psycopg's last Flush, and starts it only after the next query.
+            # In autocommit, the statement has committed, whatever becomes of the connection.
+            with suppress(psycopg.Error) if connection.autocommit else self._collecting():
+                await self._execute(self._control, _EMPTY_QUERY)
+
+    def _has_idle_timeout(self) -> bool:
+        result = self._enter.pgresult
+        column = 2 if self._connection.autocommit else 1
+        return result is not None and result.get_value(0, column) == b"t"
 
     def _is_refused(self) -> bool:
         """The statement may raise the same codes, but only after `enter` has returned."""
