@@ -9,6 +9,7 @@ import os
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Generic, TypeVar, cast
@@ -102,6 +103,40 @@ class Worker:
                 if not (self._has_work() and self._running.acquire(False)):
                     return
             self._alarm.acquire(True, 0.25 if pause is None else max(pause, 0))
+
+
+class WorkerPool:
+    """Runs tasks side by side, each in a Worker. It adds a thread when all are busy, up to the limit.
+
+    The threads stay for as long as `is_needed` says so, because each may keep a connection.
+    """
+
+    def __init__(self, limit: int, is_needed: Callable[[], object]) -> None:
+        self._is_needed = is_needed
+        self._queue: deque[Callable[[], None]] = deque()
+        self._unfinished: set[Callable[[], None]] = set()
+        self._workers = [Worker(self._step, lambda: self._queue) for _ in range(limit)]
+
+    def submit(self, task: Callable[[], None]) -> None:
+        self._unfinished.add(task)
+        self._queue.append(task)
+        try:
+            for worker in self._workers[: len(self._unfinished)]:
+                worker.start()
+                worker.wake()
+        except RuntimeError:  # No thread can start.
+            self._step()
+
+    def _step(self) -> float | None:
+        try:
+            task = self._queue.popleft()
+        except IndexError:
+            return IDLE_THREAD_TIMEOUT if self._is_needed() else None
+        try:
+            task()
+        finally:
+            self._unfinished.discard(task)
+        return 0
 
 
 def native_lock() -> _thread.LockType:

@@ -64,7 +64,7 @@ class Client:
         then each transaction needs `lease.enter`.
     gateway: the URL of a gateway that grants the leases, from etcd for example, or a list of such URLs.
     api_key: an API key or a JWT for the gateway. By default, the variable FENCEGATE_API_KEY. Or a function
-        that returns the current one: it is called for each request, also in the thread that renews leases.
+        that returns the current one: it is called for each request, also in the threads that renew leases.
     api_key_file: a file with the key or JWT. It is read for each request.
     ssl: the file with the certificate of the gateway's authority, or an SSLContext.
 

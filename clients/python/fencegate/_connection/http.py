@@ -9,6 +9,7 @@ import math
 import os
 import socket
 import ssl
+import threading
 import urllib.parse
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -130,14 +131,24 @@ class Transport:
     """Keeps a few connections open, and moves on to the next gateway after a failure."""
 
     def __init__(
-        self, addresses: Sequence[Address], credential: Credential, tls: ssl.SSLContext | None
+        self,
+        addresses: Sequence[Address],
+        credential: Credential,
+        tls: ssl.SSLContext | None,
+        *,
+        max_idle: int = MAX_IDLE_CONNECTIONS,
+        is_per_thread: bool = False,
     ) -> None:
+        """is_per_thread: a thread reuses only its own connections, as gevent demands of native threads."""
+        self._max_idle = max_idle
+        self._owner: Callable[[], int] = threading.get_native_id if is_per_thread else lambda: 0
         self._addresses, self.credential, self._tls = addresses, credential, tls
         self.gateway_count = len(addresses)
         # When a request was last sent, and no response told whether it was executed.
         self.unanswered_at = -math.inf
         self._place = 0
-        self._idle: list[tuple[Address, http.client.HTTPConnection]] = []
+        # With the address and the owner of each, from the oldest to the newest.
+        self._idle: dict[http.client.HTTPConnection, tuple[Address, int]] = {}
 
     def request(
         self,
@@ -175,7 +186,7 @@ class Transport:
                 f"the gateway at {address} is not trusted, {error.verify_message}: {remedy}"
             ) from None
         except (OSError, http.client.HTTPException) as error:
-            self._place = (place + 1) % len(self._addresses)
+            self._move_on(place)
             self.close()
             kind = NotSent if isinstance(error, NotSent) else NoAnswer
             if kind is NoAnswer:
@@ -183,13 +194,23 @@ class Transport:
             raise kind(f"the gateway at {address} does not answer: {error}") from None
         if answer.status >= 500:
             self.unanswered_at = clock()
-            self._place = (place + 1) % len(self._addresses)
+            self._move_on(place)
+            # Behind a load balancer, the other connections may lead to the same gateway.
+            if answer.headers.get("connection") == "close":
+                self.close()
         return answer
 
     def close(self) -> None:
-        with suppress(IndexError):
-            while True:
-                self._idle.pop()[1].close()
+        self._close_idle(list(self._idle))
+
+    def _close_idle(self, connections: Sequence[http.client.HTTPConnection]) -> None:
+        for connection in connections:
+            if self._idle.pop(connection, None):
+                connection.close()
+
+    def _move_on(self, failed_place: int) -> None:
+        if self._place == failed_place:  # Otherwise a concurrent request has moved on.
+            self._place = (failed_place + 1) % len(self._addresses)
 
     def _send(
         self,
@@ -211,17 +232,18 @@ class Transport:
         except BaseException:
             connection.close()
             raise
-        if response.isclosed() and not response.will_close and len(self._idle) < MAX_IDLE_CONNECTIONS:
-            self._idle.append((address, connection))
+        if response.isclosed() and not response.will_close:
+            self._idle[connection] = address, self._owner()
+            self._close_idle(list(self._idle)[: -self._max_idle])
         else:
             connection.close()
         headers = {name.lower(): response.getheader(name, "") for name in response.headers}
         return Answer(response.status, headers, content)
 
     def _reuse(self, address: Address) -> http.client.HTTPConnection | None:
-        with suppress(IndexError):
-            while True:
-                other, connection = self._idle.pop()
+        caller = self._owner()
+        for connection, (other, owner) in reversed(self._idle.copy().items()):
+            if owner == caller and self._idle.pop(connection, None):
                 if other == address and _is_open(connection.sock):
                     return connection
                 connection.close()

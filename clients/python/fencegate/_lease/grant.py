@@ -21,6 +21,18 @@ class State(enum.Enum):
     RELEASED = enum.auto()
 
 
+class Term(NamedTuple):
+    """What a grant or a renewal promises. A lock service may grant another ttl than the requested one."""
+
+    ttl: float
+    deadline: float
+
+    @classmethod
+    def shortest(cls, terms: Sequence[Term]) -> Term:
+        """The term of a lease with several fences."""
+        return cls(min(term.ttl for term in terms), min(term.deadline for term in terms))
+
+
 class RunReport(NamedTuple):
     """What the client has seen of a job whose work has returned."""
 

@@ -30,6 +30,10 @@ class ExternalGrant(OwnGrant):
         super().__init__(service, [fence], [Token(token)], math.inf, math.inf)
         self._renew = renew
 
+    def renewal_time(self) -> float:
+        """It is only polled, and released at the exit."""
+        return math.inf
+
     def refresh(self) -> None:
         if not self.may_be_lost():
             takeovers.poll(self.service.database, [self], REQUEST_TIMEOUT, in_background=False)

@@ -17,7 +17,7 @@ from .._connection.credential import Credential
 from .._connection.http import Answer, Transport, parse_address, tls_context
 from .._drivers import Secret
 from .._lease.errors import BadTime, Error, GatewayError, LockHeld, NoAnswer, NotSent, Skipped, logger
-from .._lease.grant import State
+from .._lease.grant import State, Term
 from .._lease.lease import Lease
 from .._lease.row_request import RowRequest, RowResponse, fence_path
 from .._lease.token import Token, is_token
@@ -26,9 +26,9 @@ from .acquisition import Acquisition
 from .database import Database
 from .holder import Holder, holder_in_status
 from .postgres import describe_holder
-from .renewer import renewal_timeout
+from .renewer import MAX_CONCURRENT_RENEWALS, renewal_timeout
 from .rows import LEASE_IS_OVER, RowExchange
-from .service import LONGEST_SILENCE, LockService, OwnGrant, Term
+from .service import LONGEST_SILENCE, LockService, OwnGrant
 
 # Of one request. Many proxies give up after a minute.
 MAX_WAIT = 50.0
@@ -60,7 +60,8 @@ class Gateway(LockService):
         transport = functools.partial(
             Transport, addresses, credential, tls_context(trusted) if needs_tls else None
         )
-        self._requests, self._renewals = PerProcess(transport), PerProcess(transport)
+        self._requests = PerProcess(transport)
+        self._renewals = PerProcess(lambda: transport(max_idle=MAX_CONCURRENT_RENEWALS, is_per_thread=True))
         # Each gateway gets its chance, and one that closed an idle connection gets another.
         self._tries = len(addresses) + 1
 
@@ -226,16 +227,19 @@ class Gateway(LockService):
         return not grant.is_due() or self.renewer.get().confirm(grant, REQUEST_TIMEOUT)
 
     def renew(self, grant: OwnGrant, timeout: float, *, in_background: bool) -> Term | None:
-        transport, terms = (self._renewals if in_background else self._requests).get(), []
+        terms = []
         for fence, token in zip(grant.fences, grant.tokens, strict=True):
-            sent = clock()
-            answer = transport.request("PUT", _path(fence), timeout, token=token)
-            if answer.problem in LEASE_IS_OVER:
+            term = _renew(self._requests.get(), fence, token, timeout)
+            if term is None:
                 return None
-            if answer.status != 200:
-                raise answer.error()
-            terms.append(_term(answer, sent))
-        return Term(min(term.ttl for term in terms), min(term.deadline for term in terms))
+            terms.append(term)
+        return Term.shortest(terms)
+
+    def concurrent_renewals(self, grant: OwnGrant) -> Sequence[Callable[[], Term | None]]:
+        return [
+            functools.partial(_renew, self._renewals.get(), fence, token, renewal_timeout([grant]))
+            for fence, token in zip(grant.fences, grant.tokens, strict=True)
+        ]
 
     def renew_after_restart(self, grant: OwnGrant) -> bool:
         """A gateway does not wait for a slow database, so its renewal may arrive there after its response."""
@@ -287,6 +291,16 @@ class Gateway(LockService):
                 if failures > self._tries:
                     raise
                 time.sleep(FIRST_PAUSE * failures)
+
+
+def _renew(transport: Transport, fence: str, token: str, timeout: float) -> Term | None:
+    sent = clock()
+    answer = transport.request("PUT", _path(fence), timeout, token=token)
+    if answer.problem in LEASE_IS_OVER:
+        return None
+    if answer.status != 200:
+        raise answer.error()
+    return _term(answer, sent)
 
 
 def _term(answer: Answer, sent: float) -> Term:

@@ -23,12 +23,13 @@ from .._lease.errors import (
     message,
     sqlstate,
 )
+from .._lease.grant import Term
 from .._threads import PerProcess, clock
 from .acquisition import Acquisition
 from .database import Database, flag_arguments
 from .holder import Holder, query_holder
 from .renewer import renewal_timeout
-from .service import LONGEST_SILENCE, LockService, Options, OwnGrant, Term
+from .service import LONGEST_SILENCE, LockService, Options, OwnGrant
 
 _OPTIONS = "{ttl}::interval, {label}, {nonce}::uuid, {waits}::boolean"
 _ANSWER = "select null, array_to_string(tokens, ' '), date_part('epoch', pause)"
@@ -49,6 +50,8 @@ _HOLDER = """
       from fencegate.fences
      where name = any ({fences}::text[]) and (held or reserved_until > clock_timestamp()) limit 1"""
 
+# How many fences one request renews.
+MAX_BATCH = 500
 # How long the client assumes that an old schema stays old.
 OLD_SCHEMA_TIMEOUT = 60.0
 # Between the requests of a job that waits for a run elsewhere.
@@ -172,19 +175,20 @@ class Postgres(LockService):
         return term if any(row) else None
 
     def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Mapping[OwnGrant, Term]:
-        grants = [grant for grant in grants if len(grant.fences) == 1]
-        if not grants or clock() < self._is_old_until:
+        if clock() < self._is_old_until:
             return {}
-        fences, tokens = (grant.fences[0] for grant in grants), (grant.tokens[0] for grant in grants)
-        parameters = {"fences": array(fences), "tokens": array(tokens)}
+        held = [pair for grant in grants for pair in zip(grant.fences, grant.tokens, strict=True)]
         sent = clock()
+        renewed: set[str] = set()
         try:
-            (places,) = self.database.ask(_RENEW_MANY, parameters, timeout, is_renewal=True)
+            for start in range(0, len(held), MAX_BATCH):
+                fences, tokens = zip(*held[start : start + MAX_BATCH], strict=True)
+                parameters = {"fences": array(fences), "tokens": array(tokens)}
+                (places,) = self.database.ask(_RENEW_MANY, parameters, timeout, is_renewal=True)
+                renewed.update(tokens[place - 1] for place in places)
         except OldSchema:
             self._is_old_until = clock() + OLD_SCHEMA_TIMEOUT
-            return {}
-        renewed = (grants[place - 1] for place in places)
-        return {grant: Term(grant.ttl, sent + grant.ttl) for grant in renewed}
+        return {grant: Term(grant.ttl, sent + grant.ttl) for grant in grants if renewed >= set(grant.tokens)}
 
     def release(
         self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False

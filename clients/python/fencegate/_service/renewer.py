@@ -1,34 +1,37 @@
-"""One thread renews all leases of a client, in batches."""
+"""One thread schedules the renewals of a client: in batches for Postgres, side by side for a gateway."""
 
 from __future__ import annotations
 
+import functools
 import math
 import weakref
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from .._connection.connection import keep_watchdog
 from .._lease.errors import logger, message
-from .._lease.grant import State
-from .._threads import Worker, clock
+from .._lease.grant import State, Term
+from .._threads import Worker, WorkerPool, clock, native_lock
 from . import takeovers
 
 if TYPE_CHECKING:
-    from .service import LockService, OwnGrant, Term
+    from .service import LockService, OwnGrant
 
-MAX_BATCH = 500
+# Each has a thread and a connection. At the default ttl, they keep 400 leases whose renewals take 2.5 s.
+MAX_CONCURRENT_RENEWALS = 64
 # Timers stop while the machine sleeps, so the thread reads the clock at least this often.
 MAX_PAUSE = 0.25
 
 
 class Renewer:
-    """Renews a lease after a third of its ttl, and after a failure every twentieth."""
+    """Renews a lease when it is due, and after a failure every twentieth of its ttl."""
 
     def __init__(self, service: LockService) -> None:
         self._service = service
         self._due: dict[OwnGrant, float] = {}
         self._worker = Worker(self._step, lambda: self._due)
+        self._pool = WorkerPool(MAX_CONCURRENT_RENEWALS, lambda: self._due)
         # Those whose deadline has passed without a renewal. The log says so once.
         self._overdue: weakref.WeakSet[OwnGrant] = weakref.WeakSet()
         self._next_poll = clock() + takeovers.POLL_INTERVAL
@@ -37,10 +40,9 @@ class Renewer:
         return list(self._due)
 
     def add(self, grant: OwnGrant) -> None:
-        self._due[grant] = due = _due_time(grant)
+        self._due[grant] = due = grant.renewal_time()
         self._worker.start()
-        if due < clock() + MAX_PAUSE:
-            self._worker.wake()
+        self._wake_for(due)
 
     def remove(self, grant: OwnGrant) -> None:
         grant.lose()
@@ -55,9 +57,8 @@ class Renewer:
             return False
         if term:
             self._renewed(grant, term)
-        elif grant.state is State.HELD:  # Otherwise it was released meanwhile.
-            self.remove(grant)
-            logger.error("the lock %r was lost", grant.name)
+        else:
+            self._lost(grant)
         return term is not None
 
     def confirm(self, grant: OwnGrant, timeout: float) -> bool:
@@ -80,16 +81,45 @@ class Renewer:
         soon = [grant for grant, due in schedule.items() if due <= now + min(grant.ttl / 25, 1)]
         grants = sorted(filter(self._is_wanted, soon), key=schedule.__getitem__)
         timeout = renewal_timeout(schedule)
-        rest = []
-        for start in range(0, len(grants), MAX_BATCH):
-            rest += self._renew_batch(grants[start : start + MAX_BATCH], timeout)
+        rest = self._renew_batch(grants, timeout)
         end = clock() + MAX_PAUSE
         for grant in rest:
-            if grant.state is State.HELD:
+            if requests := self._service.concurrent_renewals(grant):
+                self._start_renewal(grant, requests)
+            elif grant.state is State.HELD:
                 self.renew(grant, timeout, in_background=True)
             if clock() > end:  # A fence whose row is locked may not hold up the next batch.
                 break
         return 0
+
+    def _start_renewal(self, grant: OwnGrant, requests: Sequence[Callable[[], Term | None]]) -> None:
+        """The thread that gets the last response schedules the next renewal."""
+        results: list[Term | Exception | None] = []
+        mutex = native_lock()
+
+        def send(request: Callable[[], Term | None]) -> None:
+            result: Term | Exception | None
+            try:
+                result = request() if grant.state is State.HELD else None
+            except Exception as error:
+                result = error
+            with mutex:
+                results.append(result)
+                if len(results) == len(requests):
+                    self._finish_renewal(grant, results)
+
+        self._schedule(grant, math.inf)
+        for request in requests:
+            self._pool.submit(functools.partial(send, request))
+
+    def _finish_renewal(self, grant: OwnGrant, results: Sequence[Term | Exception | None]) -> None:
+        errors = [result for result in results if isinstance(result, Exception)]
+        if None in results or grant.state is not State.HELD:
+            self._lost(grant)
+        elif errors:
+            self._failed([grant], errors[0])
+        else:
+            self._renewed(grant, Term.shortest([result for result in results if isinstance(result, Term)]))
 
     def _poll_for_takeovers(self, grants: Collection[OwnGrant]) -> None:
         external = [grant for grant in grants if grant.ttl == math.inf and grant.state is State.HELD]
@@ -124,7 +154,13 @@ class Renewer:
     def _renewed(self, grant: OwnGrant, term: Term) -> None:
         grant.extend(term)
         self._overdue.discard(grant)
-        self._schedule(grant, max(_due_time(grant), clock() + grant.ttl / 20))
+        self._schedule(grant, max(grant.renewal_time(), clock() + grant.ttl / 20))
+
+    def _lost(self, grant: OwnGrant) -> None:
+        was_held = grant.state is State.HELD  # Otherwise it has ended meanwhile.
+        self.remove(grant)
+        if was_held:
+            logger.error("the lock %r was lost", grant.name)
 
     def _failed(self, grants: Sequence[OwnGrant], error: Exception) -> None:
         now = clock()
@@ -148,11 +184,11 @@ class Renewer:
     def _schedule(self, grant: OwnGrant, due: float) -> None:
         if grant in self._due:  # A forked process does not renew the leases of its parent.
             self._due[grant] = due
+            self._wake_for(due)
 
-
-def _due_time(grant: OwnGrant) -> float:
-    # The lease of an external lock has no ttl. It is only polled, and released at the exit.
-    return grant.deadline - grant.ttl * 2 / 3 if grant.ttl < math.inf else math.inf
+    def _wake_for(self, due: float) -> None:
+        if due < clock() + MAX_PAUSE:
+            self._worker.wake()
 
 
 def renewal_timeout(grants: Collection[OwnGrant]) -> float:

@@ -6,12 +6,12 @@ import math
 import threading
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._connection.connection import REQUEST_TIMEOUT
 from .._lease.errors import LockHeld
-from .._lease.grant import Grant, State
+from .._lease.grant import Grant, State, Term
 from .._lease.lease import Lease, without_gateway
 from .._lease.row_request import RowRequest, RowResponse
 from .._threads import PerProcess, clock
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 # For how long a waiter goes on without an answer: the server may restart, or have too many connections.
 LONGEST_SILENCE = 60.0
+# The part of its ttl after which a lease is renewed. The rest is the time for retries.
+RENEW_AFTER = 1 / 3
 # How many abandoned requests of a client wait for the end of an outage, each in a thread.
 MAX_PENDING_UNDOS = 16
 
@@ -51,13 +53,6 @@ class Options(NamedTuple):
     @property
     def is_job(self) -> bool:
         return self.once is not None or self.once_for is not None
-
-
-class Term(NamedTuple):
-    """What a grant or a renewal promises. A lock service may grant another ttl than the requested one."""
-
-    ttl: float
-    deadline: float
 
 
 class OwnGrant(Grant):
@@ -93,9 +88,12 @@ class OwnGrant(Grant):
         if term.deadline > self.deadline or term.ttl != self.ttl:
             self.ttl, self.deadline = term
 
+    def renewal_time(self) -> float:
+        """When the next renewal is due. For a new grant, the ttl counts from before the request."""
+        return self.deadline - self.ttl + self.ttl * RENEW_AFTER
+
     def is_due(self) -> bool:
-        """Whether a third of the ttl has passed. For a new grant, it counts from before the request."""
-        return self.deadline - clock() < self.ttl * 2 / 3
+        return clock() > self.renewal_time()
 
     def keep_for(self, lease: object) -> None:
         self.owner = weakref.ref(lease)
@@ -177,6 +175,10 @@ class LockService(ABC):
     def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Mapping[OwnGrant, Term]:
         """Returns the grants that one request could renew. The renewer calls `renew` for the others."""
         return {}
+
+    def concurrent_renewals(self, grant: OwnGrant) -> Sequence[Callable[[], Term | None]]:
+        """The requests of one renewal, if they may run beside all others. They take the place of `renew`."""
+        return []
 
     @abstractmethod
     def release(
