@@ -4,14 +4,16 @@ import asyncio
 import os
 import subprocess
 import sys
+import threading
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import psycopg
 import sqlalchemy as sa
-from conftest import URL
+from conftest import URL, eventually
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.util import greenlet_spawn
 
@@ -89,9 +91,35 @@ def new_database() -> str:
     return f"{URL.rpartition('/')[0]}/{name}"
 
 
+def wait_for_renewal(leases: Sequence[Any]) -> None:
+    """Fails if a lease is overdue at any time before all are renewed."""
+    deadlines = {lease: lease._grant.deadline for lease in leases}
+
+    def are_renewed() -> bool:
+        assert sum(lease.lost for lease in leases) == 0
+        return all(lease._grant.deadline > deadline for lease, deadline in deadlines.items())
+
+    eventually(are_renewed)
+
+
 class Network(network.Network):
     """The network to one server of the tests."""
 
     def __init__(self, url: str = URL, *, counts_trips: bool = False) -> None:
         super().__init__(counts_trips=counts_trips)
         self.url = self.proxy(url)
+
+    @contextmanager
+    def delaying(self, seconds: float) -> Iterator[None]:
+        """Holds each response back for this time, or until the end of the block."""
+        ended = threading.Event()
+
+        def delay() -> bool:
+            ended.wait(seconds)
+            return False
+
+        self.loses_answer = delay
+        try:
+            yield
+        finally:
+            ended.set()

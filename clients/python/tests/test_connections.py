@@ -17,7 +17,7 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 from conftest import URL, eventually
-from support import Network, Sql, make_engine, python
+from support import Network, Sql, make_engine, python, wait_for_renewal
 
 import fencegate
 from behaviour.network import fatal_error
@@ -44,6 +44,17 @@ def test_many_locks_share_a_few_connections_and_one_thread(fence: str, sql: Sql)
     assert len(os.listdir("/proc/self/task")) < threads + 12
     assert all(lease.release() for lease in leases)
     assert sql(HELD, fence) == 0
+
+
+def test_many_leases_outlast_slow_renewals(fence: str) -> None:
+    """Their fences need more than one batch."""
+    groups = [[f"{fence}:{lease}:{each}" for each in range(1 + lease % 5)] for lease in range(200)]
+    with Network() as network:
+        locks = Client(network.url)
+        leases = [locks.lock(*group, ttl=15).acquire() for group in groups]
+        with network.delaying(0.25):
+            wait_for_renewal(leases)
+        assert all(lease.release() for lease in leases)
 
 
 def test_client_that_is_dropped_disconnects(fence: str, sql: Sql) -> None:

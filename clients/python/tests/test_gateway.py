@@ -12,7 +12,7 @@ from contextlib import closing
 import psycopg
 import pytest
 from conftest import URL, eventually
-from support import Network, Sql, make_engine, pay
+from support import Network, Sql, make_engine, pay, python, wait_for_renewal
 
 import fencegate
 from fencegate import Client, LeaseLost, LockHeld
@@ -76,9 +76,8 @@ def test_release_tells_of_a_loss(gateways: Variables, service: str, fence: str, 
 
 
 def test_job_that_leaves_a_transaction_open_has_failed(gateways: Variables, fence: str, sql: Sql) -> None:
-    """The gateway rolls it back. Without a database, the client cannot tell whether it has written."""
-    for database, error, remedy in [(URL, RuntimeError, "commit"), (None, LeaseLost, "run the job again")]:
-        with closing(psycopg.connect(URL)) as connection, pytest.raises(error, match=remedy):
+    for database in (URL, None):
+        with closing(psycopg.connect(URL)) as connection, pytest.raises(RuntimeError, match="commit"):
 
             def work(lease, connection=connection):
                 lease.enter(connection)
@@ -102,6 +101,69 @@ def test_job_that_reads_after_its_commit_is_done_at_once(gateways: Variables, fe
         locks = Client(engine, gateway=gateways["etcd"])
         assert locks.once_for(fence, "2026-12-26", lambda: connection.exec_driver_sql("select 1").scalar())
         assert sql("select fencegate.done_for(%s) is not null", fence)
+
+
+def test_open_read_is_no_failure_without_a_database(gateways: Variables, fence: str, sql: Sql) -> None:
+    with closing(psycopg.connect(URL)) as connection:
+        assert Client(gateway=gateways["etcd"]).once_for(fence, 0, lambda lease: lease.enter(connection))
+    assert sql("select fencegate.done_for(%s) is not null", fence)
+
+
+def test_many_leases_outlast_slow_renewals(gateways: Variables, fence: str) -> None:
+    names = [f"{fence}:{number}" for number in range(200)]
+    with Network(gateways["etcd"]) as network, ThreadPoolExecutor(8) as pool:
+        locks = Client(gateway=network.url)
+        groups = [names[:20], *([name] for name in names[20:])]
+        leases = list(pool.map(lambda group: locks.lock(*group).acquire(), groups))
+        with network.delaying(2.5):
+            wait_for_renewal(leases)
+        assert all(pool.map(fencegate.Lease.release, leases))
+
+
+def test_renewal_that_hangs_holds_up_no_other(gateways: Variables, fence: str) -> None:
+    with Network(gateways["etcd"]) as network:
+        locks = Client(gateway=network.url)
+        with locks.lock(fence + "slow", ttl=24), locks.lock(fence, ttl=24) as lease:
+            network.goes_silent_at = b"slow/lease"
+            wait_for_renewal([lease])
+            eventually(lambda: network.silent)
+            assert network.silent <= network.connections.keys()  # That request is still waiting.
+
+
+def test_silent_gateway_costs_no_lease_at_the_default_ttl(gateways: Variables, fence: str) -> None:
+    with Network(gateways["etcd"]) as network:
+        locks = Client(gateway=[network.url, gateways["etcd"]])
+        leases = [locks.lock(f"{fence}:{number}").acquire() for number in range(3)]
+        with network.delaying(600):
+            wait_for_renewal(leases)
+        assert all(lease.release() for lease in leases)
+
+
+def test_retry_after_a_503_that_closes_gets_a_new_connection(gateways: Variables, fence: str) -> None:
+    with Network(gateways["etcd"]) as network, ThreadPoolExecutor(3) as pool:
+        locks = Client(gateway=network.url)
+        with network.delaying(600):
+            holders = pool.map(locks.holder, [fence] * 3)
+            eventually(lambda: network.accepted == 3)
+        assert not any(holders)
+        network.replacement = b"HTTP/1.1 503 Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+        network.loses_answer = lambda: network.accepted == 3
+        assert locks.lock(fence, wait=0).acquire().release()
+
+
+def test_renewals_work_under_gevent(gateways: Variables, fence: str) -> None:
+    program = f"""
+from gevent import monkey; monkey.patch_all()
+import logging, sys, fencegate
+logging.basicConfig(stream=sys.stdout)
+locks = fencegate.Client(gateway={gateways["etcd"]!r})
+with locks.lock(*(f"{fence}:{{number}}" for number in range(8)), ttl=9) as lease:
+    deadlines = set()
+    while len(deadlines) < 3 and not lease.wait(0.05):
+        deadlines.add(lease._grant.deadline)
+print(len(deadlines))
+"""
+    assert python(program).communicate()[0] == "3\n"
 
 
 def test_write_after_a_restart_waits_for_a_slow_renewal(gateways: Variables, fence: str, sql: Sql) -> None:

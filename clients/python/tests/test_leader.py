@@ -15,7 +15,7 @@ import pytest
 import sqlalchemy as sa
 from apscheduler.schedulers.background import BackgroundScheduler
 from conftest import URL, eventually
-from support import DRIVERS, Network, Sql, make_engine, pay, python
+from support import DRIVERS, Network, Sql, make_engine, pay, python, run_blocking
 from test_django import Invoice, connection
 
 import fencegate
@@ -156,13 +156,12 @@ def test_outage_that_the_work_has_wrapped_is_an_outage(fence):
     assert count_terms(Client(engine), fence, fail) == 2
 
 
-def test_loss_of_another_lock_is_an_error_of_the_work(fence, steal):
+def test_loss_of_another_lock_begins_a_new_term(fence, steal):
     def fail(_):
         with Client(URL).lock(fence + "inner"):
             steal(fence + "inner")
 
-    with pytest.raises(LeaseLost, match="inner"):
-        count_terms(Client(URL), fence, fail)
+    assert count_terms(Client(URL), fence, fail) == 2
 
 
 if sys.version_info >= (3, 11):
@@ -197,6 +196,45 @@ if sys.version_info >= (3, 11):
 def test_rejected_login_ends_the_campaign(fence, driver, url):
     with pytest.raises(sa.exc.DBAPIError, match="does not exist"):
         Client(make_engine(driver, url=url)).lead(fence, pytest.fail)
+
+
+@pytest.mark.parametrize("driver", [*DRIVERS, None])
+def test_login_that_has_worked_may_be_rejected_for_a_while(
+    fence: str, driver: str | None, sql: Sql, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The client's own connection stays open, so only the work meets the rejection."""
+    role = f"leader_{fence}"
+    sql(f"create role {role} login; grant usage on schema fencegate to {role}")
+    url = URL.replace("postgres@", f"{role}@")
+
+    def program(engine: sa.engine.Engine) -> None:
+        def fail(_: Lease) -> None:
+            sql(f"alter role {role} nologin")
+            engine.connect()
+
+        assert count_terms(Client(engine if driver else url), fence, fail) == 2
+
+    run_blocking(make_engine(driver or "psycopg", url=url), program)
+    assert "not permitted to log in" in caplog.text
+
+
+def test_rejection_of_another_login_is_an_error_of_the_work(fence: str) -> None:
+    with pytest.raises(psycopg.OperationalError, match="does not exist"):
+        count_terms(Client(URL), fence, lambda _: psycopg.connect(URL, user="missing"))
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_timeout_of_an_idle_transaction_is_a_broken_connection(fence: str, driver: str, sql: Sql) -> None:
+    def program(engine: sa.engine.Engine) -> None:
+        def fail(_: Lease) -> None:
+            with engine.begin() as own:
+                process = own.exec_driver_sql("select pg_backend_pid()").scalar()
+                own.exec_driver_sql("set idle_in_transaction_session_timeout = 50")
+                eventually(lambda: not sql("select count(*) from pg_stat_activity where pid = %s", process))
+
+        assert count_terms(Client(engine), fence, fail) == 2
+
+    run_blocking(make_engine(driver), program)
 
 
 def test_broken_connection_that_no_guard_watches_is_an_outage(fence):

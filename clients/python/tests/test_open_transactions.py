@@ -128,7 +128,7 @@ def test_job_fails_if_the_server_has_rolled_its_open_write_back(fence, sql, driv
 
 def test_block_fails_if_the_server_has_rolled_its_open_write_back(engine, fence, sql):
     locks, connection = Client(engine), engine.connect()
-    with pytest.raises(RuntimeError, match="has rolled back"), locks.lock(fence, ttl=600):
+    with pytest.raises(RuntimeError, match="left a transaction open"), locks.lock(fence, ttl=600):
         write_and_get_disconnected(connection, sql)
     connection.invalidate()
     assert (sql(OUTCOMES, fence), sql(PAID)) == (["failed"], None)

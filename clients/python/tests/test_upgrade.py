@@ -8,7 +8,7 @@ from pathlib import Path
 import psycopg
 import pytest
 from conftest import eventually
-from support import ROOT, Sql, command, make_engine, new_database
+from support import ROOT, Network, Sql, command, make_engine, new_database
 
 import fencegate
 from fencegate import Client
@@ -16,10 +16,14 @@ from fencegate import Client
 
 @pytest.fixture
 def released(sql: Sql) -> str:
+    return restore("20261225", sql)
+
+
+def restore(release: str, sql: Sql) -> str:
     from servers import program
 
     sql("do $$ begin create role app; exception when duplicate_object then end $$")
-    url, dump = new_database(), ROOT / "tests/compatibility/20261225/postgres.sql"
+    url, dump = new_database(), ROOT / f"tests/compatibility/{release}/postgres.sql"
     subprocess.run(
         [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "-o/dev/null", "-f", dump, url], check=True
     )
@@ -43,6 +47,21 @@ def test_released_calls_work_and_the_others_name_migrate(released: str) -> None:
     assert "python -m fencegate migrate" in command("status", url=released).stderr
     assert command("migrate", url=released).stdout == "the schema fencegate is up to date\n"
     assert locks.once("nightly", 600, list).ran
+
+
+def test_once_on_a_schema_whose_end_run_would_misjudge_it(sql: Sql) -> None:
+    url = restore("20261228", sql)
+    with Network(url) as network, psycopg.connect(url) as connection:
+        locks = Client(network.url)
+        network.loses_answer_to = b"fencegate.release"
+        assert locks.once("answer lost", 600, list) and network.loses_answer_to is None
+        assert locks.once("open read", 600, lambda lease: lease.enter(connection))
+        with pytest.raises(RuntimeError, match="commit"):
+            locks.once(
+                "open write",
+                600,
+                lambda lease: lease.enter(connection) or connection.execute("create table new ()"),
+            )
 
 
 def test_migrate_shows_warnings_and_never_downgrades() -> None:

@@ -205,8 +205,12 @@ class Transport:
 
     def _close_idle(self, connections: Sequence[http.client.HTTPConnection]) -> None:
         for connection in connections:
-            if self._idle.pop(connection, None):
+            if self._take(connection):
                 connection.close()
+
+    def _take(self, idle: http.client.HTTPConnection) -> bool:
+        """Returns false if another thread has taken the connection first."""
+        return self._idle.pop(idle, None) is not None
 
     def _move_on(self, failed_place: int) -> None:
         if self._place == failed_place:  # Otherwise a concurrent request has moved on.
@@ -243,7 +247,7 @@ class Transport:
     def _reuse(self, address: Address) -> http.client.HTTPConnection | None:
         caller = self._owner()
         for connection, (other, owner) in reversed(self._idle.copy().items()):
-            if owner == caller and self._idle.pop(connection, None):
+            if owner == caller and self._take(connection):
                 if other == address and _is_open(connection.sock):
                     return connection
                 connection.close()

@@ -177,18 +177,18 @@ class Postgres(LockService):
     def renew_many(self, grants: Sequence[OwnGrant], timeout: float) -> Mapping[OwnGrant, Term]:
         if clock() < self._is_old_until:
             return {}
-        held = [pair for grant in grants for pair in zip(grant.fences, grant.tokens, strict=True)]
+        held = [pair for grant in grants for pair in _pairs(grant)]
         sent = clock()
-        renewed: set[str] = set()
+        renewed: set[tuple[str, str]] = set()
         try:
             for start in range(0, len(held), MAX_BATCH):
                 fences, tokens = zip(*held[start : start + MAX_BATCH], strict=True)
                 parameters = {"fences": array(fences), "tokens": array(tokens)}
                 (places,) = self.database.ask(_RENEW_MANY, parameters, timeout, is_renewal=True)
-                renewed.update(tokens[place - 1] for place in places)
+                renewed.update(held[start + place - 1] for place in places)
         except OldSchema:
             self._is_old_until = clock() + OLD_SCHEMA_TIMEOUT
-        return {grant: Term(grant.ttl, sent + grant.ttl) for grant in grants if renewed >= set(grant.tokens)}
+        return {grant: Term(grant.ttl, sent + grant.ttl) for grant in grants if renewed >= _pairs(grant)}
 
     def release(
         self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False
@@ -214,6 +214,10 @@ def _acquire_statement(options: Options) -> str:
             backfill=options.backfill, exactly_once=options.exactly_once
         )
     return _ACQUIRE_SLOT if options.limit else _ACQUIRE_ONCE if options.once else _ACQUIRE
+
+
+def _pairs(grant: OwnGrant) -> set[tuple[str, str]]:
+    return set(zip(grant.fences, grant.tokens, strict=True))
 
 
 def tokens_of(grant: OwnGrant) -> Parameters:

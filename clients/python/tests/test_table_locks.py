@@ -1,0 +1,32 @@
+"""A script that begins with `set role` and `lock table`, with each driver."""
+
+import inspect
+from typing import Any
+
+import pytest
+from sqlalchemy.util import await_only
+from support import DRIVERS, Sql, make_engine, run_blocking
+
+from fencegate import Client
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_role_needs_a_grant_only_above_read_committed(driver: str, fence: str, sql: Sql) -> None:
+    name = f"books_{fence}"
+    sql(f"create role {name}; create table {name} (); grant all on {name} to {name}")
+    script = f"set local role {name}; lock table {name}; insert into {name} default values"
+
+    def run(connection: Any, text: str) -> None:
+        result = (connection if driver == "asyncpg" else connection.cursor()).execute(text)
+        if inspect.isawaitable(result):
+            await_only(result)
+
+    def program(engine: Any) -> None:
+        with Client(engine).lock(fence), engine.connect() as checkout:
+            connection = checkout.connection.driver_connection
+            with pytest.raises(Exception, match="grant usage on schema fencegate"):
+                run(connection, f"set transaction isolation level repeatable read; {script}")
+            run(connection, script)
+
+    run_blocking(make_engine(driver, autocommit=True), program)
+    assert sql(f"select count(*) from {name}") == 1
