@@ -46,7 +46,7 @@ def test_once_passes_errors_of_the_work_on(fence: str, sql: Sql) -> None:
 
 @pytest.mark.parametrize("work", [lambda: sys.exit(0), lambda lease: lease.wait()], ids=["exit", "max_hold"])
 def test_job_that_stops_in_the_middle_has_failed(work: Any, fence: str, sql: Sql) -> None:
-    with contextlib.suppress(SystemExit):
+    with pytest.raises((SystemExit, LeaseLost)):
         Client(URL).once(fence, 600, work, max_hold=0.5)
     assert sql(OUTCOMES, fence) == ["failed"]
 
