@@ -30,7 +30,7 @@ from .service import OwnGrant
 _HAS_SUCCEEDED = "select fencegate.has_succeeded({fence}, {token})"
 _COMPLETE = "select fencegate.complete({fence}, {token})"
 # An older end_run would accept the lease, and misjudge it. This fails there, because has_written is as new.
-IF_END_RUN_TAKES_ONCE = "where 'fencegate.has_written()'::regprocedure is not null"
+IF_END_RUN_TAKES_ONCE = "where 'fencegate.has_written'::regproc is not null"
 
 
 def has_succeeded_without_end_run(grant: OwnGrant, report: RunReport) -> bool:
