@@ -19,6 +19,7 @@ from support import DRIVERS, Network, Sql, make_engine, pay, python, run_blockin
 from test_django import Invoice, connection
 
 import fencegate
+from behaviour.network import fatal_error
 from fencegate import Client, Lease, LeaseLost
 from fencegate._lease import leaders
 
@@ -235,6 +236,27 @@ def test_timeout_of_an_idle_transaction_is_a_broken_connection(fence: str, drive
         assert count_terms(Client(engine), fence, fail) == 2
 
     run_blocking(make_engine(driver), program)
+
+
+def test_asyncpg_between_a_fatal_error_and_the_disconnection(fence: str) -> None:
+    """In that moment, asyncpg raises an InternalClientError."""
+    terms: list[Lease] = []
+
+    async def work(lease: Lease) -> None:
+        terms.append(lease)
+        if len(terms) > 1:
+            return
+        others = set(network.connections)
+        async with engine.begin() as own:
+            await own.exec_driver_sql("select 1")
+            (client,) = network.connections.keys() - others
+            client.sendall(fatal_error("57P01"))
+            await asyncio.sleep(0.1)
+
+    with Network() as network:
+        engine = make_engine("asyncpg", url=network.url)
+        asyncio.run(Client(engine).lead(fence, work, ttl=600))
+    assert len(terms) == 2
 
 
 def test_broken_connection_that_no_guard_watches_is_an_outage(fence):

@@ -92,6 +92,7 @@ def test_django(rolls_back: bool, fence: str, sql: Sql, caplog: pytest.LogCaptur
             transaction.set_rollback(rolls_back)
         sql(TERMINATE, django_connection.connection.info.backend_pid)
 
+    django_connection.close()  # An earlier test may have restarted Postgres.
     with closing(django_connection):
         assert succeeds(Client(django_connection), fence, work, sql) == rolls_back
     assert ("The client saw no write" in caplog.text) == rolls_back

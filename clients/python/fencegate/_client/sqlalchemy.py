@@ -45,7 +45,7 @@ class GuardedEngine(Database):
         event.listen(engine, "checkout", self._guard)
         event.listen(engine, "close", self._note_close)
         event.listen(engine, "before_cursor_execute", self._guard_older)
-        event.listen(engine, "handle_error", lambda context: self.note_error(context.original_exception))
+        event.listen(engine, "handle_error", self._note_failure)
         # The program may have checked connections out before it made the client.
         for checkout in instances(_ConnectionFairy):
             if getattr(checkout, "_pool", None) is engine.pool and checkout.dbapi_connection is not None:
@@ -57,6 +57,9 @@ class GuardedEngine(Database):
     def _guard(self, connection: Any, *_: object) -> None:
         self.has_logged_in = True
         guard_connection(self._engine.dialect.get_driver_connection(connection), self)
+
+    def _note_failure(self, context: Any) -> None:
+        self.note_error(context.sqlalchemy_exception or context.original_exception)
 
     def _note_close(self, connection: Any, *_: object) -> None:
         """asyncpg itself does not tell whether the application has given up a broken transaction."""

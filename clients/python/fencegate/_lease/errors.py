@@ -175,7 +175,8 @@ def lost_answer(error: BaseException) -> bool:
         return False  # A time limit of the program.
     if type(error).__name__ in ("OperationalError", "InterfaceError"):
         return not is_rejected_login(error)
-    return isinstance(error, OSError)
+    # SQLAlchemy also knows the disconnections for which a driver raises an error of another class.
+    return isinstance(error, OSError) or getattr(error, "connection_invalidated", False)
 
 
 def is_outage(error: BaseException) -> bool:
