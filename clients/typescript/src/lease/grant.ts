@@ -2,6 +2,8 @@
 import { now } from './clock.ts'
 import type { Fence } from './token.ts'
 
+/** A lease is renewed after this share of its ttl. The rest is left for retries. */
+const RENEW_AFTER_SHARE = 1 / 3
 const MIN_RENEWAL_TIMEOUT = 1000
 const MAX_RENEWAL_TIMEOUT = 10_000
 
@@ -54,9 +56,15 @@ export interface Grant extends Term {
   releaseAtExit?(ending: Ending): void
 }
 
-/** Returns whether a third of the ttl has passed. For a new grant, it counts from before the request. */
+/** Returns whether a new grant needs a renewal already. Its ttl counts from before the request. */
 export function isDue({ ttl, deadline }: Term): boolean {
-  return deadline - now() < (ttl * 2) / 3
+  return deadline - now() < ttl * (1 - RENEW_AFTER_SHARE)
+}
+
+/** Returns when to renew a term that has just arrived. */
+export function nextRenewal({ deadline }: Term): number {
+  const time = now()
+  return time + (deadline - time) * RENEW_AFTER_SHARE
 }
 
 /** A renewal that hangs has to leave time for another one. */
