@@ -4,17 +4,21 @@ import https from 'node:https'
 import { text as readText } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { now, within } from '../lease/clock.ts'
-import { surviveErrors } from '../lease/errors.ts'
+import { ignore, surviveErrors } from '../lease/errors.ts'
 import { credentialOf, type Credential, type CredentialOptions } from './credential.ts'
+import { Semaphore } from './semaphore.ts'
 
 type Lane = 'acquire' | 'renew' | 'release' | 'rows' | 'wait'
 
 /**
  * How many connections each kind of request has to a gateway. Further requests wait their turn. A request
  * that waits for a lock keeps its connection, so these have no limit: a waiter for one fence would delay
- * another.
+ * another. Renewals have a limit of their own.
  */
-const LANES: Record<Lane, number> = { acquire: 16, renew: 16, release: 16, rows: 16, wait: Infinity }
+const LANES: Record<Lane, number> = { acquire: 16, renew: Infinity, release: 16, rows: 16, wait: Infinity }
+/** How many renewals run at once. Slow ones do not count, because leases would expire in the queue. */
+const MAX_RENEWALS = 16
+const SLOW_RENEWAL_TIME = 250
 const CONNECT_TIMEOUT = 5000
 const IDLE_TIMEOUT = 15_000
 const FIRST_BACKOFF = 50
@@ -97,6 +101,7 @@ export class Gateways {
   readonly #credential: Credential
   readonly #tls: ClientOptions['tls']
   readonly #agents = new Map<string, http.Agent>()
+  readonly #renewals = new Semaphore(MAX_RENEWALS)
   /** The gateway that is asked until it fails. */
   #current = 0
   #hasAnswered = false
@@ -133,6 +138,15 @@ export class Gateways {
 
   /** Sends a request once. After a failure that may pass, the next request goes to the next gateway. */
   async send(request: Request): Promise<Response> {
+    if (request.lane !== 'renew') return this.#sendToCurrent(request)
+    await this.#renewals.enter()
+    const response = this.#sendToCurrent(request)
+    await within(SLOW_RENEWAL_TIME, response.catch(ignore), ignore)
+    this.#renewals.leave()
+    return response
+  }
+
+  async #sendToCurrent(request: Request): Promise<Response> {
     const index = this.#current
     const base = this.#urls[index] as URL
     try {

@@ -3,6 +3,7 @@ import type { EventEmitter } from 'node:events'
 import { AS_TEXT, type Connection, type PostgresJs } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { isFatal, isLostAnswer, MISSING_GRANT, sqlstate, surviveErrors } from '../lease/errors.ts'
+import { Semaphore } from './semaphore.ts'
 import type { CreatePool } from './settings.ts'
 
 export const REQUEST_TIMEOUT = 10_000
@@ -235,26 +236,6 @@ export class PostgresJsConnections extends Connections {
       return rethrowFatalAsLost(error)
     })
     return Object.values(row ?? {}) as unknown[]
-  }
-}
-
-class Semaphore {
-  #free: number
-  readonly #waiting: (() => void)[] = []
-
-  constructor(places: number) {
-    this.#free = places
-  }
-
-  async enter(): Promise<void> {
-    if (this.#free > 0) this.#free--
-    else await new Promise<void>((resolve) => this.#waiting.push(resolve))
-  }
-
-  leave(): void {
-    const next = this.#waiting.shift()
-    if (next) next()
-    else this.#free++
   }
 }
 

@@ -183,8 +183,9 @@ export class GatewayLeases implements LeaseProvider {
     return {
       fences,
       ...term,
-      renew: async (timeout) => {
-        const renewed = await this.#renewAll(fences, timeout, false)
+      // No other lease waits behind this request, so only its own ttl limits it.
+      renew: async () => {
+        const renewed = await this.#renewAll(fences, renewalTimeout(term.ttl), false)
         term = renewed ?? term
         return renewed
       },

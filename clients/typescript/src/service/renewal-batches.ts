@@ -2,6 +2,7 @@
 import { isOldSchema, type Connections } from '../connection/pool.ts'
 import { arrayOf } from '../drivers.ts'
 import { now } from '../lease/clock.ts'
+import { ignore } from '../lease/errors.ts'
 import type { Fence } from '../lease/token.ts'
 
 const MAX_BATCH_FENCES = 500
@@ -25,6 +26,8 @@ interface Renewed {
 export class RenewalBatches {
   readonly #connections: Connections
   #open: { batch: Batch; renewed: Promise<Renewed | undefined> } | undefined
+  /** The next batch grows until this one ends. Many small ones would pile up before a slow server. */
+  #sending: Promise<unknown> = Promise.resolve()
   #nextTry = 0
 
   constructor(connections: Connections) {
@@ -53,9 +56,11 @@ export class RenewalBatches {
   #batchWithRoom(): { batch: Batch; renewed: Promise<Renewed | undefined> } {
     if (this.#open && this.#open.batch.fences.length < MAX_BATCH_FENCES) return this.#open
     const batch: Batch = { fences: [], timeout: Infinity }
-    const renewed = Promise.resolve().then(() => {
+    const renewed = this.#sending.then(() => {
       if (this.#open?.batch === batch) this.#open = undefined
-      return this.#send(batch)
+      const response = this.#send(batch)
+      this.#sending = response.catch(ignore)
+      return response
     })
     return (this.#open = { batch, renewed })
   }
