@@ -139,6 +139,17 @@ test('a copy of a JSON column keeps its fractions', async () => {
   assert.deepEqual((await invoices.patch(1, { details: inexact }, { returning: true })).row?.details, inexact)
 })
 
+test('alwaysDecimal reads the fractions inside a column as Decimal, too', async (t) => {
+  const exact = new Client(undefined, { gateway: servers.GATEWAY_URL, alwaysDecimal: true })
+  t.after(() => exact.close())
+  await using lease = await exact.lock('billing')
+  const invoices = lease.table('invoice')
+  const { row } = await invoices.put(1, { details: { at: [52.5, 7] } }, { returning: true })
+  for (const each of [row, await invoices.get(1), ...(await all(invoices.list()))]) {
+    assert.deepEqual(each?.['details'], { at: [new Decimal('52.5'), 7] })
+  }
+})
+
 test('keys and filters stay text', async () => {
   await using lease = await locks.lock('billing')
   const entries = lease.table<{ name: string; order: number }>('entry')

@@ -1,7 +1,13 @@
 /** The options of the client's calls, and their checks. Times are in milliseconds. */
 import { hostname } from 'node:os'
 import { basename } from 'node:path'
+import type { GatewayOptions } from '../connection/http.ts'
 import { warn } from '../lease/errors.ts'
+
+export interface ClientOptions extends GatewayOptions {
+  /** Reads every fraction from a gateway as a `Decimal`, also inside a column's object or array. */
+  alwaysDecimal?: boolean | undefined
+}
 
 export interface OnceOptions {
   /** How long the lock outlives a process that stalls or dies. By default 30 seconds. */
@@ -61,7 +67,7 @@ export interface TakeOptions {
 type Call = 'Client' | 'lock' | 'once' | 'onceFor' | 'lead' | 'take'
 
 const KNOWN_OPTIONS: Record<Call, string[]> = {
-  Client: ['gateway', 'apiKey', 'apiKeyFile', 'tls'],
+  Client: ['gateway', 'apiKey', 'apiKeyFile', 'tls', 'alwaysDecimal'],
   lock: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'once', 'limit'],
   once: ['ttl', 'label', 'signal', 'maxHold'],
   onceFor: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'backfill', 'exactlyOnce'],

@@ -32,7 +32,7 @@ const PROXY_STATUSES = [502, 503, 504, 520, 521, 522, 523, 524]
 const MAX_HEADER_SIZE = 128 * 1024
 const UNSETTLED_PROBLEMS = ['outcome-unknown', 'idempotency-key-in-flight']
 
-export interface ClientOptions extends CredentialOptions {
+export interface GatewayOptions extends CredentialOptions {
   /**
    * The URL of a gateway, or of several. Leases then come from its lock service, such as etcd or ZooKeeper.
    */
@@ -99,14 +99,14 @@ export class Gateways {
   unansweredAt: number = -Infinity
   readonly #urls: readonly URL[]
   readonly #credential: Credential
-  readonly #tls: ClientOptions['tls']
+  readonly #tls: GatewayOptions['tls']
   readonly #agents = new Map<string, http.Agent>()
   readonly #renewals = new Semaphore(MAX_RENEWALS)
   /** The gateway that is asked until it fails. */
   #current = 0
   #hasAnswered = false
 
-  constructor({ gateway = [], tls, ...credential }: ClientOptions) {
+  constructor({ gateway = [], tls, ...credential }: GatewayOptions) {
     // An environment variable may list several.
     const texts = [gateway].flat().flatMap((url) => String(url).split(','))
     this.#urls = (texts.length > 0 ? texts : ['']).map(parseUrl)

@@ -35,8 +35,9 @@ export type KeyValue = string | number | bigint | boolean | Decimal | Date | Uin
 /**
  * Parses a row, a list of rows, or a function's result. A column's fraction is always a `Decimal`. Inside a
  * column's value it is a `number` where that loses no digit, because a copy of a `Decimal` is no number.
+ * `alwaysDecimal` turns that exception off.
  */
-export function parseJson(text: string): unknown {
+export function parseJson(text: string, alwaysDecimal: boolean): unknown {
   const prefix = randomUUID()
   const columnDepth = text.startsWith('[') ? 2 : 1
   let depth = 0
@@ -46,7 +47,7 @@ export function parseJson(text: string): unknown {
     else if (!token.startsWith('"')) {
       const isNumber = isInteger(token)
         ? Number.isSafeInteger(Number(token))
-        : depth > columnDepth && keepsItsDigits(token)
+        : !alwaysDecimal && depth > columnDepth && keepsItsDigits(token)
       if (!isNumber) return `"${prefix}${token}"`
     }
     return token

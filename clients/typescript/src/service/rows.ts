@@ -28,12 +28,14 @@ export class RowExchange {
   readonly #lease: Lease
   readonly #request: Request
   readonly #isWrite: boolean
+  readonly #alwaysDecimal: boolean
   /** The errors of the attempts that may have committed. */
   readonly #doubts: GatewayError[] = []
 
-  constructor(gateways: Gateways, lease: Lease, request: RowRequest) {
+  constructor(gateways: Gateways, lease: Lease, request: RowRequest, alwaysDecimal: boolean) {
     this.#gateways = gateways
     this.#lease = lease
+    this.#alwaysDecimal = alwaysDecimal
     this.#isWrite = request.method !== 'GET'
     const headers = { ...request.headers, ...(this.#isWrite && { 'Idempotency-Key': randomUUID() }) }
     this.#request = { ...request, headers, lane: 'rows', timeout: ATTEMPT_TIMEOUT }
@@ -67,7 +69,7 @@ export class RowExchange {
     // An idempotency key belongs to one client. A new credential may name another, which would write again.
     if (this.#doubts.length === 0) this.#request.credential = await this.#gateways.credential(ATTEMPT_TIMEOUT)
     const { text, headers } = await this.#gateways.send(this.#request)
-    return { value: text ? parseJson(text) : undefined, headers }
+    return { value: text ? parseJson(text, this.#alwaysDecimal) : undefined, headers }
   }
 
   /** Returns the error for the caller. */
