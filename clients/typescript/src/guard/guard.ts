@@ -133,6 +133,9 @@ export class Guard {
 
   async #guard(statement: Submission, leases: readonly Lease[], status: string): Promise<Outcome> {
     if (leases.length === 0 || statement.isControl(status)) return this.#send([], statement)
+    if (statement.preamble.length > 0) {
+      statement.fitPreambleTo(statement.isolationLevel ?? (await this.#isolationLevel()))
+    }
     const inTransactions = () =>
       status === 'I'
         ? this.#outsideTransaction(statement, leases)
@@ -143,6 +146,12 @@ export class Guard {
       if (outcome.tags.slice(0, -1).some(endsTransaction)) warnOfCommit(leases, this.#sessionKind)
       return outcome
     })
+  }
+
+  async #isolationLevel(): Promise<string> {
+    // Unlike a query, this takes no snapshot.
+    const { values } = await this.#wire.send([{ text: 'show transaction_isolation' }])
+    return values[0] ?? 'unknown'
   }
 
   async #inOpenTransaction(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {

@@ -16,6 +16,8 @@ export interface Statement {
   readonly isolationLevel: string | undefined
   /** The first commands of a script that must precede the snapshot. They do no harm if they run twice. */
   readonly preamble: readonly string[]
+  /** Those of them that set a property of the transaction. */
+  readonly transactionSettings: readonly string[]
   /** Whether it may be a `copy (... returning ...)`. */
   readonly copiesWrittenRows: boolean
 }
@@ -27,6 +29,7 @@ export const UNKNOWN: Statement = {
   setsTransaction: false,
   isolationLevel: undefined,
   preamble: [],
+  transactionSettings: [],
   copiesWrittenRows: false,
 }
 
@@ -56,6 +59,7 @@ export function classify(text: string): Statement {
   const isSingle = standard.length === 1 && escaped.length === 1
   const commands = escaped === standard ? standard : standard.concat(escaped)
   const first = commands[0]?.head[0]
+  const preamble = isSingle ? [] : preambleOf(takeWhile(standard, isUnambiguous))
   return {
     kind: kindOf(commands.map(roleOf)),
     only: isSingle ? first : undefined,
@@ -63,19 +67,17 @@ export function classify(text: string): Statement {
     isolationLevel: ['begin', 'start', 'set'].includes(first ?? '')
       ? ISOLATION_LEVEL.exec(text)?.[1]
       : undefined,
-    preamble: isSingle ? [] : preambleOf(takeWhile(standard, isUnambiguous)),
+    preamble: preamble.map(({ text }) => text),
+    transactionSettings: preamble.filter(setsTransaction).map(({ text }) => text),
     copiesWrittenRows: first === 'copy' && /\breturning\b/i.test(text),
   }
 }
 
 /** The settings before a `lock` belong to it, for example `lock_timeout` and `search_path`. */
-function preambleOf(commands: readonly Command[]): string[] {
+function preambleOf(commands: readonly Command[]): Command[] {
   const leading = takeWhile(commands, (each) => roleOf(each) === 'setting' || isOneOf(each, 'begin', 'start'))
   const last = leading.map((each) => isOneOf(each, 'lock') || setsTransaction(each)).lastIndexOf(true)
-  return leading
-    .slice(0, last + 1)
-    .filter((each) => isOneOf(each, 'set', 'reset', 'lock'))
-    .map(({ text }) => text)
+  return leading.slice(0, last + 1).filter((each) => isOneOf(each, 'set', 'reset', 'lock'))
 }
 
 function kindOf(roles: readonly Role[]): Kind {

@@ -26,12 +26,14 @@ export class Submission {
   /** Whether the driver's `Query` reads all its rows at once. Other kinds take part in the protocol. */
   readonly isPlain: boolean
   wasSubmitted = false
+  #preamble: readonly string[]
 
   constructor(query: Submittable, connection: Connection) {
     this.#query = query
     this.#connection = connection
     const text = (query.cursor ?? query).text ?? connection.parsedStatements[query.name ?? '']
     this.#statement = typeof text === 'string' ? classify(text) : UNKNOWN
+    this.#preamble = this.#statement.preamble
     this.#isExtended = query.requiresPreparation?.() ?? query.handlePortalSuspended !== undefined
     this.isPlain = query.requiresPreparation !== undefined && !query.rows
   }
@@ -80,7 +82,17 @@ export class Submission {
 
   /** The guard sends these before `enter`, which takes the snapshot. The script then repeats them. */
   get preamble(): Call[] {
-    return this.#statement.preamble.map((text) => ({ text }))
+    return this.#preamble.map((text) => ({ text }))
+  }
+
+  /**
+   * At read committed, each command takes a new snapshot, so `lock table` may follow `enter`. The settings
+   * before it then follow, too. One of them may assume a role that is not allowed to call `enter`.
+   */
+  fitPreambleTo(isolationLevel: string): void {
+    // Such a setting changes the level after the guard has read it.
+    if (this.#preamble.some((text) => /\btransaction_isolation\b/i.test(text))) return
+    if (/^read\s/i.test(isolationLevel)) this.#preamble = this.#statement.transactionSettings
   }
 
   get isolationLevel(): string | undefined {
