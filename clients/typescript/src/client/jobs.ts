@@ -31,10 +31,11 @@ export async function hold<T>(lease: Lease, work: Work<T>): Promise<T> {
   return release(lease, await settle(lease, work))
 }
 
-/** The same for a scheduled time. If the work returns, the database's verdict decides. */
-export async function holdScheduledRun<T>(lease: Lease, work: Work<T>): Promise<T> {
+/** The same for `once` and `onceFor`. If the work returns, the database's verdict decides. */
+export async function holdRun<T>(lease: Lease, work: Work<T>): Promise<T> {
   const outcome = await settle(lease, work)
-  if (outcome.status === 'rejected') return release(lease, outcome)
+  lease.transactions.countAborted()
+  if (outcome.status === 'rejected' || !lease.isRun) return release(lease, outcome)
   await lease.endRun()
   return outcome.value
 }
@@ -103,7 +104,9 @@ async function serve<T>(
       if (signal?.aborted) return undefined
       try {
         const value = await work(lease)
-        return lease.signal.aborted ? undefined : { value }
+        if (lease.signal.aborted) return undefined
+        lease.transactions.countAborted()
+        return { value }
       } catch (error) {
         // A leader that was asked to stop has not failed.
         if (signal?.aborted) return undefined

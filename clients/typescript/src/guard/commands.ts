@@ -6,8 +6,8 @@ export interface Command {
   readonly text: string
 }
 
-/** Enough for `create or replace function`. */
-const HEAD_LENGTH = 4
+/** Enough for `rollback transaction to savepoint name`. */
+const HEAD_LENGTH = 5
 const CREATE_ROUTINE = /^create (or replace )?(function|procedure)( |$)/
 
 const BLANK = /[ \t\n\r\f\v]+|--[^\n\r]*/y

@@ -1,7 +1,7 @@
 /** `lease.enter` and `lease.complete`, for the transactions of any pool or driver. */
-import { arrayOf, type Transaction } from '../drivers.ts'
+import type { Transaction } from '../drivers.ts'
 import { surviveErrors } from '../lease/errors.ts'
-import type { Fence } from '../lease/token.ts'
+import { arraysOf, type Fence } from '../lease/token.ts'
 
 // These statements return only nulls: other values would pass through the application's type parsers.
 const HELD = 'unnest($1::text::text[], $2::text::text[]) held(fence, token)'
@@ -29,10 +29,6 @@ export async function complete(tx: Transaction, fences: readonly Fence[]): Promi
   // Outside a transaction, the success would be stored apart from the job's writes. `enter` refuses that.
   await enter(tx, fences)
   await run(tx, COMPLETE, arraysOf(fences))
-}
-
-function arraysOf(fences: readonly Fence[]): string[] {
-  return [arrayOf(fences.map(({ name }) => name)), arrayOf(fences.map(({ token }) => token))]
 }
 
 async function hasRow(tx: Transaction, text: string, values: string[]): Promise<boolean> {

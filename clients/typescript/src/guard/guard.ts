@@ -13,6 +13,7 @@ import type { Lease } from '../lease/lease.ts'
 import type { Fence } from '../lease/token.ts'
 import type { OpenTransaction } from '../lease/transactions.ts'
 import { refusalReason } from '../lease/refusal-reasons.ts'
+import { SeenWrites } from './seen-writes.ts'
 import type { Submission } from './submission.ts'
 import { endsTransaction, type Answer, type Call, type Wire } from './wire.ts'
 
@@ -36,7 +37,7 @@ const SESSION_KIND = `select case
   when to_regprocedure('fencegate.enter_session(text, text)') is null then 'old-schema'
   when pg_catalog.pg_is_in_recovery() then 'standby'
   else 'direct' end`
-export const HAS_WRITTEN = "select 'yes' where pg_current_xact_id_if_assigned() is not null"
+const HAS_WRITTEN = "select 'yes' where pg_current_xact_id_if_assigned() is not null"
 
 /** "Cannot run inside a transaction block", and "invalid transaction termination". */
 const NEEDS_OWN_TRANSACTIONS = ['25001', '2D000']
@@ -64,6 +65,7 @@ export class Guard {
   /** The leases whose release has to wait for the open transaction. A savepoint does not change them. */
   readonly #joined = new Set<Lease>()
   readonly #transaction: OpenTransaction
+  readonly #writes = new SeenWrites()
   /** The fences whose locks the session holds. */
   readonly #session = new Set<Fence>()
   #sessionKind: string | null | undefined
@@ -71,19 +73,25 @@ export class Guard {
   /** Settles when the running statement has been given its error. */
   #failure: Promise<void> | undefined
 
-  constructor(wire: Wire, processId: unknown, hasOnlyRead: () => Promise<boolean>) {
+  constructor(wire: Wire, processId: unknown, isBusy: () => boolean) {
     this.#wire = wire
     this.#processId = String(processId)
     this.#transaction = {
-      isEntered: () => wire.status === 'T' && (this.#entered.size > 0 || this.isInSession),
+      isEntered: () => wire.status === 'T' && (this.#entered.size > 0 || this.#isInSession),
       hasFailed: () => wire.status === 'E',
       isDisconnected: () => wire.isBroken,
-      hasOnlyRead,
+      isBusy,
+      hasWritten: () => this.#writes.hasWritten,
     }
   }
 
+  /** Whether it has to see statements without a lease, too: they may roll back or end its transaction. */
+  get followsTransaction(): boolean {
+    return this.#isInSession || this.#joined.size > 0
+  }
+
   /** Whether the session holds locks, which it has to give up after the open transaction. */
-  get isInSession(): boolean {
+  get #isInSession(): boolean {
     return this.#session.size > 0
   }
 
@@ -112,6 +120,7 @@ export class Guard {
   leaveTransaction(): void {
     for (const lease of this.#joined) lease.transactions.delete(this.#transaction)
     this.#joined.clear()
+    this.#writes.clear()
   }
 
   /** Runs the statement, and gives the driver its results or its error. */
@@ -119,8 +128,11 @@ export class Guard {
     this.#failure = undefined
     if (this.#wire.status === undefined) await this.#wire.send([])
     const outcome = await this.#guard(statement, leases, this.#wire.status ?? 'I')
-    if (this.isInSession && this.#wire.status === 'I') await this.#leaveSession()
-    if (this.#wire.status === 'T' && !statement.isControl('I')) this.#join(leases)
+    if (this.#isInSession && this.#wire.status === 'I') await this.#leaveSession()
+    if (this.#wire.status !== 'I') {
+      this.#writes.note(outcome.tags, statement.commands)
+      if (!statement.isControl('I')) this.#join(leases)
+    }
     if (outcome.error) await this.#fail(outcome)
   }
 

@@ -1,17 +1,10 @@
 /** Hooks the guard into one connection of node-postgres, below every library that uses it. */
-import { AS_TEXT, type Connection } from '../drivers.ts'
-import {
-  bindLeases,
-  currentContext,
-  currentLeases,
-  unguarded,
-  withLeases,
-  type Context,
-} from '../lease/context.ts'
+import type { Connection } from '../drivers.ts'
+import { bindLeases, currentContext, currentLeases, withLeases, type Context } from '../lease/context.ts'
 import { isLostAnswer, surviveErrors } from '../lease/errors.ts'
 import { noteStatementWithoutLease } from '../lease/leaders.ts'
 import type { Lease } from '../lease/lease.ts'
-import { Guard, HAS_WRITTEN } from './guard.ts'
+import { Guard } from './guard.ts'
 import { classify } from './statement.ts'
 import { Submission, type Submittable } from './submission.ts'
 import { Wire } from './wire.ts'
@@ -88,7 +81,6 @@ class GuardedConnection {
   /** Statements that the driver has submitted, and the guard has not sent. Several only in pipeline mode. */
   readonly #waiting: { query: Submittable; context: Context; leases: readonly Lease[] }[] = []
   #isRunning = false
-  #isInspecting = false
   /** The leases of the code whose statement is being answered. */
   #context: Context
 
@@ -103,13 +95,12 @@ class GuardedConnection {
       onIdle: () => this.#guard.leaveTransaction(),
       onBreak: () => {
         // A running statement of the program fails, which tells it of the rollback.
-        const isIdle = client.readyForQuery || this.#isInspecting
-        if (isIdle && this.#wire.status === 'T' && !client._ending) this.#guard.abandonTransaction()
+        if (client.readyForQuery && !client._ending) this.#guard.abandonTransaction()
         else this.#guard.leaveTransaction()
         this.#explainLaterQueries()
       },
     })
-    this.#guard = new Guard(this.#wire, client.processID, () => this.#hasOnlyRead())
+    this.#guard = new Guard(this.#wire, client.processID, () => this.#isRunning)
     this.#routeEvents()
   }
 
@@ -123,7 +114,12 @@ class GuardedConnection {
     const submit = query.submit.bind(query)
     query.submit = (connection) => {
       query.submit = submit
-      if (leases.length > 0 || this.#isRunning || this.#waiting.length > 0 || this.#guard.isInSession) {
+      if (
+        leases.length > 0 ||
+        this.#isRunning ||
+        this.#waiting.length > 0 ||
+        this.#guard.followsTransaction
+      ) {
         this.#waiting.push({ query, context, leases })
         if (this.#client.pipeline) queueMicrotask(() => this.#runNext())
         else this.#runNext()
@@ -141,20 +137,6 @@ class GuardedConnection {
 
   #own(leases: readonly Lease[]): readonly Lease[] {
     return leases.filter((lease) => lease.database === this.#database)
-  }
-
-  async #hasOnlyRead(): Promise<boolean> {
-    // Behind other statements, the query might run in the transaction of the connection's next user.
-    if (!this.#client.readyForQuery || this.#client._activeQuery || this.#wire.status !== 'T') return false
-    const query = { text: HAS_WRITTEN, types: AS_TEXT }
-    this.#isInspecting = true
-    const result = unguarded(() => this.#client.query(query)) as Promise<{ rowCount: number }>
-    return result
-      .then(
-        ({ rowCount }) => rowCount === 0,
-        () => false,
-      )
-      .finally(() => (this.#isInspecting = false))
   }
 
   #runNext(): void {

@@ -8,6 +8,7 @@ export type Kind = 'control' | 'commit' | 'spanning' | 'procedure' | 'query' | '
 
 export interface Statement {
   readonly kind: Kind
+  readonly commands: readonly Command[]
   /** The first word, if the text has exactly one command. */
   readonly only: string | undefined
   /** Whether a command sets a property of the transaction. */
@@ -25,6 +26,7 @@ export interface Statement {
 /** A statement whose text is not known gets the strictest guard. */
 export const UNKNOWN: Statement = {
   kind: 'spanning',
+  commands: [],
   only: undefined,
   setsTransaction: false,
   isolationLevel: undefined,
@@ -62,6 +64,7 @@ export function classify(text: string): Statement {
   const preamble = isSingle ? [] : preambleOf(takeWhile(standard, isUnambiguous))
   return {
     kind: kindOf(commands.map(roleOf)),
+    commands: standard,
     only: isSingle ? first : undefined,
     setsTransaction: commands.some(setsTransaction),
     isolationLevel: ['begin', 'start', 'set'].includes(first ?? '')

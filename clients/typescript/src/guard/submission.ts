@@ -1,5 +1,6 @@
 /** A statement of the program, as node-postgres submits it to a connection. */
 import type { Connection } from '../drivers.ts'
+import type { Command } from './commands.ts'
 import { classify, UNKNOWN, type Statement } from './statement.ts'
 import type { Call } from './wire.ts'
 
@@ -66,6 +67,10 @@ export class Submission {
   /** Whether it may commit, if it is sent with this transaction status. */
   mayCommit(status: string): boolean {
     return !this.isControl(status) && (status === 'I' || this.isCommit || this.maySpanTransactions(status))
+  }
+
+  get commands(): readonly Command[] {
+    return this.#statement.commands
   }
 
   get isQuery(): boolean {

@@ -17,7 +17,7 @@ export interface Call {
 export interface Answer {
   /** One for each of the guard's calls that succeeded. */
   values: (string | null)[]
-  /** The command tags of the program's statement, such as `UPDATE 1`. */
+  /** The command tags of the program's statement, such as `UPDATE 1`. An import has `COPY FROM 1`. */
   tags: string[]
   /** Whether the driver has received rows or tags. */
   hasResults: boolean
@@ -30,6 +30,7 @@ interface Exchange {
   /** Whether the last statement of the request may be complete, and so committed. */
   isComplete: boolean
   hasStatement: boolean
+  isImport?: boolean
   answer: Answer
   onError: ((answer: Answer) => void) | undefined
   resolve: (answer: Answer) => void
@@ -153,8 +154,8 @@ export class Wire {
     if (hasEnded) this.#listener.onLocksReleased()
     if (event === 'commandComplete' && text === 'RESET') this.#listener.onReset()
     if (status === 'I') this.#listener.onIdle()
-    // The severity is in the server's language.
-    const isFatal = event === 'errorMessage' && (severity === 'FATAL' || code.startsWith('57P'))
+    // The severity is in the server's language. 57P03 is also an ordinary error of fencegate on a standby.
+    const isFatal = event === 'errorMessage' && (severity === 'FATAL' || /^57P(?!03)/.test(code))
     if (!this.isBroken && (isFatal || event === 'error' || event === 'end')) {
       this.isBroken = true
       this.wasCutShort = routine === 'ProcessInterrupts' && !this.#exchange?.isComplete
@@ -181,7 +182,10 @@ export class Wire {
     // A script goes on with a query.
     if (event === 'rowDescription') exchange.isComplete = false
     if (answer.values.length === exchange.calls) {
-      if (event === 'commandComplete') answer.tags.push(message.text ?? '')
+      const tag = message.text ?? ''
+      if (event === 'copyInResponse') exchange.isImport = true
+      if (event === 'commandComplete')
+        answer.tags.push(exchange.isImport ? tag.replace('COPY', 'COPY FROM') : tag)
       if (event === 'commandComplete' || event === 'dataRow') answer.hasResults = true
       return false
     }

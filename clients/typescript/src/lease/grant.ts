@@ -14,8 +14,10 @@ export interface Ending {
   unused?: boolean
 }
 
-/** What the client has seen of a scheduled run whose work has returned. */
+/** What the client has seen of a run of `once` or `onceFor` whose work has returned. */
 export interface RunReport {
+  /** False for `once`, which older servers do not judge. */
+  isScheduled: boolean
   /** The work was told to stop, or has not committed its writes. */
   failed: boolean
   calledComplete: boolean
@@ -46,11 +48,13 @@ export interface Grant extends Term {
   readonly fences: readonly Fence[]
   /** Whether another process renews and releases it. */
   readonly isAdopted?: boolean
+  /** Whether `fencegate run` holds one of its fences, and so decides how the run ends. */
+  readonly hasOuterFence?: boolean
   /** Returns the new term, or undefined if the lease is over. Throws if that is not known. */
   renew(timeout: number): Promise<Term | undefined>
   /** Returns false if another client has had the lock since. */
   release(ending: Ending): Promise<boolean>
-  /** Ends a run of `onceFor` through a gateway. An old one may have no verdict. */
+  /** Ends a run through a gateway. An old one may have no verdict. */
   endRun?(report: RunReport): Promise<Verdict | undefined>
   /** Sends the release without waiting for anything, if it can: the process is about to end. */
   releaseAtExit?(ending: Ending): void

@@ -1,3 +1,5 @@
+import { arrayOf } from '../drivers.ts'
+
 /** A token is `number-secret`. A lease of several locks has one for each fence. */
 
 export interface Fence {
@@ -14,4 +16,9 @@ export function isToken(text: string): boolean {
 /** Returns whether the text is one token, or several with spaces between them. */
 export function isTokenList(text: string): boolean {
   return text.split(/ +/).every(isToken)
+}
+
+/** Returns the names and the tokens, as two arrays of Postgres. */
+export function arraysOf(fences: readonly Fence[]): string[] {
+  return [arrayOf(fences.map(({ name }) => name)), arrayOf(fences.map(({ token }) => token))]
 }

@@ -1,8 +1,11 @@
 import { within } from './clock.ts'
+import { warn } from './errors.ts'
 
 /** How long a release waits for a commit that is under way. Postgres waits as long. */
 const COMMIT_PATIENCE = 500
-const INSPECTION_TIMEOUT = 5000
+
+/** The most that the transactions under a lease have done without a commit. */
+export type Access = 'none' | 'read' | 'write'
 
 /** A transaction of the program that has entered a lease. Postgres releases no lock before it has ended. */
 export interface OpenTransaction {
@@ -10,23 +13,46 @@ export interface OpenTransaction {
   isEntered(): boolean
   hasFailed(): boolean
   isDisconnected(): boolean
-  /** Returns false if that is not known. */
-  hasOnlyRead(): Promise<boolean>
+  /** Whether a statement is running. */
+  isBusy(): boolean
+  /** Whether the guard has seen a write that the program has not rolled back. */
+  hasWritten(): boolean
 }
 
-/** The open transactions of one lease, as far as the guard has seen them. */
+/**
+ * The transactions of one lease that the program has not ended. Postgres judges those that are still open.
+ * One that the server has rolled back counts only if the guard has seen it write.
+ */
 export class OpenTransactions {
   readonly #open = new Set<OpenTransaction>()
+  /** Those that had written when their connection broke. No statement has told the program of that. */
   readonly #abandoned = new Set<OpenTransaction>()
   readonly #onEnd: (() => void)[] = []
+  #countsAborted = false
+
+  get isEmpty(): boolean {
+    return this.#open.size === 0 && this.#abandoned.size === 0
+  }
 
   get isAnyEntered(): boolean {
     return [...this.#open].some((transaction) => transaction.isEntered())
   }
 
-  /** Whether a broken connection has rolled one back, and no statement has told the program of that. */
-  get isAnyAbandoned(): boolean {
-    return this.#abandoned.size > 0
+  get hasUncommittedWrite(): boolean {
+    return this.#writers().length > 0
+  }
+
+  /** Whether the server has rolled back a write. */
+  get hasLostWrite(): boolean {
+    return this.#writers().some((writer) => writer.hasFailed() || writer.isDisconnected())
+  }
+
+  /**
+   * Also counts the writes that a failed statement has aborted, as a job or a leader has to. After a plain
+   * lock, the program may still handle that error and roll back.
+   */
+  countAborted(): void {
+    this.#countsAborted = true
   }
 
   add(transaction: OpenTransaction): void {
@@ -35,7 +61,7 @@ export class OpenTransactions {
 
   abandon(transaction: OpenTransaction): void {
     this.delete(transaction)
-    this.#abandoned.add(transaction)
+    if (transaction.hasWritten()) this.#abandoned.add(transaction)
   }
 
   delete(transaction: OpenTransaction): void {
@@ -65,17 +91,25 @@ export class OpenTransactions {
     return open.some((transaction) => transaction.isDisconnected())
   }
 
-  /** Returns whether the server has rolled back one that the program has not ended. */
-  async haveLostWrites(): Promise<boolean> {
-    const hasAnyFailed = () => [...this.#open].some((transaction) => transaction.hasFailed())
-    // The program's rollback may be under way.
-    if (hasAnyFailed()) await this.endSoon()
-    return hasAnyFailed() || this.isAnyAbandoned
+  /** Returns what the work has left behind. `inspect` queries Postgres about the open transactions. */
+  async judge(name: string, inspect: () => Promise<Access>): Promise<Access> {
+    // A write, a commit or a rollback may be under way.
+    if ([...this.#open].some((transaction) => transaction.isBusy())) await this.endSoon()
+    if (this.hasLostWrite) return 'write'
+    if (this.#open.size === 0) return 'none'
+    const access = await inspect().catch((error: unknown) => {
+      warn(`could not check a transaction that is still open under the lock "${name}": ${String(error)}`)
+    })
+    if (access === 'read' || access === 'write') return this.hasLostWrite ? 'write' : access
+    // The response to a commit may still be on its way.
+    if (this.hasUncommittedWrite) await this.endSoon()
+    if (this.hasUncommittedWrite) return 'write'
+    return access ?? (this.isAnyEntered ? 'read' : 'none')
   }
 
-  async haveOnlyRead(): Promise<boolean> {
-    if (this.isAnyAbandoned) return false
-    const answers = Promise.all([...this.#open].map((transaction) => transaction.hasOnlyRead()))
-    return (await within(INSPECTION_TIMEOUT, answers, () => [false])).every(Boolean)
+  #writers(): OpenTransaction[] {
+    return [...this.#open, ...this.#abandoned].filter(
+      (transaction) => transaction.hasWritten() && (this.#countsAborted || !transaction.hasFailed()),
+    )
   }
 }

@@ -16,7 +16,7 @@ import {
 } from './acquisition.ts'
 import { holderIn, type FenceStatus, type Holder } from './holder.ts'
 import { Undos } from './undo.ts'
-import { verdictOfRelease } from './verdict.ts'
+import { unknownOutcome, verdictOfRelease } from './verdict.ts'
 import type { Waiter } from './waiter.ts'
 
 const REQUEST_TIMEOUT = 10_000
@@ -36,8 +36,8 @@ export const LEASE_IS_OVER: string[] = ['lease-lost', ...refusalProblems({ isFin
 export const LEASE_NEEDS_RENEWAL: string[] = refusalProblems({ isFinal: false })
 
 interface Release extends Ending {
-  /** After a success, the gateway has to store the scheduled time before it frees the external lock. */
-  storesTime?: boolean
+  /** The gateway has to store the verdict of a run before it frees the external lock. */
+  endsRun?: boolean
 }
 
 export class GatewayLeases implements LeaseProvider {
@@ -171,13 +171,15 @@ export class GatewayLeases implements LeaseProvider {
   }
 
   #grant({ names, job }: LeaseRequest, fences: readonly Fence[], term: Term): Grant {
+    let confirmedAt = Infinity
     const release = async (ending: Ending) => {
       // A release succeeds with a stale token, too. Only a renewal tells whether the lease has lasted.
       const renew = () => this.#renewAll(fences, renewalTimeout(term.ttl), false)
       const isRenewed = await renew().catch(renew).then(Boolean, ignore)
       const failed = ending.failed || isRenewed === false
-      const storesTime = job?.scheduledTime !== undefined
-      const [response] = await this.#releaseAll(fences, { ...ending, failed, storesTime })
+      if (isRenewed) confirmedAt = now()
+      const responses = await this.#releaseAll(fences, { ...ending, failed, endsRun: job !== undefined })
+      const response = responses.find((each) => each?.headers['run-succeeded'] === 'false') ?? responses[0]
       return { wasHeld: isRenewed ?? now() < term.deadline, headers: response?.headers ?? {} }
     }
     return {
@@ -192,11 +194,16 @@ export class GatewayLeases implements LeaseProvider {
       release: async (ending) => (await release(ending)).wasHeld,
       endRun: async (report) => {
         const { wasHeld, headers } = await release({ failed: report.failed || report.calledComplete })
-        // The gateway of 0.1.3 sends no verdict.
-        const verdict = headers['run-succeeded']
+        const reason = headers['run-reason']?.toString()
+        // The gateway of 0.1.3 sends no verdict. That of 0.1.4 sends no reason, and judges only scheduled runs.
+        const verdict = report.isScheduled || reason ? headers['run-succeeded'] : undefined
         if (!verdict && report.calledComplete) return undefined
         const hasSucceeded = verdict ? verdict === 'true' : wasHeld && !report.failed
-        const reason = headers['run-reason']?.toString()
+        // Up to 0.1.6, a repeated release of `once` looks like a loss.
+        const seemsLost = !hasSucceeded && reason !== 'open-transaction'
+        if (seemsLost && !report.isScheduled && this.hasLostAnswerSince(confirmedAt)) {
+          throw unknownOutcome(names.join(), 'the response to its release was lost')
+        }
         return verdictOfRelease(names.join(), report, { hasSucceeded, wasHeld, reason })
       },
     }
@@ -222,8 +229,8 @@ export class GatewayLeases implements LeaseProvider {
     return Promise.all(fences.map((fence) => this.#release(fence, ending)))
   }
 
-  async #release(fence: Fence, { failed, unused, storesTime }: Release): Promise<Response | undefined> {
-    const query = unused ? 'unused=true' : failed ? 'failed=true' : storesTime ? 'exit_code=0' : ''
+  async #release(fence: Fence, { failed, unused, endsRun }: Release): Promise<Response | undefined> {
+    const query = unused ? 'unused=true' : failed ? 'failed=true' : endsRun ? 'exit_code=0' : ''
     const request = { method: 'DELETE', path: `${pathOf(fence.name)}/lease`, query, token: fence.token }
     try {
       return await this.#gateways.repeat(() => ({

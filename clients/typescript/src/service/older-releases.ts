@@ -12,14 +12,20 @@
  *     0.1.4  `exactly_once`                   sends it only if it is true           this file, gateway.ts
  *     0.1.4  end_run                          releases, and reads what was stored   this file
  *     0.1.4  renewal of any ZooKeeper lease   follows the gateway's redirect        connection/http.ts
+ *     0.1.4  left_open                        warns, and goes by the command tags   lease/transactions.ts
+ *     0.1.6  a verdict for `once`             takes a clean release for a success   this file, gateway.ts
  *
  * The client never queries a version. It sends the newest request, and falls back if the server rejects it.
  */
 import { isOldSchema, type Connections } from '../connection/pool.ts'
+import { OpenTransactionError } from '../lease/errors.ts'
 import type { Grant, RunReport, Verdict } from '../lease/grant.ts'
 import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Fence } from '../lease/token.ts'
-import { verdictOfRelease } from './verdict.ts'
+import { unknownOutcome, verdictOfRelease } from './verdict.ts'
+
+/** An older `end_run` does not reject a lease of `once`, but misjudges it. This function came with the fix. */
+export const JUDGES_ONCE = "to_regproc('fencegate.has_written') is not null"
 
 export function flagArgument(name: 'backfill' | 'exactly_once', isSet: boolean | undefined): string {
   return isSet ? `, ${name} => true` : ''
@@ -31,6 +37,7 @@ export async function endRunOnOldSchema(
   report: RunReport,
   release: Grant['release'],
 ): Promise<Verdict> {
+  if (!report.isScheduled) return endOnce(fence, report, release)
   const call = async (name: 'complete' | 'has_succeeded') => {
     const text = `select case when fencegate.${name}($1::text, $2::text) then 'yes' end`
     try {
@@ -52,4 +59,16 @@ export async function endRunOnOldSchema(
   const wasHeld = report.hasReaders || (await release(ending).finally(() => (report.failed = ending.failed)))
   const hasSucceeded = (await call('has_succeeded')) ?? (wasHeld && !ending.failed)
   return verdictOfRelease(fence.name, report, { hasSucceeded, wasHeld })
+}
+
+async function endOnce({ name }: Fence, report: RunReport, release: Grant['release']): Promise<Verdict> {
+  const ending = { failed: report.failed }
+  try {
+    const wasHeld = report.hasReaders || (await release(ending))
+    return verdictOfRelease(name, report, { hasSucceeded: wasHeld && !ending.failed, wasHeld })
+  } catch (error) {
+    report.failed = ending.failed
+    // A later attempt could not tell this release from a loss.
+    throw error instanceof OpenTransactionError ? error : unknownOutcome(name, error)
+  }
 }

@@ -67,6 +67,7 @@ export class OuterLeases implements LeaseProvider {
     let reserved = outer
     return {
       ...(own ?? adopted),
+      hasOuterFence: true,
       fences: [...outer, ...(own?.fences ?? [])],
       renew: async (timeout) => (await adopted.renew(timeout)) && (own ? own.renew(timeout) : ENDLESS),
       release: async (ending) => {

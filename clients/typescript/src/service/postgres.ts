@@ -14,10 +14,11 @@ import {
   type Verdict,
 } from '../lease/grant.ts'
 import { refusalReason } from '../lease/refusal-reasons.ts'
-import type { Fence } from '../lease/token.ts'
+import { arraysOf, type Fence } from '../lease/token.ts'
+import type { Access } from '../lease/transactions.ts'
 import { heldBy, JobSkipped, LONGEST_SILENCE, type LeaseProvider, type LeaseRequest } from './acquisition.ts'
 import { FENCE_STATUS, holderIn, type FenceStatus, type Holder } from './holder.ts'
-import { endRunOnOldSchema, flagArgument } from './older-releases.ts'
+import { endRunOnOldSchema, flagArgument, JUDGES_ONCE } from './older-releases.ts'
 import { RenewalBatches } from './renewal-batches.ts'
 import { Undos } from './undo.ts'
 import type { Waiter } from './waiter.ts'
@@ -31,10 +32,14 @@ const MAX_JOB_PAUSE = 1000
 const LONGEST_TAKEOVER = 5000
 /** The caller's wait is over by then, so the name of the holder is not worth more. */
 const HOLDERS_TIMEOUT = 2000
+const LEFT_OPEN_TIMEOUT = 5000
 
 const HOLDERS = `select json_agg(holder)::text from (
   select label, service, expires_at is null as has_no_end from fencegate.fences
   where name = any ($1::text::text[]) and held order by has_no_end desc, name limit 3) holder`
+
+const LEFT_OPEN = `select max(fencegate.left_open(fence, token, waits_for_readers => false))
+  from unnest($1::text::text[], $2::text::text[]) held(fence, token)`
 
 const END_RUN = `select verdict, reason, detail, current_setting('synchronous_standby_names')
   from fencegate.end_run($1, $2,
@@ -159,25 +164,42 @@ export class PostgresLeases implements LeaseProvider {
     await this.#connections.queryWithRetry({ text, values: [name, token], lane: 'acquire' })
   }
 
-  /** Ends a scheduled run, whichever provider has granted its lease. */
-  async endRun(fence: Fence, report: RunReport): Promise<Verdict> {
-    const { failed, calledComplete, hasReaders } = report
+  /** Returns what the open transactions under these tokens have done. A writer gets half a second to end. */
+  async leftOpen(fences: readonly Fence[]): Promise<Access> {
+    const query = { text: LEFT_OPEN, values: arraysOf(fences), timeout: LEFT_OPEN_TIMEOUT }
+    const { row } = await this.#connections.queryWithRetry({ ...query, lane: 'release' })
+    return (row[0] ?? 'none') as Access
+  }
+
+  /** Ends a run, whichever provider has granted its lease. Of several fences, the first failure counts. */
+  async endRun(fences: readonly Fence[], report: RunReport): Promise<Verdict | undefined> {
+    let verdict: Verdict | undefined
+    for (const fence of fences) {
+      if (verdict?.hasSucceeded === false) await this.#endRun(fence, { ...report, failed: true })
+      else verdict = await this.#endRun(fence, report)
+    }
+    return verdict
+  }
+
+  async #endRun(fence: Fence, report: RunReport): Promise<Verdict> {
+    const { isScheduled, failed, calledComplete, hasReaders } = report
+    const text = isScheduled ? END_RUN : `${END_RUN} where ${JUDGES_ONCE}`
     const values = [fence.name, fence.token, ...[failed, calledComplete, !hasReaders].map(String)]
     try {
-      const request = () => this.#connections.queryWithRetry({ text: END_RUN, values, lane: 'release' })
+      const request = () => this.#connections.queryWithRetry({ text, values, lane: 'release' })
       const first = await request()
       // The wait for a standby may have been cancelled. A repeated call waits again.
       const { row } = first.row[3] && !this.#connections.seesWarnings ? await request() : first
-      return { hasSucceeded: row[0] === 'succeeded', reason: String(row[1]), detail: String(row[2]) }
+      const [verdict, reason, detail] = row
+      if (verdict)
+        return { hasSucceeded: verdict === 'succeeded', reason: String(reason), detail: String(detail) }
     } catch (error) {
-      if (isOldSchema(error)) {
-        return endRunOnOldSchema(this.#connections, fence, report, (ending) => this.#release([fence], ending))
-      }
       // There is no verdict while a transaction that the guard has not seen may still commit.
       if (hasReaders && sqlstate(error) === '55006')
-        return this.endRun(fence, { ...report, hasReaders: false })
-      throw error
+        return this.#endRun(fence, { ...report, hasReaders: false })
+      if (!isOldSchema(error)) throw error
     }
+    return endRunOnOldSchema(this.#connections, fence, report, (ending) => this.#release([fence], ending))
   }
 
   async holder(name: string): Promise<Holder | undefined> {
@@ -336,6 +358,5 @@ function forEach(fences: readonly Fence[], condition: string): Query {
   }
   const text = `select case when bool_and(${condition}) then 'yes' end
     from unnest($1::text::text[], $2::text::text[]) held(fence, token)`
-  const values = [arrayOf(fences.map(({ name }) => name)), arrayOf(fences.map(({ token }) => token))]
-  return { text, values, lane: 'release' }
+  return { text, values: arraysOf(fences), lane: 'release' }
 }

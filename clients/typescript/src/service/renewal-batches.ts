@@ -1,9 +1,8 @@
 /** Renews the fences that are due at the same time with one statement. */
 import { isOldSchema, type Connections } from '../connection/pool.ts'
-import { arrayOf } from '../drivers.ts'
 import { now } from '../lease/clock.ts'
 import { ignore } from '../lease/errors.ts'
-import type { Fence } from '../lease/token.ts'
+import { arraysOf, type Fence } from '../lease/token.ts'
 
 const MAX_BATCH_FENCES = 500
 /** For how long fences are renewed one by one if the schema lacks `renew_many`. */
@@ -67,7 +66,7 @@ export class RenewalBatches {
 
   async #send({ fences, timeout }: Batch): Promise<Renewed | undefined> {
     if (now() < this.#nextTry) return undefined
-    const values = [arrayOf(fences.map(({ name }) => name)), arrayOf(fences.map(({ token }) => token))]
+    const values = arraysOf(fences)
     try {
       const { row, sentAt } = await this.#connections.query({
         text: RENEW_MANY,

@@ -1,4 +1,4 @@
-/** The end of a scheduled run whose work has returned. `fencegate.end_run` gives the verdict. */
+/** The end of a run whose work has returned. `fencegate.end_run` gives the verdict. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { now } from '../lease/clock.ts'
 import { OpenTransactionError, OutcomeUnknown, sqlstate } from '../lease/errors.ts'
@@ -28,7 +28,7 @@ export async function awaitVerdict(
       if (verdict) return verdict
       break
     } catch (error) {
-      if (error instanceof OpenTransactionError) throw error
+      if (error instanceof OpenTransactionError || error instanceof OutcomeUnknown) throw error
       const mayPass = isTransient(error) || sqlstate(error) === LOCK_NOT_AVAILABLE
       if (!mayPass || now() >= deadline) throw unknownOutcome(name, error)
     }
@@ -57,7 +57,7 @@ export function verdictOfRelease(
   return { hasSucceeded, reason, detail: `the job "${name}" ${cause}: run it again` }
 }
 
-function unknownOutcome(name: string, cause: unknown): Error {
+export function unknownOutcome(name: string, cause: unknown): Error {
   const remedy = 'Retry the job, which is skipped if it is done'
   return new OutcomeUnknown(`the outcome of the job "${name}" is unknown: ${String(cause)}. ${remedy}`, cause)
 }
