@@ -10,7 +10,6 @@ import {
 } from '../lease/errors.ts'
 import { beginTerm, resign } from '../lease/leaders.ts'
 import type { Lease } from '../lease/lease.ts'
-import { isTransient } from '../service/acquisition.ts'
 import { failAtExit } from '../service/renewer.ts'
 import type { LeadOptions } from './options.ts'
 
@@ -22,6 +21,8 @@ export type Work<T> = (lease: Lease) => Promise<T> | T
 /** What a leader needs of the client. */
 export interface Election {
   acquire(): Promise<Lease>
+  /** Returns whether `acquire` may succeed later, after this error. */
+  isTransient(error: unknown): boolean
   /** Returns whether the lease is still held, and the client reaches its lock service and its database. */
   isHealthy(lease: Lease): Promise<boolean>
 }
@@ -112,7 +113,7 @@ async function serve<T>(
         if (signal?.aborted) return undefined
         wasCutShort =
           lease.signal.aborted ||
-          lease.wasInterrupted ||
+          lease.interruptions.mayHaveCaused(error) ||
           isOutage(error) ||
           !(await election.isHealthy(lease))
         throw error
@@ -134,7 +135,7 @@ async function campaign(election: Election, signal?: AbortSignal): Promise<Lease
       return await election.acquire()
     } catch (error) {
       if (signal?.aborted) break
-      if (!isTransient(error)) throw error
+      if (!election.isTransient(error)) throw error
       if (tries === 0) warn(`a candidate for leadership gets no answer, and goes on trying: ${String(error)}`)
       await pause(signal)
     }

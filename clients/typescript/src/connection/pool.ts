@@ -3,6 +3,7 @@ import type { EventEmitter } from 'node:events'
 import { AS_TEXT, type Connection, type PostgresJs } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { isFatal, isLostAnswer, MISSING_GRANT, sqlstate, surviveErrors } from '../lease/errors.ts'
+import { noteLogin } from './logins.ts'
 import { Semaphore } from './semaphore.ts'
 import type { CreatePool } from './settings.ts'
 
@@ -65,6 +66,12 @@ export abstract class Connections {
   /** Set while the last request got no answer. */
   #outage: { error: unknown } | undefined
   #answeredAt = -Infinity
+  readonly #database: object
+
+  /** @param database The program's pool, whose login these connections use. */
+  constructor(database: object) {
+    this.#database = database
+  }
 
   /** Runs a statement in a transaction of its own. */
   async query({ text, values, lane, timeout = REQUEST_TIMEOUT }: Query): Promise<Reply> {
@@ -76,6 +83,7 @@ export abstract class Connections {
       if (this.#outage && sentAt - Math.max(queuedAt, this.#answeredAt) > timeout) throw this.#outage.error
       const row = await this.run(text, values, timeout)
       this.#noteAnswer()
+      noteLogin(this.#database)
       return { row, sentAt }
     } catch (error) {
       if (isLostAnswer(error)) this.#outage = { error }
@@ -117,8 +125,8 @@ export class PgConnections extends Connections {
   /** Connections that were idle when another one failed. The same firewall may have cut them off. */
   readonly #suspect = new WeakSet<OwnConnection>()
 
-  constructor(createPool: CreatePool) {
-    super()
+  constructor(database: object, createPool: CreatePool) {
+    super(database)
     this.#createPool = createPool
   }
 
@@ -210,7 +218,7 @@ export class PostgresJsConnections extends Connections {
   readonly #sql: PostgresJs
 
   constructor(sql: PostgresJs) {
-    super()
+    super(sql)
     this.#sql = sql
   }
 
@@ -245,6 +253,14 @@ function rethrowFatalAsLost(error: unknown): never {
   throw new Error(`the database closed the connection: ${String(error)}`)
 }
 
+/** Postgres does not support `read write` during recovery. The functions for leases raise 57P03 there. */
+function rethrowStandbyAsOutage(cause: unknown): never {
+  if (sqlstate(cause) !== '0A000') throw cause
+  throw Object.assign(new Error('this server is a standby: connect to the primary', { cause }), {
+    code: '57P03',
+  })
+}
+
 /** For a role that by default has another isolation level, only reads, or has a short timeout. */
 async function withUsualSettings<T>(
   run: (text: string, values?: Values) => Promise<T>,
@@ -255,7 +271,7 @@ async function withUsualSettings<T>(
     return await run(text, values)
   } catch (error) {
     if (!['25000', '25006', '40001', '57014'].includes(sqlstate(error) ?? '')) throw error
-    await run('begin isolation level read committed, read write')
+    await run('begin isolation level read committed, read write').catch(rethrowStandbyAsOutage)
     await run("set local statement_timeout = '15s'")
     const answer = await run(text, values)
     await run('commit')

@@ -134,6 +134,7 @@ export class Guard {
       if (!statement.isControl('I')) this.#join(leases)
     }
     if (outcome.error) await this.#fail(outcome)
+    else if (!statement.isControl('I')) for (const lease of leases) lease.interruptions.noteRecovery()
   }
 
   #join(leases: readonly Lease[]): void {

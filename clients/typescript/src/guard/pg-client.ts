@@ -1,4 +1,5 @@
 /** Hooks the guard into one connection of node-postgres, below every library that uses it. */
+import { isLoginOutage } from '../connection/logins.ts'
 import type { Connection } from '../drivers.ts'
 import { bindLeases, currentContext, currentLeases, withLeases, type Context } from '../lease/context.ts'
 import { isLostAnswer, surviveErrors } from '../lease/errors.ts'
@@ -67,9 +68,9 @@ export function noteDiscarded(client: PgClient): void {
 }
 
 /** Tells the current leases if `database` could not connect for an outage. A leader then campaigns again. */
-export function noteFailedConnect(database: object, error: unknown): void {
-  if (!isLostAnswer(error)) return
-  for (const lease of currentLeases()) if (lease.database === database) lease.noteOutage()
+export function noteFailedConnect(database: object, error: unknown, pool: object = database): void {
+  if (!isLostAnswer(error) && !isLoginOutage(pool, error)) return
+  for (const lease of currentLeases()) if (lease.database === database) lease.interruptions.note(error)
 }
 
 class GuardedConnection {

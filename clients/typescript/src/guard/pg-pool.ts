@@ -1,5 +1,6 @@
 /** Finds the connections of a pool, and guards each. */
 import type { EventEmitter } from 'node:events'
+import { noteLogin } from '../connection/logins.ts'
 import type { PgPool } from '../drivers.ts'
 import { bindLeases } from '../lease/context.ts'
 import { surviveErrors } from '../lease/errors.ts'
@@ -19,7 +20,10 @@ export function guardPool(pool: PgPool): void {
   if (!markGuarded(pool)) return
   surviveErrors(pool)
   watchConnects(pool)
-  pool.on('acquire', (client: PgClient) => guardConnection(client, pool))
+  pool.on('acquire', (client: PgClient) => {
+    noteLogin(pool)
+    guardConnection(client, pool)
+  })
   const events = pool as unknown as EventEmitter
   events.on('release', (isDiscarded: unknown, client: PgClient) => {
     if (isDiscarded) noteDiscarded(client)

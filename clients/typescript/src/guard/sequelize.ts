@@ -1,4 +1,5 @@
 /** Finds the connections of Sequelize, which has a pool of its own, and guards each. */
+import { noteLogin } from '../connection/logins.ts'
 import type { Sequelize } from '../drivers.ts'
 import { guardConnection, markGuarded, noteFailedConnect, refuseNative, type PgClient } from './pg-client.ts'
 
@@ -6,18 +7,21 @@ export function guardSequelize(sequelize: Sequelize): void {
   const manager = sequelize.connectionManager as ConnectionManager
   refuseNative(manager.lib.Client)
   if (!markGuarded(sequelize)) return
-  const guard = (client: PgClient) => {
-    guardConnection(client, sequelize)
-    return client
-  }
+  const guard = (client: PgClient) => guardConnection(client, sequelize)
   const getConnection = manager.getConnection.bind(manager)
-  manager.getConnection = (options) =>
-    getConnection(options).then(guard, (error: Error) => {
+  manager.getConnection = async (options) => {
+    // The connections for reads may have a login of their own.
+    const readPool = options?.type === 'SELECT' && !options.useMaster ? manager.pool.read : undefined
+    const client = await getConnection(options).catch((error: Error) => {
       // Not the error of a hook, or of an exhausted pool.
       const isOfDriver = 'original' in error && error.name !== 'SequelizeConnectionAcquireTimeoutError'
-      if (isOfDriver) noteFailedConnect(sequelize, error)
+      if (isOfDriver) noteFailedConnect(sequelize, error, readPool)
       throw error
     })
+    noteLogin(readPool ?? sequelize)
+    guard(client)
+    return client
+  }
   // Transactions may be open already.
   for (const pool of [manager.pool, manager.pool.write, manager.pool.read]) {
     for (const { resource } of pool?._inUseObjects ?? []) guard(resource)
@@ -27,7 +31,7 @@ export function guardSequelize(sequelize: Sequelize): void {
 interface ConnectionManager {
   readonly lib: { Client: unknown }
   readonly pool: SequelizePool & { readonly write?: SequelizePool; readonly read?: SequelizePool }
-  getConnection(options: unknown): Promise<PgClient>
+  getConnection(options?: { type?: string; useMaster?: boolean }): Promise<PgClient>
 }
 
 interface SequelizePool {

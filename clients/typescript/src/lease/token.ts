@@ -1,6 +1,5 @@
-import { arrayOf } from '../drivers.ts'
-
 /** A token is `number-secret`. A lease of several locks has one for each fence. */
+import { arrayOf } from '../drivers.ts'
 
 export interface Fence {
   readonly name: string

@@ -295,7 +295,9 @@ export class PostgresLeases implements LeaseProvider {
     const call = releaseCall(ending, false)
     // If the first answer was lost, the lease may be released already. Then no newer token exists.
     // If the token is still current, only the release may answer: a failover may have broken the lease.
-    const repeated = `case when (fencegate.refusal(fence, sha256(convert_to(token, 'UTF8')))).reason = 'stale'
+    // On a standby, only the error of the release counts as an outage.
+    const repeated = `case when pg_is_in_recovery() then ${call}
+      when (fencegate.refusal(fence, sha256(convert_to(token, 'UTF8')))).reason = 'stale'
       then ${call} or (fencegate.fence_state(fence)).number = split_part(token, '-', 1)::bigint
       else ${call} end`
     try {

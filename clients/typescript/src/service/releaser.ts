@@ -3,7 +3,6 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { now } from '../lease/clock.ts'
 import { unguarded } from '../lease/context.ts'
 import type { Ending, Grant } from '../lease/grant.ts'
-import { isTransient } from './acquisition.ts'
 
 const FIRST_BACKOFF = 100
 const MAX_BACKOFF = 1000
@@ -11,7 +10,12 @@ const MAX_BACKOFF = 1000
 export class Releaser {
   /** The first tries that are under way. */
   readonly #sending = new Set<Promise<unknown>>()
+  readonly #isTransient: (error: unknown) => boolean
   #closing = new AbortController()
+
+  constructor(isTransient: (error: unknown) => boolean) {
+    this.#isTransient = isTransient
+  }
 
   /** Returns the grant with a release that goes on in the background after a transient error. */
   repeating(grant: Grant): Grant {
@@ -27,7 +31,7 @@ export class Releaser {
         const released = grant.release(ending)
         const sending = released
           .catch((error: unknown) => {
-            if (isTransient(error)) void unguarded(() => this.#repeat(grant, ending, deadline))
+            if (this.#isTransient(error)) void unguarded(() => this.#repeat(grant, ending, deadline))
           })
           .finally(() => this.#sending.delete(sending))
         this.#sending.add(sending)
@@ -53,7 +57,7 @@ export class Releaser {
         await grant.release(ending)
         break
       } catch (error) {
-        if (!isTransient(error)) break
+        if (!this.#isTransient(error)) break
       }
     }
   }

@@ -69,6 +69,7 @@ export class RowExchange {
     // An idempotency key belongs to one client. A new credential may name another, which would write again.
     if (this.#doubts.length === 0) this.#request.credential = await this.#gateways.credential(ATTEMPT_TIMEOUT)
     const { text, headers } = await this.#gateways.send(this.#request)
+    this.#lease.interruptions.noteRecovery()
     return { value: text ? parseJson(text, this.#alwaysDecimal) : undefined, headers }
   }
 
@@ -76,7 +77,7 @@ export class RowExchange {
   #giveUp(last: GatewayError): Error {
     const lock = `the lock "${this.#lease.name}"`
     if (this.#doubts.length === 0 && !isTransient(last)) return last
-    this.#lease.noteOutage()
+    this.#lease.interruptions.note(last)
     if (this.#doubts.length === 0)
       return this.#lease.mayBeLost ? new LeaseLost(`${lock} may be lost`, last) : last
     const mayStillCommit = this.#doubts.some(({ details }) => details['may_still_commit'] !== false)
