@@ -7,6 +7,7 @@
  * - A statement that spans transactions runs while the session holds the token's lock.
  *
  * A transaction on a standby enters no fence. It cannot write, not even after the standby's promotion.
+ * On a replica that cannot call fencegate's functions, the guard makes each transaction read-only instead.
  */
 import { sqlstate, warn } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
@@ -25,8 +26,8 @@ const unlessOnStandby = (name: string) =>
 
 // Not `select fencegate.enter(...)`, which the server takes for a call that guards nothing.
 const ENTER = `select where ${unlessOnStandby('enter')}`
-const ENTER_OR_READ_ONLY = `select set_config('transaction_read_only', 'on', true)
-  where not ${unlessOnStandby('try_enter')}`
+const MAKE_READ_ONLY = "select set_config('transaction_read_only', 'on', true)"
+const ENTER_OR_READ_ONLY = `${MAKE_READ_ONLY} where not ${unlessOnStandby('try_enter')}`
 /** Fails on a standby. It is for a statement whose later transactions could begin after a promotion. */
 const ENTER_STRICTLY = 'select where fencegate.enter($1, $2)'
 const ENTER_SESSION = 'select fencegate.enter_session($1, $2)'
@@ -37,6 +38,9 @@ const SESSION_KIND = `select case
   when to_regprocedure('fencegate.enter_session(text, text)') is null then 'old-schema'
   when pg_catalog.pg_is_in_recovery() then 'standby'
   else 'direct' end`
+/** A replica may lack the schema, and the login for a standby may lack the grant. */
+const CANNOT_ENTER = `select 'yes' where to_regnamespace('fencegate') is null
+  or pg_catalog.pg_is_in_recovery() and not has_schema_privilege(to_regnamespace('fencegate')::oid, 'usage')`
 const HAS_WRITTEN = "select 'yes' where pg_current_xact_id_if_assigned() is not null"
 
 /** "Cannot run inside a transaction block", and "invalid transaction termination". */
@@ -58,6 +62,9 @@ interface Outcome extends Answer {
 export class Guard {
   readonly #wire: Wire
   readonly #processId: string
+  /** Whether the program has declared that the connection is for reads. It may lead to another database. */
+  readonly #isForReads: boolean
+  #cannotEnter: boolean | undefined
   /** The leases that the open transaction has entered. */
   readonly #entered = new Set<Lease>()
   /** Those of them whose tokens the transaction still shows to protected tables. */
@@ -73,9 +80,10 @@ export class Guard {
   /** Settles when the running statement has been given its error. */
   #failure: Promise<void> | undefined
 
-  constructor(wire: Wire, processId: unknown, isBusy: () => boolean) {
+  constructor(wire: Wire, processId: unknown, isForReads: boolean, isBusy: () => boolean) {
     this.#wire = wire
     this.#processId = String(processId)
+    this.#isForReads = isForReads
     this.#transaction = {
       isEntered: () => wire.status === 'T' && (this.#entered.size > 0 || this.#isInSession),
       hasFailed: () => wire.status === 'E',
@@ -149,6 +157,12 @@ export class Guard {
     if (statement.preamble.length > 0) {
       statement.fitPreambleTo(statement.isolationLevel ?? (await this.#isolationLevel()))
     }
+    if (this.#isForReads && this.#cannotEnter === undefined && status !== 'E') {
+      const answer = await this.#send([...(status === 'T' ? statement.preamble : []), { text: CANNOT_ENTER }])
+      if (answer.error) return answer
+      this.#cannotEnter = answer.values.at(-1) === 'yes'
+    }
+    if (this.#cannotEnter && !statement.isSpanning) return this.#readOnly(statement)
     const inTransactions = () =>
       status === 'I'
         ? this.#outsideTransaction(statement, leases)
@@ -159,6 +173,13 @@ export class Guard {
       if (outcome.tags.slice(0, -1).some(endsTransaction)) warnOfCommit(leases, this.#sessionKind)
       return outcome
     })
+  }
+
+  #readOnly(statement: Submission): Promise<Outcome> {
+    const before = [...statement.preamble, { text: MAKE_READ_ONLY }]
+    return this.#wire.status === 'I'
+      ? this.#inOneTransaction(statement, before)
+      : this.#send(before, statement)
   }
 
   async #isolationLevel(): Promise<string> {
@@ -187,19 +208,20 @@ export class Guard {
     if (statement.isQuery && (!statement.isPlain || leases.some((lease) => lease.isOver))) {
       return this.#readOnlyIfRefused(statement, leases)
     }
-    const outcome = await this.#afterRestart(statement, () => this.#inOneTransaction(statement, leases))
+    const enter = callsToEnter(statement, leases)
+    const outcome = await this.#afterRestart(statement, () => this.#inOneTransaction(statement, enter))
     const state = sqlstate(outcome.error) ?? ''
     if (!canRepeat(statement, outcome)) return outcome
     if (outcome.refused && statement.isQuery && state.startsWith('ZF')) {
-      if (refusalReason(outcome.error)?.isFinal) outcome.refused.lose(outcome.error)
+      // A logical replica with a schema of its own refuses every token.
+      if (refusalReason(outcome.error)?.isFinal && !this.#isForReads) outcome.refused.lose(outcome.error)
       return this.#readOnlyIfRefused(statement, leases)
     }
     if (outcome.refused || !NEEDS_OWN_TRANSACTIONS.includes(state)) return outcome
     return this.#inSession(statement, leases, true, () => this.#afterCheck(statement, leases))
   }
 
-  async #inOneTransaction(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {
-    const enter = callsToEnter(statement, leases)
+  async #inOneTransaction(statement: Submission, enter: readonly FenceCall[]): Promise<Outcome> {
     // In a transaction block a procedure cannot commit. In a pipeline it can.
     if (statement.isPipelined && !statement.maySpanTransactions('I')) return this.#send(enter, statement)
     const level = statement.isolationLevel

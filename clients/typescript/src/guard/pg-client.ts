@@ -16,6 +16,8 @@ export interface PgClient {
   readonly processID?: unknown
   /** Whether the driver submits statements without waiting for the answers to earlier ones. */
   readonly pipeline?: boolean
+  /** Sequelize sets it to `read` or `write` if it has replicas. */
+  readonly queryType?: string
   /** Whether the program has closed the connection. */
   readonly _ending?: boolean
   readonly readyForQuery?: boolean
@@ -101,7 +103,7 @@ class GuardedConnection {
         this.#explainLaterQueries()
       },
     })
-    this.#guard = new Guard(this.#wire, client.processID, () => this.#isRunning)
+    this.#guard = new Guard(this.#wire, client.processID, client.queryType === 'read', () => this.#isRunning)
     this.#routeEvents()
   }
 
