@@ -6,6 +6,7 @@ import { isLostAnswer, surviveErrors } from '../lease/errors.ts'
 import { noteStatementWithoutLease } from '../lease/leaders.ts'
 import type { Lease } from '../lease/lease.ts'
 import { Guard } from './guard.ts'
+import { warnOfOtherPool } from './other-pools.ts'
 import { classify } from './statement.ts'
 import { Submission, type Submittable } from './submission.ts'
 import { Wire } from './wire.ts'
@@ -112,6 +113,7 @@ class GuardedConnection {
     const context = currentContext()
     const leases = this.#own(currentLeases())
     if (!context && leases.length === 0) noteStatementWithoutLease(this.#database, () => isWrite(query))
+    warnOfOtherPool(this.#database, query.text, leases)
     if (typeof query.callback === 'function') query.callback = bindLeases(query.callback as Callback)
     if (leases.length > 0) this.#explainBreak(query, leases)
     const submit = query.submit.bind(query)
