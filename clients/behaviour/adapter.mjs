@@ -22,6 +22,9 @@ const locks = new Client(pool, { gateway: GATEWAY_URL, apiKey: GATEWAY_API_KEY, 
 let lease
 /** @type {import('pg').PoolClient} */
 let transaction
+/** @type {Set<import('pg').PoolClient>} */
+const leftOpen = new Set()
+pool.on('release', (_error, client) => leftOpen.delete(client))
 /** @type {import('pg').PoolClient | undefined} */
 let guardedConnection
 /** @type {Promise<string>} */
@@ -33,6 +36,7 @@ const shutdown = new AbortController()
 let interruption = new AbortController()
 process.on('SIGUSR2', () => interruption.abort())
 
+const HOUR = 3_600_000
 const UPDATE = 'update behaviour set value = $1 where fence = any ($2)'
 
 class WorkFailed extends Error {}
@@ -69,6 +73,16 @@ async function untilStopped({ signal }) {
 
 async function untilGoFile() {
   while (!existsSync(String(process.env.GO_FILE))) await setTimeout(20)
+}
+
+function hold() {
+  console.log('written')
+  return untilGoFile()
+}
+
+/** @param {string} statement */
+function ignoreErrorOf(statement) {
+  return transaction.query(statement).catch(() => undefined)
 }
 
 /** A lease guards only its client's pool, so that pool opens the connection, as if it had a read replica. */
@@ -108,23 +122,34 @@ const jobEndings = {
   },
   async hold(own, value) {
     await writeUnder(own, value)
-    console.log('written')
-    await untilGoFile()
+    await hold()
   },
+  'hold-fail': (...job) => jobEndings.hold(...job).then(() => jobEndings.fail(...job)),
   async read(own, value) {
     lease = own
     await writeUnder(own, value)
     await commands.begin()
   },
+  'read-hold': (...job) => jobEndings.read(...job).then(hold),
+  'read-abort': (...job) => jobEndings.read(...job).then(() => ignoreErrorOf('select 1/0')),
+  async 'read-repeatable'(own, value) {
+    lease = own
+    await writeUnder(own, value)
+    await commands.begin('', 'isolation level repeatable read')
+  },
   async forget(own, value) {
     lease = own
     await commands.begin(value)
   },
-  async 'forget-hold'(...job) {
-    await jobEndings.forget(...job)
-    console.log('written')
-    await untilGoFile()
+  'forget-hold': (...job) => jobEndings.forget(...job).then(hold),
+  'forget-abort': (...job) => jobEndings.forget(...job).then(() => ignoreErrorOf('select 1/0')),
+  async retry(...job) {
+    await jobEndings['forget-hold'](...job)
+    await ignoreErrorOf('select 1')
+    transaction.release(true)
+    await jobEndings.return(...job)
   },
+  'retry-fail': (...job) => jobEndings.retry(...job).then(() => jobEndings.fail(...job)),
   async swallow(own, value) {
     const isRefused = () => writeUnder(own, `-${value}`).catch((error) => error instanceof LeaseLost)
     while (!(await isRefused())) await setTimeout(100)
@@ -215,10 +240,11 @@ const commands = {
     return 'written'
   },
 
-  async begin(value) {
+  async begin(value, mode = '') {
     transaction = await pool.connect()
+    leftOpen.add(transaction)
     await lease.wrap(async () => {
-      await transaction.query('begin')
+      await transaction.query(`begin ${mode}`)
       if (value) await transaction.query(UPDATE, [value, Object.keys(lease.tokens)])
       else await transaction.query('select count(*) from behaviour')
     })()
@@ -267,17 +293,28 @@ const commands = {
     const options = {
       ttl: Number(ttl),
       maxHold: given.max_hold && Number(given.max_hold),
+      signal: interruption.signal,
+    }
+    /** @param {Lease} lease */
+    const work = async (lease) => {
+      await writeUnder(lease, `-${value}`)
+      await jobEndings[ending](lease, value, time)
+    }
+    if (given.cancelled) interruption.abort()
+    if (given.via === 'once') return answerToJob(await locks.once(name, HOUR, options, work))
+    if (given.via === 'lead') {
+      let terms = 0
+      const answer = await locks.lead(name, options, (lease) =>
+        ++terms > 1 ? 'again' : work(lease).then(() => 'ran'),
+      )
+      return answer ?? 'interrupted'
+    }
+    const scheduling = {
       wait: given.wait && Number(given.wait),
       backfill: given.backfill === 'true',
       exactlyOnce: given.exactly_once === 'true',
-      signal: interruption.signal,
     }
-    if (given.cancelled) interruption.abort()
-    const result = await locks.onceFor(name, time, options, async (lease) => {
-      await writeUnder(lease, `-${value}`)
-      await jobEndings[ending](lease, value, time)
-    })
-    return answerToJob(result)
+    return answerToJob(await locks.onceFor(name, time, { ...options, ...scheduling }, work))
   },
 
   async lead(ttl, name, work = 'waits') {
@@ -316,3 +353,5 @@ for await (const line of createInterface({ input: process.stdin })) {
 }
 shutdown.abort()
 guardedConnection?.release(true)
+// An open connection would keep the process alive.
+for (const client of leftOpen) client.release(true)
