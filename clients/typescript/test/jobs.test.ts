@@ -138,6 +138,18 @@ test('a leader comes back after a failed connect, though the outage ends before 
   await Promise.all([remote.end(), sequelize.close()])
 })
 
+test('a leader that logs a broken connection and passes its error on comes back', async () => {
+  let terms = 0
+  await locks.lead(fence(), async () => {
+    if (++terms > 1) return
+    await pool.query('select pg_terminate_backend(pg_backend_pid())').catch(async (error: unknown) => {
+      await pay(1)
+      throw new AggregateError([error])
+    })
+  })
+  assert.equal(terms, 2)
+})
+
 test('a leader whose pool is exhausted or has ended is not restarted', async () => {
   const small = new pg.Pool({ connectionString: url, max: 1 })
   const leader = new Client(small)

@@ -13,6 +13,7 @@ import {
   outcomes,
   startNode,
   startProgram,
+  steal,
   until,
   url,
   warningsOf,
@@ -181,6 +182,18 @@ test('once works with a schema that gives no reasons', async (t) => {
   await locks.once(name, 600_000, () => undefined)
   const { ran, reason } = await locks.once(name, 600_000, never)
   assert.deepEqual([ran, reason], [false, undefined])
+})
+
+test('once works with a schema that gives it no verdict', async (t) => {
+  await other.query('alter function fencegate.has_written rename to hidden')
+  t.after(() => other.query('alter function fencegate.hidden rename to has_written'))
+  const name = fence()
+  assert.deepEqual(await locks.once(name, 600_000, () => 7), { ran: true, value: 7 })
+  assert.deepEqual(await outcomes(name), ['released'])
+  await assert.rejects(
+    locks.once(fence(), 600_000, ({ name }) => steal(name)),
+    LeaseLost,
+  )
 })
 
 test('a job finds its lease again after an outage has swallowed the response', async (t) => {

@@ -1,9 +1,23 @@
 /** A transaction that is still open at the end of its lock. */
 import assert from 'node:assert/strict'
+import { pipeline } from 'node:stream/promises'
 import { after, beforeEach, test } from 'node:test'
 import { Client, LeaseLost } from 'fencegate'
 import pg from 'pg'
-import { fence, isHeld, isPaid, other, startProgram, steal, until, url } from './setup.js'
+import { from as copyFrom } from 'pg-copy-streams'
+import { startProxy } from './proxy.js'
+import {
+  fence,
+  isHeld,
+  isPaid,
+  other,
+  outcomes,
+  startProgram,
+  steal,
+  until,
+  url,
+  warningsOf,
+} from './setup.js'
 
 const pool = new pg.Pool({ connectionString: url })
 const locks = new Client(pool)
@@ -11,6 +25,9 @@ after(() => Promise.all([pool.end(), locks.close()]))
 beforeEach(() => other.query('update invoice set paid = false'))
 
 const PAY = 'update invoice set paid = true where id = 1'
+const IMPORT = 'copy invoice (id) from stdin'
+
+const endOf = (client: pg.PoolClient) => new Promise((resolve) => client.once('end', resolve))
 
 async function begin(): Promise<pg.PoolClient> {
   const client = await pool.connect()
@@ -117,7 +134,7 @@ test('one whose connection has broken is an error, unless the program has given 
   const breakAndThen = async (end: (client: pg.PoolClient, name: string) => unknown) => {
     const client = await begin()
     await locks.lock(fence(), async ({ name }) => {
-      const hasEnded = new Promise((resolve) => client.once('end', resolve))
+      const hasEnded = endOf(client)
       const { rows } = await client.query<{ pid: number }>(`${PAY} returning pg_backend_pid() pid`)
       await other.query('select pg_terminate_backend($1)', [rows[0]?.pid])
       await hasEnded
@@ -135,4 +152,85 @@ test('one whose connection has broken is an error, unless the program has given 
   await breakAndThen((client) => client.query('rollback').catch(() => client.release()))
   await breakAndThen((client) => client.release(true))
   assert.equal(await isPaid(1), false)
+})
+
+const SEEN_WRITES: [statements: string[], isSeen: boolean][] = [
+  [['table invoice'], false],
+  [[PAY], true],
+  [['delete from invoice where false'], false],
+  [['insert into invoice values (1) on conflict do nothing'], false],
+  [['insert into invoice values (100)'], true],
+  [['insert into invoice values (1)'], false],
+  [['create table forgotten as select 1'], true],
+  [['truncate invoice'], true],
+  [['copy invoice to stdout'], false],
+  [[IMPORT], true],
+  [[`${PAY}; select 1 / 0`], true],
+  [['update invoice set paid = false', 'commit and chain', 'select 1'], false],
+  [[PAY, 'rollback; begin; select 1'], false],
+  [['savepoint a', PAY, 'savepoint b', 'rollback to a'], false],
+  [['savepoint a', PAY, 'savepoint b', 'rollback work to savepoint "b"'], true],
+  [['savepoint a', PAY, 'savepoint a', 'release a', 'rollback to a'], false],
+]
+
+for (const end of ['aborted', 'disconnected']) {
+  test(`one that is ${end} fails a job only for a write that was seen`, async () => {
+    for (const [statements, isSeen] of SEEN_WRITES) {
+      const [name, client] = [fence(), await begin()]
+      const { rows } = await client.query<{ pid: number }>('select pg_backend_pid() pid')
+      const job = locks.once(name, 600_000, async () => {
+        for (const text of statements) {
+          if (text === IMPORT) await pipeline(['100\n'], client.query(copyFrom(text)))
+          else await client.query(text).catch((error) => assert.match(String(error), /duplicate|by zero/))
+        }
+        if (end === 'aborted') return assert.rejects(client.query('select 1 / 0'))
+        await Promise.all([endOf(client), other.query('select pg_terminate_backend($1)', [rows[0]?.pid])])
+      })
+      const result = await job.then(() => 'ran', String).finally(() => client.release(true))
+      assert.match(result, isSeen ? /a transaction was still open/ : /^ran$/, statements.join('; '))
+      await until(async () => !(await isHeld(name)))
+      assert.deepEqual([await outcomes(name), await isPaid(1)], [[isSeen ? 'failed' : 'released'], false])
+    }
+  })
+}
+
+test('Postgres finds an open write without a command tag, under each lock of a job', async () => {
+  const [names, client] = [[fence(), fence()], await begin()]
+  const job = locks.once(names, 600_000, () => client.query(`with paid as (${PAY}) select`))
+  await assert.rejects(job, /a transaction was still open/).finally(() => client.release(true))
+  for (const name of names) assert.deepEqual(await outcomes(name), ['failed'])
+  assert.equal(await isPaid(1), false)
+})
+
+test('the timeout for idle transactions fires, and a job that has committed is done', async () => {
+  const [name, client] = [fence(), await pool.connect()]
+  const job = locks.onceFor(name, 0, async () => {
+    await client.query(PAY)
+    await client.query('begin')
+    const read = client.query("select set_config('idle_in_transaction_session_timeout', $1, true)", ['50'])
+    await Promise.all([read, endOf(client)])
+  })
+  await job.finally(() => client.release(true))
+  assert.deepEqual([await outcomes(name), await isPaid(1)], [['released'], true])
+})
+
+test('one that Postgres cannot check gets a warning, unless it was seen to write', async (t) => {
+  const warnings = warningsOf(t)
+  const proxy = await startProxy(t, url)
+  const remote = new pg.Pool({ connectionString: url })
+  const [reader, writer] = [await remote.connect(), await remote.connect()]
+  // For the client's own connections.
+  remote.options.connectionString = proxy.url
+  const cutOff = new Client(remote)
+  t.after(async () => {
+    for (const client of [reader, writer]) client.release(true)
+    await cutOff.close()
+  })
+  const run = (client: pg.PoolClient, text: string) => {
+    proxy.cut(false)
+    return cutOff.lock(fence(), () => client.query(`begin; ${text}`).then(() => proxy.cut(true)))
+  }
+  await run(reader, 'select 1')
+  await until(() => warnings.join().includes('could not check'))
+  await assert.rejects(run(writer, PAY), /a transaction was still open/)
 })
