@@ -6,7 +6,7 @@ import pg from 'pg'
 import { QueryTypes, Sequelize, type Transaction } from 'sequelize'
 import { fence, other, steal, url, warningsOf } from './setup.js'
 
-test('Sequelize reads from a database without the schema, and a stale holder writes nothing there', async (t) => {
+test('Sequelize reads from a database without the schema, and writes nothing stale', async (t) => {
   const database = fence()
   await other.query(`create database "${database}" template template0`)
   const sequelize = new Sequelize(url, { logging: false, replication: { read: [{ database }], write: {} } })
@@ -32,7 +32,7 @@ test('Sequelize reads from a database without the schema, and a stale holder wri
   assert.deepEqual(await read('delete from report returning total'), [{ total: 1 }])
 })
 
-test("a statement through another client's pool gets one warning, unless the program has seen to it", async (t) => {
+test("a statement through another client's pool gets one warning, if nothing guards it", async (t) => {
   const warnings = warningsOf(t)
   const [pool, otherPool] = [new pg.Pool({ connectionString: url }), new pg.Pool({ connectionString: url })]
   const [locks, others] = [new Client(pool), new Client(otherPool)]

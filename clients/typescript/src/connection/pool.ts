@@ -3,7 +3,6 @@ import type { EventEmitter } from 'node:events'
 import { AS_TEXT, type Connection, type PostgresJs } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { isFatal, isLostAnswer, MISSING_GRANT, sqlstate, surviveErrors } from '../lease/errors.ts'
-import { noteLogin } from './logins.ts'
 import { Semaphore } from './semaphore.ts'
 import type { CreatePool } from './settings.ts'
 
@@ -66,11 +65,11 @@ export abstract class Connections {
   /** Set while the last request got no answer. */
   #outage: { error: unknown } | undefined
   #answeredAt = -Infinity
-  readonly #database: object
+  readonly #onSuccess: () => void
 
-  /** @param database The program's pool, whose login these connections use. */
-  constructor(database: object) {
-    this.#database = database
+  /** @param onSuccess Called after each query that has succeeded. */
+  constructor(onSuccess: () => void) {
+    this.#onSuccess = onSuccess
   }
 
   /** Runs a statement in a transaction of its own. */
@@ -83,7 +82,7 @@ export abstract class Connections {
       if (this.#outage && sentAt - Math.max(queuedAt, this.#answeredAt) > timeout) throw this.#outage.error
       const row = await this.run(text, values, timeout)
       this.#noteAnswer()
-      noteLogin(this.#database)
+      this.#onSuccess()
       return { row, sentAt }
     } catch (error) {
       if (isLostAnswer(error)) this.#outage = { error }
@@ -125,8 +124,8 @@ export class PgConnections extends Connections {
   /** Connections that were idle when another one failed. The same firewall may have cut them off. */
   readonly #suspect = new WeakSet<OwnConnection>()
 
-  constructor(database: object, createPool: CreatePool) {
-    super(database)
+  constructor(createPool: CreatePool, onSuccess: () => void) {
+    super(onSuccess)
     this.#createPool = createPool
   }
 
@@ -217,8 +216,8 @@ export class PostgresJsConnections extends Connections {
   readonly seesWarnings = false
   readonly #sql: PostgresJs
 
-  constructor(sql: PostgresJs) {
-    super(sql)
+  constructor(sql: PostgresJs, onSuccess: () => void) {
+    super(onSuccess)
     this.#sql = sql
   }
 

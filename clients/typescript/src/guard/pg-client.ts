@@ -1,10 +1,10 @@
 /** Hooks the guard into one connection of node-postgres, below every library that uses it. */
-import { isLoginOutage } from '../connection/logins.ts'
 import type { Connection } from '../drivers.ts'
 import { bindLeases, currentContext, currentLeases, withLeases, type Context } from '../lease/context.ts'
 import { isLostAnswer, surviveErrors } from '../lease/errors.ts'
 import { noteStatementWithoutLease } from '../lease/leaders.ts'
 import type { Lease } from '../lease/lease.ts'
+import { isLoginOutage } from '../lease/logins.ts'
 import { Guard } from './guard.ts'
 import { warnOfOtherPool } from './other-pools.ts'
 import { classify } from './statement.ts'

@@ -1,9 +1,9 @@
 /** Finds the connections of a pool, and guards each. */
 import type { EventEmitter } from 'node:events'
-import { noteLogin } from '../connection/logins.ts'
 import type { PgPool } from '../drivers.ts'
 import { bindLeases } from '../lease/context.ts'
 import { surviveErrors } from '../lease/errors.ts'
+import { noteLogin } from '../lease/logins.ts'
 import {
   guardConnection,
   markGuarded,

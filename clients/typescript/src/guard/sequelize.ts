@@ -1,6 +1,6 @@
 /** Finds the connections of Sequelize, which has a pool of its own, and guards each. */
-import { noteLogin } from '../connection/logins.ts'
 import type { Sequelize } from '../drivers.ts'
+import { noteLogin } from '../lease/logins.ts'
 import { guardConnection, markGuarded, noteFailedConnect, refuseNative, type PgClient } from './pg-client.ts'
 
 export function guardSequelize(sequelize: Sequelize): void {

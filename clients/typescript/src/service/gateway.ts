@@ -195,7 +195,7 @@ export class GatewayLeases implements LeaseProvider {
       endRun: async (report) => {
         const { wasHeld, headers } = await release({ failed: report.failed || report.calledComplete })
         const reason = headers['run-reason']?.toString()
-        // The gateway of 0.1.3 sends no verdict. That of 0.1.4 sends no reason, and judges only scheduled runs.
+        // The gateway of 0.1.3 sends no verdict. That of 0.1.4 sends no reason, and misjudges `once`.
         const verdict = report.isScheduled || reason ? headers['run-succeeded'] : undefined
         if (!verdict && report.calledComplete) return undefined
         const hasSucceeded = verdict ? verdict === 'true' : wasHeld && !report.failed

@@ -24,7 +24,7 @@ import { refusalReason } from '../lease/refusal-reasons.ts'
 import type { Fence } from '../lease/token.ts'
 import { unknownOutcome, verdictOfRelease } from './verdict.ts'
 
-/** An older `end_run` does not reject a lease of `once`, but misjudges it. This function came with the fix. */
+/** An older `end_run` accepts a lease of `once`, but misjudges it. This function came with the fix. */
 export const JUDGES_ONCE = "to_regproc('fencegate.has_written') is not null"
 
 export function flagArgument(name: 'backfill' | 'exactly_once', isSet: boolean | undefined): string {

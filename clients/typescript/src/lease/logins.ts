@@ -2,7 +2,7 @@
  * The logins that have worked, by the program's pool. If Postgres rejects such a login, its password may just
  * be rotating. A login that has never worked is a mistake in the settings.
  */
-import { sqlstate } from '../lease/errors.ts'
+import { sqlstate } from './errors.ts'
 
 const accepted = new WeakSet<object>()
 
