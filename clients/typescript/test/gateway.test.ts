@@ -84,6 +84,13 @@ for (const service of ['etcd', 'zookeeper']) {
       await others.lock(lease.name, { wait: 1000 }, () => undefined)
     })
 
+    test('a gateway whose TLS handshake hangs is left before the request times out', async (t) => {
+      const proxy = await startProxy(t, servers.GATEWAY_URL)
+      proxy.swallowAll()
+      const locks = new Client(pool, options([proxy.url, servers.OTHER_GATEWAY_URL]))
+      assert.equal(await locks.lock(fence(), { signal: AbortSignal.timeout(25_000) }, () => 7), 7)
+    })
+
     test('a gateway that takes a third of the ttl for each request grants a lease', async (t) => {
       const proxy = await startProxy(t, servers.GATEWAY_URL)
       // Once for the handshake, and once for the response.

@@ -19,6 +19,7 @@ const LANES: Record<Lane, number> = { acquire: 16, renew: Infinity, release: 16,
 /** How many renewals run at once. Slow ones do not count, because leases would expire in the queue. */
 const MAX_RENEWALS = 16
 const SLOW_RENEWAL_TIME = 250
+/** Includes the TLS handshake: the kernel still accepts connections for a gateway that hangs. */
 const CONNECT_TIMEOUT = 5000
 const IDLE_TIMEOUT = 15_000
 const FIRST_BACKOFF = 50
@@ -259,7 +260,7 @@ export class Gateways {
           const connected = url.protocol === 'https:' ? 'secureConnect' : 'connect'
           if (!hasConnected) socket.prependOnceListener(connected, () => (hasConnected = true))
           timers.push(setTimeout(giveUp, timeout))
-          timers.push(setTimeout(() => socket.connecting && giveUp(), CONNECT_TIMEOUT))
+          timers.push(setTimeout(() => hasConnected || giveUp(), CONNECT_TIMEOUT))
         })
         sendBody(outgoing, typeof body === 'object' ? JSON.stringify(body) : body)
       })
