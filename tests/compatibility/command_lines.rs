@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeSet, process::Stdio};
 
-use super::{FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};
+use super::{BASELINES, V0_1_0};
 use crate::terminal::Terminal;
 
 /// `--help` ends each command before it does anything. What stands before it has to be valid.
 #[test]
 fn command_lines_are_accepted() {
     let terminal = Terminal::new();
-    let lines = FIRST.read("command_lines.txt");
+    let lines = V0_1_0.read("command_lines.txt");
     let mut refused = Vec::new();
     for some in lines.lines().collect::<Vec<_>>().chunks(16) {
         let started = some.iter().map(|line| {
@@ -40,10 +40,10 @@ fn command_lines_are_accepted() {
 #[test]
 fn settings_are_accepted_in_the_file_and_in_the_environment() {
     let mut terminal = Terminal::new();
-    let file = FIRST.path("fencegate.toml");
+    let file = V0_1_0.path("fencegate.toml");
     let file = file.to_str().unwrap();
     terminal.run(&format!("fencegate config check --config {file}"));
-    let settings = FIRST.read("fencegate.toml");
+    let settings = V0_1_0.read("fencegate.toml");
     let settings = settings.lines().map(|line| line.split_once(" = ").unwrap());
     let variables: Vec<_> = settings
         .map(|(name, value)| (format!("FENCEGATE_{}", name.to_uppercase()), value))
@@ -69,7 +69,7 @@ fn flags_are_in_the_help_of_their_commands() {
     let flags =
         |help: &str| -> BTreeSet<String> { flag.captures_iter(help).map(|found| found[1].into()).collect() };
     let mut compared = 0;
-    let helps = [SECOND, THIRD, FOURTH, FIFTH, SIXTH].map(|baseline| baseline.read("help.txt"));
+    let helps = Vec::from_iter(BASELINES[1..].iter().map(|baseline| baseline.read("help.txt")));
     for section in helps.iter().flat_map(|help| help.split("### ").skip(1)) {
         let (command, then) = section.split_once('\n').unwrap();
         let now = terminal.run(&format!("fencegate {command} --help; fencegate help {command}"));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use sqlx::{AssertSqlSafe, Column, Connection, Executor, Row, SqlSafeStr, Statement, TypeInfo};
 
-use super::{BASELINES, Baseline, FIRST};
+use super::{BASELINES, Baseline, V0_1_0};
 use crate::support::Session;
 
 /// The calls of each function: by position, by name, and without the arguments that have a default.
@@ -69,7 +69,7 @@ async fn compare_with(baseline: Baseline) {
     }
     assert!(before.len() > 60, "{before:?}");
     let statements = match baseline {
-        FIRST => baseline.read("statements.sql"),
+        V0_1_0 => baseline.read("statements.sql"),
         _ => String::new(),
     };
     for statement in statements.split(";\n").filter(|text| !text.is_empty()) {
@@ -117,7 +117,7 @@ async fn compare_with(baseline: Baseline) {
 
 #[tokio::test]
 async fn operator_keeps_the_right_to_force_a_release() {
-    let (server, mut session) = FIRST.restore().await;
+    let (server, mut session) = V0_1_0.restore().await;
     session
         .must("grant execute on function fencegate.force_release to app")
         .await;

@@ -1,6 +1,7 @@
 //! What a release stored and offered stays: its data is opened, and its functions, flags, settings and routes work.
 //!
-//! Each folder beside this file is a baseline, and is never changed. When a format or the interface grows, a new folder comes beside them.
+//! Each folder beside this file is the baseline of a release, and is never changed. `releases.txt` has their
+//! commits.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -12,7 +13,7 @@
 //! | `command_lines.txt` | command lines of the program, without its name. `VALUE` stands for any value |
 //! | `fencegate.toml` | a settings file |
 //! | `help.txt` | the help of every command. Since the second baseline, in place of the last three |
-//! | `openapi.json` | routes and fields of the gateway |
+//! | `http.txt` | the routes and fields of the gateway that this release added or changed |
 
 mod command_lines;
 mod functions;
@@ -22,4 +23,4 @@ mod steady_load;
 mod stored_data;
 mod upgrades;
 
-use crate::support::baseline::{BASELINES, Baseline, FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};
+use crate::support::baseline::{BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6};

@@ -1,6 +1,6 @@
 //! Release 0.1.3 stored only the latest success of a job. Its baseline has `daily`, done for 2026-12-26.
 
-use super::FOURTH;
+use super::V0_1_3;
 use crate::terminal::Terminal;
 
 fn check_upgrade(terminal: &Terminal) {
@@ -29,7 +29,7 @@ fn check_upgrade(terminal: &Terminal) {
 
 #[tokio::test]
 async fn stored_time_survives_the_upgrade_of_postgres() {
-    let (server, _) = FOURTH.restore().await;
+    let (server, _) = V0_1_3.restore().await;
     let mut terminal = Terminal::new();
     terminal.set("DATABASE_URL", &server.url());
     check_upgrade(&terminal);
@@ -37,7 +37,7 @@ async fn stored_time_survives_the_upgrade_of_postgres() {
 
 #[tokio::test]
 async fn run_that_began_before_the_upgrade_stores_its_time() {
-    let (server, mut session) = FOURTH.restore().await;
+    let (server, mut session) = V0_1_3.restore().await;
     let token = session
         .text("select fencegate.acquire_once_for('daily', '2026-12-27Z', '1 h')")
         .await;
@@ -53,7 +53,7 @@ async fn run_that_began_before_the_upgrade_stores_its_time() {
 #[tokio::test]
 async fn stored_time_survives_in_an_sqlite_file_that_both_releases_use() {
     let mut terminal = Terminal::new();
-    std::fs::copy(FOURTH.path("sqlite.db"), terminal.file("jobs.db")).unwrap();
+    std::fs::copy(V0_1_3.path("sqlite.db"), terminal.file("jobs.db")).unwrap();
     terminal.set("FENCEGATE_STORE", "sqlite:jobs.db");
     check_upgrade(&terminal);
 

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use fencegate::internal::database::schema::{SCRIPT, migrate};
 use futures::future::join_all;
 
-use super::{BASELINES, FIRST, FOURTH, THIRD};
+use super::{BASELINES, V0_1_0, V0_1_2, V0_1_3};
 use crate::{
     support::Session,
     terminal::{Terminal, exit_status},
@@ -56,7 +56,7 @@ async fn upgrade_from_every_release_succeeds_beside_overlapping_transactions() {
             .await;
         let (url, is_done) = (server.url(), Cell::new(false));
         let mut calls = vec!["select count(*) from fencegate.fences where held"];
-        if baseline != FIRST {
+        if baseline != V0_1_0 {
             calls.push("select fencegate.acquire_many('{billing}')");
         }
         session.acquire("billing").await;
@@ -81,7 +81,7 @@ async fn upgrade_from_every_release_succeeds_beside_overlapping_transactions() {
 /// Without the option, no attempt is long enough for all three transactions to end.
 #[tokio::test]
 async fn upgrade_with_a_longer_pause_succeeds_beside_long_transactions() {
-    let (server, mut session) = THIRD.restore().await;
+    let (server, mut session) = V0_1_2.restore().await;
     session.must("create table work (fence text)").await;
     let (url, is_done, terminal) = (server.url(), Cell::new(false), Terminal::new());
     let upgrade = async {
@@ -99,7 +99,7 @@ async fn upgrade_that_gives_up_names_the_session_of_a_long_transaction() {
 }
 
 async fn give_up_behind_a_report_on(relation: &str) {
-    let (server, mut session) = THIRD.restore().await;
+    let (server, mut session) = V0_1_2.restore().await;
     let mut report = Session::open(&server.url()).await;
     report.must(&format!("begin; table fencegate.{relation}")).await;
     let impatient = SCRIPT.replace(
@@ -139,7 +139,7 @@ const SCANNED: &str = "
 /// An upgrade holds its locks until it commits.
 #[tokio::test]
 async fn upgrade_from_the_last_release_scans_no_table() {
-    let (server, mut session) = FOURTH.restore().await;
+    let (server, mut session) = V0_1_3.restore().await;
     session.must(MANY_ROWS).await;
     let mut upgrade = Session::open(&server.url()).await;
     upgrade.must("begin").await;

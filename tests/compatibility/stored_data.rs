@@ -1,6 +1,6 @@
 //! Data that a release stored is opened, and its protections hold.
 
-use super::{BASELINES, Baseline, FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};
+use super::{BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6};
 use crate::{
     support::{Postgres, Session},
     terminal::{Terminal, json},
@@ -19,7 +19,7 @@ fn token(baseline: Baseline, name: &str) -> String {
 #[track_caller]
 fn check_records(baseline: Baseline, terminal: &Terminal, lease: &str, versions: [u64; 2]) {
     let token = token(baseline, lease);
-    let second = if baseline == FIRST { "hello" } else { "{\"n\": 1}" };
+    let second = if baseline == V0_1_0 { "hello" } else { "{\"n\": 1}" };
     assert_eq!(terminal.run("fencegate read billing plain"), "{\"n\": 1}");
     assert_eq!(terminal.run("fencegate read billing 'dir/ü name'"), second);
     for (key, version) in ["plain", "dir/ü name"].into_iter().zip(versions) {
@@ -42,12 +42,13 @@ fn check_records(baseline: Baseline, terminal: &Terminal, lease: &str, versions:
 #[test]
 fn sqlite_file_is_opened() {
     for (baseline, versions) in [
-        (FIRST, [1798092502770830, 1798092502777513]),
-        (SECOND, [1798163671982439, 1798163671995523]),
-        (THIRD, [1798262124255094, 1798262124303790]),
-        (FOURTH, [1798327952117844, 1798327952136547]),
-        (FIFTH, [1798389187149582, 1798389187150926]),
-        (SIXTH, [1798500808723456, 1798500808764954]),
+        (V0_1_0, [1798092502770830, 1798092502777513]),
+        (V0_1_1, [1798163671982439, 1798163671995523]),
+        (V0_1_2, [1798262124255094, 1798262124303790]),
+        (V0_1_3, [1798327952117844, 1798327952136547]),
+        (V0_1_4, [1798389187149582, 1798389187150926]),
+        (V0_1_5, [1798500808723456, 1798500808764954]),
+        (V0_1_6, [1798590450088776, 1798590450097136]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -67,37 +68,42 @@ async fn migrate(baseline: Baseline) -> (Postgres, Session, Terminal) {
 
 #[tokio::test]
 async fn first_postgres_database_is_opened() {
-    check_database(FIRST, "spare", 2, [1798092500346478, 1798092500347688]).await;
+    check_database(V0_1_0, "spare", 2, [1798092500346478, 1798092500347688]).await;
 }
 
 #[tokio::test]
 async fn second_postgres_database_is_opened() {
-    check_database(SECOND, "nightly", 1, [1798163670980010, 1798163671009050]).await;
+    check_database(V0_1_1, "nightly", 1, [1798163670980010, 1798163671009050]).await;
 }
 
 #[tokio::test]
 async fn third_postgres_database_is_opened() {
-    check_database(THIRD, "nightly", 1, [1798262109042631, 1798262109337732]).await;
+    check_database(V0_1_2, "nightly", 1, [1798262109042631, 1798262109337732]).await;
 }
 
 #[tokio::test]
 async fn fourth_postgres_database_is_opened() {
-    check_database(FOURTH, "nightly", 1, [1798327948130160, 1798327948185880]).await;
+    check_database(V0_1_3, "nightly", 1, [1798327948130160, 1798327948185880]).await;
 }
 
 #[tokio::test]
 async fn fifth_postgres_database_is_opened() {
-    check_database(FIFTH, "nightly", 1, [1798389186550156, 1798389186552646]).await;
+    check_database(V0_1_4, "nightly", 1, [1798389186550156, 1798389186552646]).await;
 }
 
 #[tokio::test]
 async fn sixth_postgres_database_is_opened() {
-    check_database(SIXTH, "nightly", 1, [1798500797515842, 1798500797572930]).await;
+    check_database(V0_1_5, "nightly", 1, [1798500797515842, 1798500797572930]).await;
+}
+
+#[tokio::test]
+async fn seventh_postgres_database_is_opened() {
+    check_database(V0_1_6, "nightly", 1, [1798590447505663, 1798590447522210]).await;
 }
 
 #[tokio::test]
 async fn completed_run_and_reasons_of_operators_stay() {
-    let (_server, mut session, terminal) = migrate(SIXTH).await;
+    let (_server, mut session, terminal) = migrate(V0_1_5).await;
     let run = |day| {
         terminal.run(&format!(
             "fencegate run exact --once-for 2026-12-{day} -- echo ran"
@@ -114,8 +120,8 @@ async fn completed_run_and_reasons_of_operators_stay() {
 
 #[tokio::test]
 async fn day_between_two_successes_stays_due() {
-    let (_server, _, mut terminal) = migrate(FIFTH).await;
-    std::fs::copy(FIFTH.path("sqlite.db"), terminal.file("jobs.db")).unwrap();
+    let (_server, _, mut terminal) = migrate(V0_1_4).await;
+    std::fs::copy(V0_1_4.path("sqlite.db"), terminal.file("jobs.db")).unwrap();
     for _ in ["Postgres", "SQLite"] {
         let backfill = |day| {
             terminal.run(&format!(
@@ -129,7 +135,7 @@ async fn day_between_two_successes_stays_due() {
 
 #[tokio::test]
 async fn history_stays_and_goes_on() {
-    let (_server, mut session, terminal) = migrate(THIRD).await;
+    let (_server, mut session, terminal) = migrate(V0_1_2).await;
     terminal.run("fencegate run failed-job -- true");
     let jobs = "select string_agg(concat_ws(' ', fence, outcome, exit_code), ', ' order by ended_at)
                   from fencegate.history where exit_code is not null";
@@ -176,12 +182,10 @@ async fn check_database(baseline: Baseline, other_fence: &str, rejection_count: 
 
 #[tokio::test]
 async fn protections_hold_after_the_upgrade() {
-    check_protections(FIRST, "worker-1").await;
-    check_protections(SECOND, "job:1").await;
-    check_protections(THIRD, "job:1").await;
-    check_protections(FOURTH, "job:1").await;
-    check_protections(FIFTH, "job:1").await;
-    check_protections(SIXTH, "job:1").await;
+    check_protections(V0_1_0, "worker-1").await;
+    for baseline in &BASELINES[1..] {
+        check_protections(*baseline, "job:1").await;
+    }
 }
 
 async fn check_protections(baseline: Baseline, job_fence: &str) {
@@ -197,7 +201,7 @@ async fn check_protections(baseline: Baseline, job_fence: &str) {
         // The first release's table leaves inserts free.
         (
             "insert into job values (3, 'worker-1', false)",
-            (baseline != FIRST).then_some("ZF003"),
+            (baseline != V0_1_0).then_some("ZF003"),
         ),
         ("insert into reported values (2)", None),
     ] {
@@ -241,7 +245,7 @@ async fn upgrade_under_a_lease(baseline: Baseline) {
 #[tokio::test]
 async fn schema_is_uninstalled_with_and_without_an_upgrade() {
     let unchanged = BASELINES.map(|baseline| (baseline, "true"));
-    for (baseline, upgrade) in unchanged.into_iter().chain([(SECOND, "fencegate migrate")]) {
+    for (baseline, upgrade) in unchanged.into_iter().chain([(V0_1_1, "fencegate migrate")]) {
         let (server, _session) = baseline.restore().await;
         let mut terminal = Terminal::new();
         terminal.set("DATABASE_URL", &server.url());

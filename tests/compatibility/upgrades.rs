@@ -2,7 +2,7 @@
 
 use fencegate::internal::database::schema::SCRIPT;
 
-use super::{BASELINES, SECOND, THIRD};
+use super::{BASELINES, V0_1_1, V0_1_2};
 use crate::{
     support::{Postgres, Session, postgres},
     terminal::Terminal,
@@ -54,7 +54,7 @@ async fn script_makes_the_same_schema_from_every_release_as_from_nothing() {
 /// Their triggers are all that tells of a detached partition's protection.
 #[tokio::test]
 async fn protections_keep_their_arguments() {
-    let (server, mut session) = SECOND.restore().await;
+    let (server, mut session) = V0_1_1.restore().await;
     session
         .must(
             r#"create table live (id int, "wh\000ö" text) partition by list (id);
@@ -84,7 +84,7 @@ async fn protections_keep_their_arguments() {
 
 #[tokio::test]
 async fn detached_partition_with_partitions_gets_its_trigger_for_rows_that_move() {
-    let (server, mut session) = THIRD.restore().await;
+    let (server, mut session) = V0_1_2.restore().await;
     session
         .must(
             "create table live (id int, fence text) partition by list (id);
@@ -111,7 +111,7 @@ async fn detached_partition_with_partitions_gets_its_trigger_for_rows_that_move(
 
 #[tokio::test]
 async fn table_in_use_keeps_its_old_triggers_until_it_is_free() {
-    let (server, mut session) = SECOND.restore().await;
+    let (server, mut session) = V0_1_1.restore().await;
     let mut reader = Session::open(&server.url()).await;
     reader.must("begin; table job").await;
     session.must(SCRIPT).await;
@@ -128,7 +128,7 @@ async fn table_in_use_keeps_its_old_triggers_until_it_is_free() {
 
 #[tokio::test]
 async fn table_that_cannot_be_renewed_is_named_and_fails_the_doctor() {
-    let (server, mut session) = SECOND.restore().await;
+    let (server, mut session) = V0_1_1.restore().await;
     session.must("select fencegate.unprotect_schema('app_schema'); alter table job set schema app_schema; select fencegate.protect_schema('app_schema', 'migrations')").await;
     let terminal = terminal_for(&server);
     let remedy = "call fencegate.renew_protections()";
@@ -153,7 +153,7 @@ async fn table_that_cannot_be_renewed_is_named_and_fails_the_doctor() {
 
 #[tokio::test]
 async fn doctor_notices_a_function_that_a_release_has_put_back() {
-    let (server, mut session) = SECOND.restore().await;
+    let (server, mut session) = V0_1_1.restore().await;
     let released = session
         .text("select pg_get_functiondef('fencegate.check_write'::regproc)")
         .await;

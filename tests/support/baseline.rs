@@ -8,14 +8,14 @@ use super::{Postgres, Session, postgres};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Baseline(&'static str);
 
-pub const FIRST: Baseline = Baseline("20261224");
-pub const SECOND: Baseline = Baseline("20261225");
-pub const THIRD: Baseline = Baseline("20261226");
-pub const FOURTH: Baseline = Baseline("20261227");
-pub const FIFTH: Baseline = Baseline("20261227-2");
-pub const SIXTH: Baseline = Baseline("20261228");
-/// The releases 0.1.0 to 0.1.5.
-pub const BASELINES: [Baseline; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
+pub const V0_1_0: Baseline = Baseline("0.1.0");
+pub const V0_1_1: Baseline = Baseline("0.1.1");
+pub const V0_1_2: Baseline = Baseline("0.1.2");
+pub const V0_1_3: Baseline = Baseline("0.1.3");
+pub const V0_1_4: Baseline = Baseline("0.1.4");
+pub const V0_1_5: Baseline = Baseline("0.1.5");
+pub const V0_1_6: Baseline = Baseline("0.1.6");
+pub const BASELINES: [Baseline; 7] = [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6];
 
 impl Baseline {
     pub fn path(self, file: &str) -> PathBuf {

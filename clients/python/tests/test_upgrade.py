@@ -16,7 +16,7 @@ from fencegate import Client
 
 @pytest.fixture
 def released(sql: Sql) -> str:
-    return restore("20261225", sql)
+    return restore("0.1.1", sql)
 
 
 def restore(release: str, sql: Sql) -> str:
@@ -50,7 +50,7 @@ def test_released_calls_work_and_the_others_name_migrate(released: str) -> None:
 
 
 def test_once_on_a_schema_whose_end_run_would_misjudge_it(sql: Sql) -> None:
-    url = restore("20261228", sql)
+    url = restore("0.1.5", sql)
     with Network(url) as network, psycopg.connect(url) as connection:
         locks = Client(network.url)
         network.loses_answer_to = b"fencegate.release"

@@ -9,7 +9,7 @@ use crate::{
     support::{
         Backend,
         backend::name,
-        baseline::{BASELINES, FIRST, SECOND},
+        baseline::{BASELINES, V0_1_0, V0_1_1},
     },
 };
 
@@ -27,7 +27,7 @@ async fn released_calls_work_and_new_ones_name_the_migration() {
         println!("{baseline:?}");
         let (server, _) = baseline.restore().await;
         let backend = Backend::open(&server.url(), None, TTL).await;
-        if baseline == FIRST {
+        if baseline == V0_1_0 {
             assert_names_migration(backend.locks.acquire("f", TTL).await);
             continue;
         }
@@ -54,7 +54,7 @@ async fn released_calls_work_and_new_ones_name_the_migration() {
             .locks
             .acquire_slot("g", 2, AcquireOptions::default())
             .await;
-        if baseline == SECOND {
+        if baseline == V0_1_1 {
             assert_names_migration(slot);
         } else {
             slot.unwrap().release().await.unwrap();
