@@ -52,7 +52,7 @@ pub enum Error {
         "job \"{0}\" is done already: an earlier transaction of this run has completed it, so do not retry"
     )]
     AlreadyCompleted(FenceName),
-    /// A job left a transaction open. The run has failed, and its time is still due.
+    /// A job or a leader left a write uncommitted. The run has failed, and a scheduled time is still due.
     #[error("job \"{0}\" has failed, because it left a transaction open: commit before the job ends")]
     TransactionLeftOpen(FenceName),
     /// The work of a job has ended, and the database could not be asked whether the run has succeeded.

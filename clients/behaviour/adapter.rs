@@ -4,8 +4,8 @@ use std::{collections::HashMap, env, future::pending, io, time::Duration};
 
 use axum::{extract::FromRequestParts, http::Request};
 use fencegate::{
-    AcquireOptions, CallerToken, Error, GuardedPool, GuardedTransaction, Lease, LeaseGroup, Locks, Outcome,
-    Run, RunOptions, connect, wait_for_releases,
+    AcquireOptions, CallerToken, Error, GuardedPool, GuardedTransaction, Isolation, Lease, LeaseGroup, Locks,
+    Outcome, Run, RunOptions, connect, wait_for_releases,
 };
 use sqlx::{
     AssertSqlSafe, Executor, PgExecutor, PgPool,
@@ -306,12 +306,23 @@ impl Adapter {
         };
         let given: HashMap<_, _> = options.iter().filter_map(|word| word.split_once('=')).collect();
         let (database, locks, left_open) = (self.database()?, &self.locks, &mut self.transaction);
+        let mut terms = 0;
         let work = async |lease: &Lease| -> Result<(), Failure> {
+            terms += 1;
+            if terms > 1 {
+                return Ok(());
+            }
             if let Some(max_hold) = given.get("max_hold") {
                 lease.set_max_hold(milliseconds(max_hold)?)?;
             }
             let (db, fences) = (lease.guard(&database), vec![fence.to_owned()]);
             update(&db, fences.clone(), &format!("-{value}")).await?;
+            if ["read", "forget", "retry"]
+                .iter()
+                .any(|kind| ending.starts_with(kind))
+            {
+                return end_with_open_transaction(&db, fences, value, ending, left_open).await;
+            }
             if ending.starts_with("complete") {
                 let transaction = complete(lease, &db, value).await?;
                 match ending {
@@ -331,13 +342,11 @@ impl Adapter {
                     if ending == "hold" {
                         update(&db, fences, value).await?;
                     }
-                    println!("written");
-                    wait_for_go_file().await
+                    hold().await
                 }
-                "forget-hold" => {
-                    update(&mut **left_open.insert(db.begin().await?), fences, value).await?;
-                    println!("written");
-                    wait_for_go_file().await
+                "hold-fail" => {
+                    update(&db, fences, value).await?;
+                    hold().await.and(Err("failed".into()))
                 }
                 "swallow" => {
                     while update(&db, fences.clone(), &format!("-{value}")).await.is_ok() {
@@ -358,13 +367,6 @@ impl Adapter {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     Ok(())
                 }
-                "read" => {
-                    update(&db, fences, value).await?;
-                    let read = sqlx::query("select count(*) from behaviour");
-                    read.execute(&mut **left_open.insert(db.begin().await?)).await?;
-                    Ok(())
-                }
-                "forget" => update(&mut **left_open.insert(db.begin().await?), fences, value).await,
                 _ => Err("failed".into()),
             }
         };
@@ -373,13 +375,24 @@ impl Adapter {
             .wait(milliseconds(given.get("wait").unwrap_or(&"0"))?)
             .exactly_once(given.get("exactly_once") == Some(&"true"))
             .backfill(given.get("backfill") == Some(&"true"));
-        let run = locks.once_for_with(fence, time, options, work);
+        let run = async {
+            Ok::<_, Failure>(match given.get("via").copied() {
+                Some("lead") => Run::Ran(locks.lead(fence, milliseconds(ttl)?, work).await?),
+                Some(_) => Run::Ran(
+                    locks
+                        .once(fence, Duration::from_secs(3600), work)
+                        .await?
+                        .ok_or("skipped")?,
+                ),
+                None => locks.once_for_with(fence, time, options, work).await?,
+            })
+        };
         if given.contains_key("cancelled") {
             drop(run);
             return Ok("interrupted".into());
         }
         let Run::Skipped(skip) = run.await? else {
-            return Ok("ran".into());
+            return Ok(if terms > 1 { "again" } else { "ran" }.into());
         };
         self.last_error = skip.reason().to_string();
         Ok("skipped".into())
@@ -408,6 +421,52 @@ impl Adapter {
             .spawn(async move { locks.lead(fence.as_str(), ttl, job).await });
         Ok("started".into())
     }
+}
+
+/// The endings `read`, `forget` and `retry`, with their variants.
+async fn end_with_open_transaction(
+    db: &GuardedPool,
+    fences: Vec<String>,
+    value: &str,
+    ending: &str,
+    left_open: &mut Option<GuardedTransaction>,
+) -> Result<(), Failure> {
+    let (kind, variant) = ending.split_once('-').unwrap_or((ending, ""));
+    if kind == "read" {
+        update(db, fences.clone(), value).await?;
+    }
+    let mut transaction = match variant {
+        "repeatable" => db.begin_with(Isolation::RepeatableRead).await?,
+        _ => db.begin().await?,
+    };
+    if kind == "read" {
+        transaction.execute("select count(*) from behaviour").await?;
+    } else {
+        update(&mut *transaction, fences.clone(), value).await?;
+    }
+    if kind == "retry" {
+        hold().await?;
+        let _ = transaction.execute("select 1").await;
+        drop(transaction);
+        update(db, fences, value).await?;
+        return if variant == "fail" {
+            Err("failed".into())
+        } else {
+            Ok(())
+        };
+    }
+    match variant {
+        "hold" => hold().await?,
+        "abort" => _ = transaction.execute("select 1/0").await,
+        _ => {}
+    }
+    *left_open = Some(transaction);
+    Ok(())
+}
+
+async fn hold() -> Result<(), Failure> {
+    println!("written");
+    wait_for_go_file().await
 }
 
 async fn wait_for_go_file() -> Result<(), Failure> {

@@ -5,9 +5,8 @@ use std::{fmt, sync::Arc};
 use async_trait::async_trait;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-#[cfg(feature = "postgres-base")]
-use super::postgres::open_transactions::OpenTransactions;
 use crate::{
+    clock::Moment,
     database::DatabaseError,
     error::{Error, Refusal, RefusalReason},
     name::FenceName,
@@ -53,7 +52,10 @@ pub(crate) trait Claim: fmt::Debug + Send + Sync {
     /// Notes that a connection of the program to the database has failed.
     fn note_outage(&self) {}
 
-    /// Notes that a transaction of a guarded pool has ended without a commit.
+    /// Notes that a transaction or a session, which the program has begun at this time, has entered the fence.
+    fn note_admission(&self, _begun: Moment) {}
+
+    /// Notes that a transaction of a guarded pool has changed rows, and has ended without a commit.
     fn note_rollback(&self) {}
 
     /// Puts off the release of the lease until the result is dropped.
@@ -61,8 +63,8 @@ pub(crate) trait Claim: fmt::Debug + Send + Sync {
         None
     }
 
-    #[cfg(feature = "postgres-base")]
-    fn open_transactions(&self) -> Option<&OpenTransactions> {
+    /// Counts a write as uncommitted until the result is dropped.
+    fn track_write(&self) -> Option<TaskTrackerToken> {
         None
     }
 }
@@ -117,17 +119,20 @@ impl Claims {
         for claim in self.0.iter() {
             claim.confirm().await?;
         }
-        match enter().await {
+        let begun = Moment::now();
+        let entered = match enter().await {
             Err(Error::Refused(refusal)) if refusal.reason == RefusalReason::NotRenewed => {
                 for claim in self.0.iter() {
                     if !claim.renew().await? {
                         return Err(Error::Refused(refusal));
                     }
                 }
-                enter().await
+                enter().await?
             }
-            entered => entered,
-        }
+            entered => entered?,
+        };
+        self.0.iter().for_each(|claim| claim.note_admission(begun));
+        Ok(entered)
     }
 
     /// Tells the leases why a write has failed, and stores a refusal for operators.
@@ -169,36 +174,49 @@ impl Claims {
         self.0.iter().filter_map(|claim| claim.delay_release()).collect()
     }
 
-    #[cfg(feature = "postgres-base")]
-    pub(crate) fn open_transactions(&self) -> impl Iterator<Item = &OpenTransactions> {
-        self.0.iter().filter_map(|claim| claim.open_transactions())
-    }
-
     pub(crate) fn pending_commit(&self) -> PendingCommit {
         PendingCommit {
             claims: self.clone(),
-            is_committed: false,
+            writes: None,
             _delays: self.delay_releases(),
         }
     }
 }
 
-/// Puts off the release of a transaction's leases, and tells them if it ends without a commit.
+/// Puts off the release of a transaction's leases, and tells them of a write that is not committed.
+///
+/// At the end of a job, Postgres looks for open writes itself. But it cannot see one that an error, a timeout
+/// or a restart has already rolled back.
 pub(crate) struct PendingCommit {
     claims: Claims,
-    is_committed: bool,
+    /// `None` unless the transaction was seen to change rows.
+    writes: Option<Vec<TaskTrackerToken>>,
     _delays: Vec<TaskTrackerToken>,
 }
 
 impl PendingCommit {
-    pub(crate) fn committed(mut self) {
-        self.is_committed = true;
+    pub(crate) fn note_write(&mut self) {
+        let claims = self.claims.0.iter();
+        self.writes
+            .get_or_insert_with(|| claims.filter_map(|claim| claim.track_write()).collect());
+    }
+
+    /// A commit that is only slow is no forgotten write.
+    pub(crate) fn begin_commit(&mut self) {
+        if let Some(writes) = &mut self.writes {
+            writes.clear();
+        }
+    }
+
+    /// The writes are committed, or the application may have undone them on purpose.
+    pub(crate) fn forget_writes(&mut self) {
+        self.writes = None;
     }
 }
 
 impl Drop for PendingCommit {
     fn drop(&mut self) {
-        if !self.is_committed {
+        if self.writes.is_some() {
             self.claims.0.iter().for_each(|claim| claim.note_rollback());
         }
     }

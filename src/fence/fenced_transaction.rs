@@ -6,8 +6,6 @@ use std::{
 };
 
 use super::claim::Claims;
-#[cfg(feature = "postgres-base")]
-use super::postgres::open_transactions::TransactionServer;
 use crate::{error::Error, name::FenceName, token::Token};
 
 /// Isolation level of a transaction.
@@ -34,15 +32,14 @@ pub trait Database: Sync {
         isolation: Isolation,
     ) -> impl Future<Output = Result<Self::Transaction, Error>> + Send;
 
-    /// Begins the transaction of a [`FencedTransaction`]. In Postgres, no statement can commit it, and it
-    /// comes with the process id of its session.
+    /// Begins the transaction of a [`FencedTransaction`]. In Postgres, no statement can commit it.
     #[doc(hidden)]
     fn begin_blocking_commits(
         &self,
         fences: &[(&FenceName, &Token)],
         isolation: Isolation,
-    ) -> impl Future<Output = Result<(Self::Transaction, Option<i32>), Error>> + Send {
-        async move { Ok((self.begin_fenced(fences, isolation).await?, None)) }
+    ) -> impl Future<Output = Result<Self::Transaction, Error>> + Send {
+        self.begin_fenced(fences, isolation)
     }
 
     /// The server of transactions that block commits.
@@ -60,7 +57,7 @@ pub struct FencedTransaction<T> {
     pub(super) transaction: T,
     pub(super) claims: Claims,
     #[cfg(feature = "postgres-base")]
-    pub(super) server: Option<std::sync::Arc<TransactionServer>>,
+    pub(super) server: Option<std::sync::Arc<sqlx::postgres::PgConnectOptions>>,
 }
 
 impl<T> FencedTransaction<T> {
@@ -100,14 +97,10 @@ impl<T> FencedTransaction<T> {
         let begun = claims
             .admit(|| Box::pin(database.begin_blocking_commits(&tokens, isolation)))
             .await;
-        #[cfg_attr(not(feature = "postgres-base"), expect(unused_variables))]
-        let (transaction, process_id) = begun.inspect_err(|error| claims.report(error))?;
         Ok(Self {
-            transaction,
+            transaction: begun.inspect_err(|error| claims.report(error))?,
             #[cfg(feature = "postgres-base")]
-            server: database
-                .postgres_server()
-                .map(|options| TransactionServer::register(claims.open_transactions(), options, process_id)),
+            server: database.postgres_server(),
             claims,
         })
     }

@@ -4,7 +4,6 @@ pub(crate) mod enter_session;
 pub(crate) mod fenced_transaction;
 mod listing;
 pub(crate) mod older_schema;
-pub(crate) mod open_transactions;
 pub(crate) mod schedule;
 
 use std::{fmt, time::Duration};

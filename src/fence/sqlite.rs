@@ -581,6 +581,12 @@ impl FenceAdmin for SqliteFences {
         .fetch_all(&mut *transaction)
         .await?;
         if let Some(highest) = numbers.iter().max() {
+            sqlx::query(
+                "delete from latest_run
+                  where fence not in (select name from current_token) and fence not in (select fence from schedule)",
+            )
+            .execute(&mut *transaction)
+            .await?;
             sqlx::query("update number_floor set number = max(number, $1) + 1")
                 .bind(highest)
                 .execute(&mut *transaction)

@@ -1,11 +1,11 @@
 //! Opens the sessions of a fenced pool: logs in, proves that the session is direct, and enters the fences.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use sqlx::{ConnectOptions, Connection, Executor, PgConnection, PgPool, Row};
 
 use crate::{
+    clock::Moment,
     database::{DatabaseError, SqlState, postgres::direct_session},
     error::Error,
     fence::{
@@ -27,7 +27,7 @@ const COMMIT_SYNCHRONOUSLY: &str = "
 
 /// `remedy` is null if the owner of the schema may terminate this session.
 const DESCRIBE_SESSION: &str = "
-    select pg_catalog.current_setting('fencegate.token') as tokens, fencegate.server_run(),
+    select pg_catalog.current_setting('fencegate.token') as tokens,
            pg_catalog.current_setting('synchronous_commit') as synchronous_commit,
            pg_catalog.to_regclass('fencegate.fenced_session') is null as has_older_schema,
            case when me.rolsuper and not owner.rolsuper then 'connect as a role that is not a superuser'
@@ -35,6 +35,8 @@ const DESCRIBE_SESSION: &str = "
                 then 'have an administrator run: ' || fencegate.missing_grant() end as remedy
       from pg_catalog.pg_namespace n, pg_catalog.pg_roles owner, pg_catalog.pg_roles me
      where n.nspname = 'fencegate' and owner.oid = n.nspowner and me.rolname = session_user";
+
+const UPTIME: &str = "select extract(epoch from now() - pg_catalog.pg_postmaster_start_time())::float8";
 
 const BEHIND_POOLER: &str = "a fenced pool needs a direct connection, and there is a connection pooler in \
     between. fencegate cannot tell a pooler's mode, so that includes session mode: connect to Postgres \
@@ -50,10 +52,6 @@ pub(super) struct FencedLogin {
     pub(super) source: PgPool,
     pub(super) claims: Claims,
     pub(super) has_older_schema: bool,
-    /// Those of all sessions so far. sqlx does not say which connections it closes.
-    pub(super) process_ids: Mutex<BTreeSet<i32>>,
-    /// The server run of the first session.
-    server_run: String,
     /// What entering sets, as startup settings. So `reset all` does not take the tokens from protected tables.
     defaults: Vec<(&'static str, String)>,
 }
@@ -66,8 +64,6 @@ impl FencedLogin {
             source: source.clone(),
             claims,
             has_older_schema: false,
-            process_ids: Mutex::default(),
-            server_run: String::new(),
             defaults: Vec::new(),
         };
         let mut connection = login.open().await?;
@@ -78,7 +74,6 @@ impl FencedLogin {
             ("synchronous_commit", session.try_get("synchronous_commit")?),
         ];
         login.has_older_schema = session.try_get("has_older_schema")?;
-        login.server_run = session.try_get("server_run")?;
         if let Some::<&str>(remedy) = session.try_get("remedy")? {
             tracing::warn!(
                 "fenced pool blocks takeovers by other roles and forced releases, because fencegate may not \
@@ -100,16 +95,17 @@ impl FencedLogin {
         opened.inspect_err(|error| self.claims.report(error))
     }
 
-    /// Returns whether the server responds, and has not restarted since the first session.
-    pub(super) async fn is_server_undisturbed(&self) -> bool {
-        let server_run = async {
+    /// Returns whether the server responds, and has not restarted since this time.
+    pub(super) async fn is_server_up_since(&self, time: Moment) -> bool {
+        let elapsed = time.elapsed();
+        let uptime = async {
             let mut connection = self.source.connect_options().connect().await?;
-            let row = connection.fetch_one("select fencegate.server_run()").await?;
+            let row = connection.fetch_one(UPTIME).await?;
             connection.close().await?;
-            row.try_get::<String, _>(0)
+            row.try_get::<f64, _>(0)
         };
-        match tokio::time::timeout(SERVER_TIMEOUT, server_run).await {
-            Ok(Ok(server_run)) => server_run == self.server_run,
+        match tokio::time::timeout(SERVER_TIMEOUT, uptime).await {
+            Ok(Ok(uptime)) => uptime >= elapsed.as_secs_f64(),
             Ok(Err(error)) => {
                 direct_session::is_out_of_connections(&error)
                     || !DatabaseError::classify(&error).is_retryable()
@@ -146,8 +142,7 @@ impl FencedLogin {
         };
         // A refusal by `enter_session` would abort the transaction, which could then not query the reason.
         for (fence, token) in self.claims.tokens() {
-            let process_id = try_enter(&mut transaction, fence, token, false).await?;
-            self.process_ids.lock().insert(process_id);
+            try_enter(&mut transaction, fence, token, false).await?;
         }
         enter_session::enter(&mut transaction, &self.claims, false).await?;
         if self.has_older_schema {

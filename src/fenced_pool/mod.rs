@@ -10,17 +10,15 @@ mod login;
 use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
-use sqlx::{Connection, Executor, PgConnection, PgPool, postgres::PgConnectOptions};
+use sqlx::{Connection, Executor, PgConnection, PgPool};
 
 use self::{disconnects::Disconnects, login::FencedLogin};
 use crate::{
+    clock::Moment,
     error::{Error, LEASE_IS_OVER_PARAMETER},
     fence::{
         claim::Claims,
-        postgres::{
-            enter_session, fenced_transaction::find_loss, older_schema,
-            open_transactions::ApplicationSessions,
-        },
+        postgres::{enter_session, fenced_transaction::find_loss, older_schema},
     },
 };
 
@@ -70,12 +68,12 @@ impl FencedPool {
     }
 
     /// Call it as soon as the work has ended. The future returns whether a connection has broken in the work's
-    /// last step, or the server has restarted or cannot be reached.
-    pub(crate) fn find_outage(self: Arc<Self>) -> impl Future<Output = bool> {
+    /// last step, or the server cannot be reached, or has restarted since the work last entered the fence.
+    pub(crate) fn find_outage(self: Arc<Self>, entered_at: Moment) -> impl Future<Output = bool> {
         let before = self.disconnects.counted();
         async move {
             let has_shrunk = self.disconnects.count_after_returns(&self.pool).await > before;
-            has_shrunk && !self.pool.is_closed() || !self.login.is_server_undisturbed().await
+            has_shrunk && !self.pool.is_closed() || !self.login.is_server_up_since(entered_at).await
         }
     }
 
@@ -108,21 +106,6 @@ impl FencedPool {
         let _ = std::mem::replace(connection, session).close().await;
         self.disconnects.note_opened(&self.pool);
         Ok(())
-    }
-}
-
-/// Idle connections count, too, because sqlx keeps them until the application has returned all others.
-impl ApplicationSessions for FencedPool {
-    fn server(&self) -> Arc<PgConnectOptions> {
-        self.login.source.connect_options()
-    }
-
-    fn process_ids(&self) -> Vec<i32> {
-        self.login.process_ids.lock().iter().copied().collect()
-    }
-
-    fn in_use(&self) -> u32 {
-        self.pool.size()
     }
 }
 

@@ -14,24 +14,21 @@ use crate::{
 const ENTER: &str = "
     select case when pg_catalog.pg_is_in_recovery() and current_setting('transaction_read_only') = 'on'
                      and (true or exists (select from pg_catalog.pg_am)) then null
-                else fencegate.try_enter($1, $2) is true end, pg_catalog.pg_backend_pid()";
+                else fencegate.try_enter($1, $2) is true end";
 
-/// Enters the fences in the open transaction, and returns the session's process id. Returns `None` on a standby.
-pub(super) async fn enter(connection: &mut PgConnection, claims: &Claims) -> Result<Option<i32>, Error> {
-    let mut process_id = None;
+/// Enters the fences in the open transaction.
+pub(super) async fn enter(connection: &mut PgConnection, claims: &Claims) -> Result<(), Error> {
     for (fence, token) in claims.tokens() {
         let query = sqlx::query(ENTER).bind(fence.as_str()).bind(token.expose());
         let row = query
             .fetch_one(&mut *connection)
             .await
             .map_err(with_missing_grant)?;
-        match row.try_get(0)? {
-            Some(true) => process_id = row.try_get(1)?,
-            Some(false) => return Err(refusal_of(connection, fence, &token.digest()).await?),
-            None => {}
+        if let Some(false) = row.try_get(0)? {
+            return Err(refusal_of(connection, fence, &token.digest()).await?);
         }
     }
-    Ok(process_id)
+    Ok(())
 }
 
 fn with_missing_grant(error: sqlx::Error) -> DatabaseError {

@@ -9,9 +9,9 @@ use std::{
 use async_stream::try_stream;
 use futures::{FutureExt, TryStreamExt, future::BoxFuture};
 use sqlx::{
-    Acquire, AssertSqlSafe, Describe, Execute, Executor, PgConnection, PgPool, PgTransaction, Postgres, Row,
-    SqlStr,
-    postgres::{PgRow, PgStatement, PgTypeInfo},
+    Acquire, AssertSqlSafe, Describe, Either, Execute, Executor, PgConnection, PgPool, PgTransaction,
+    Postgres, Row, SqlStr,
+    postgres::{PgConnectOptions, PgRow, PgStatement, PgTypeInfo},
 };
 
 use super::{GuardedQuery, Steps, enter::enter, failed, first_row, statement::Preamble};
@@ -20,9 +20,8 @@ use crate::{
     error::{Error, before_commit},
     fence::{
         claim::{Claims, LeaseState, PendingCommit},
-        postgres::{
-            fenced_transaction::{ABORT, BLOCK_COMMITS, blocking_commits, commit, explain, require_open},
-            open_transactions::TransactionServer,
+        postgres::fenced_transaction::{
+            ABORT, BLOCK_COMMITS, blocking_commits, commit, explain, require_open,
         },
     },
 };
@@ -42,7 +41,7 @@ pub struct GuardedTransaction(GuardedConnection);
 pub struct GuardedConnection {
     transaction: PgTransaction<'static>,
     claims: Claims,
-    server: Arc<TransactionServer>,
+    server: Arc<PgConnectOptions>,
     pending: PendingCommit,
     /// Whether the fenced transaction may be over, for example because the application has had sqlx's own
     /// connection.
@@ -59,18 +58,14 @@ impl GuardedTransaction {
             let connection = pool.acquire().await.map_err(Error::Sql)?;
             let begun = database::begin_on(connection, AssertSqlSafe(blocking_commits(statement))).await;
             let mut transaction = begun.map_err(Error::Sql)?;
-            let process_id = enter(&mut transaction, claims).await?;
-            Ok((transaction, process_id))
+            enter(&mut transaction, claims).await?;
+            Ok(transaction)
         };
-        let (transaction, process_id) = claims.admit(begin).await?;
+        let transaction = claims.admit(begin).await?;
         Ok(Self(GuardedConnection {
             transaction,
             claims: claims.clone(),
-            server: TransactionServer::register(
-                claims.open_transactions(),
-                pool.connect_options(),
-                process_id,
-            ),
+            server: pool.connect_options(),
             pending,
             may_be_over: false,
             preamble: Some(String::new()),
@@ -87,17 +82,13 @@ impl GuardedTransaction {
     /// # Cancel safety
     /// The transaction may or may not be committed.
     pub async fn commit(self) -> sqlx::Result<()> {
-        let Self(connection) = self;
+        let Self(mut connection) = self;
         if connection.claims.any_is(LeaseState::Lost) {
             return Err(Error::LeaseLost.into_sqlx());
         }
-        commit(
-            connection.transaction,
-            &connection.claims,
-            connection.server.options(),
-        )
-        .await?;
-        connection.pending.committed();
+        connection.pending.begin_commit();
+        commit(connection.transaction, &connection.claims, &connection.server).await?;
+        connection.pending.forget_writes();
         Ok(())
     }
 
@@ -125,7 +116,7 @@ impl GuardedConnection {
         if self.may_be_over {
             match require_open(&mut self.transaction).await {
                 Ok(is_certain) => self.may_be_over = !is_certain,
-                Err(error) => return Err(explain(error, &self.claims, self.server.options()).await),
+                Err(error) => return Err(explain(error, &self.claims, &self.server).await),
             }
         }
         Ok(())
@@ -135,19 +126,28 @@ impl GuardedConnection {
         Box::pin(try_stream! {
             self.require_open().await?;
             if let Err(error) = self.lock_before_snapshot(query.sql.as_str()).await {
-                Err(explain(error, &self.claims, self.server.options()).await)?;
+                Err(explain(error, &self.claims, &self.server).await)?;
             }
-            let resets_settings = query.commands.resets_settings;
+            let commands = query.commands.clone();
+            if commands.rolls_back {
+                self.pending.forget_writes();
+            }
             let mut steps = self.transaction.fetch_many(query);
             loop {
                 match steps.try_next().await {
-                    Ok(Some(step)) => yield step,
+                    Ok(Some(step)) => {
+                        let has_count = matches!(&step, Either::Left(result) if result.rows_affected() > 0);
+                        if has_count && commands.count_changed_rows {
+                            self.pending.note_write();
+                        }
+                        yield step;
+                    }
                     Ok(None) => break,
-                    Err(error) => Err(explain(error, &self.claims, self.server.options()).await)?,
+                    Err(error) => Err(explain(error, &self.claims, &self.server).await)?,
                 }
             }
             drop(steps);
-            if resets_settings {
+            if commands.resets_settings {
                 self.enter_again().await?;
             }
         })

@@ -1,4 +1,4 @@
-//! The little that the guard reads from the text of a statement. Text never decides what writes.
+//! The little that the guard reads from the text of a statement. Text never decides what may write.
 
 /// Commands that a read-only transaction keeps from writing.
 const QUERIES: &[&str] = &["select", "with", "values", "table", "("];
@@ -15,6 +15,10 @@ pub(super) struct Commands {
     pub(super) are_queries: bool,
     /// Whether they are queries that name no write and no `for update`. A function in them may still write.
     pub(super) only_read: bool,
+    /// Whether the row counts of their results are changed rows. sqlx does not pass the command tags on.
+    pub(super) count_changed_rows: bool,
+    /// Whether one of them is a `rollback`, also to a savepoint.
+    pub(super) rolls_back: bool,
     /// Whether the text is a single `call` or `do`, which may commit.
     pub(super) is_procedure: bool,
     /// Whether Postgres may refuse one of them in a transaction block: `vacuum`, a procedure that commits.
@@ -58,6 +62,7 @@ impl Commands {
     pub(super) fn of(text: &str) -> Self {
         let mut commands = Self {
             are_queries: true,
+            count_changed_rows: true,
             ..Self::default()
         };
         let mut count = 0;
@@ -83,7 +88,10 @@ impl Commands {
             commands.is_procedure = count == 1 && ["call", "do"].contains(&first.as_str());
             let is_query = QUERIES.contains(&first.as_str());
             commands.are_queries &= is_query;
-            commands.may_need_autocommit |= !is_query && !WRITES.contains(&first.as_str());
+            let is_write = WRITES.contains(&first.as_str());
+            commands.may_need_autocommit |= !is_query && !is_write;
+            commands.count_changed_rows &= is_write || PREAMBLES.contains(&first.as_str());
+            commands.rolls_back |= first == "rollback";
         }
         let is_write = |token: &str| WRITES.iter().any(|write| token.eq_ignore_ascii_case(write));
         commands.only_read = commands.are_queries && !Tokens(text).any(is_write);

@@ -20,3 +20,9 @@ pub(crate) fn held_tokens(fence: &FenceName) -> Vec<Token> {
         .map(|(_, token)| token)
         .collect()
 }
+
+/// Returns whether the caller is part of the work under a lease of this fence, and not a task of its own.
+pub(super) fn is_work_of(fence: &FenceName) -> bool {
+    HELD.try_with(|held| held.iter().any(|(name, _)| name == fence))
+        .unwrap_or(false)
+}

@@ -66,12 +66,9 @@ impl<P: LeaseProvider> Lease<P> {
         });
         let result = steps.await;
         if result.is_err() {
-            let outages = join_all(
-                self.renewed
-                    .fenced_pools()
-                    .into_iter()
-                    .map(FencedPool::find_outage),
-            );
+            let entered_at = *self.renewed.work_entered_at.lock();
+            let pools = self.renewed.fenced_pools().into_iter();
+            let outages = join_all(pools.map(|pool| pool.find_outage(entered_at)));
             if outages.await.contains(&true) {
                 self.claims().note_outage();
             }
@@ -111,7 +108,6 @@ async fn fenced_pool<P: LeaseProvider>(leases: &[Lease<P>], source: &PgPool) -> 
     let fenced = FencedPool::open(source, claims.clone()).await?;
     for lease in leases {
         lease.renewed.pools.lock().push(Arc::downgrade(&fenced));
-        lease.renewed.open_transactions.watch(&fenced);
     }
     let ends = leases.iter().map(|lease| lease.renewed.lost.clone());
     let first_end = select_all(ends.map(|end| Box::pin(end.cancelled_owned())));

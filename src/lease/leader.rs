@@ -26,8 +26,9 @@ impl Locks {
     /// ```
     ///
     /// If the lease is lost, the work is dropped, and this client waits for the fence again. The same happens
-    /// if the work fails after a guarded connection has, or while the lease cannot be renewed. Tasks that the
-    /// work has spawned are not dropped with it: give them [`Lease::cancelled`], or keep them in a `JoinSet`.
+    /// if the work fails while the lease cannot be renewed, or after a guarded connection has broken and
+    /// before its next transaction. Tasks that the work has spawned are not dropped with it: give them
+    /// [`Lease::cancelled`], or keep them in a `JoinSet`.
     ///
     /// A candidate outlasts an outage of the database or the lock service. Statements that outlive the work
     /// get one second to finish, and then the release terminates their sessions.
@@ -37,6 +38,7 @@ impl Locks {
     ///
     /// # Errors
     /// That of the work, while it still holds the fence. Errors of [`Locks::acquire`] that are not temporary.
+    /// [`Error::TransactionLeftOpen`] if the work returns, and a guarded transaction has not committed its rows.
     ///
     /// # Cancel safety
     /// Yes: the lease is released in the background. To hand over at once at an exit, drop the future, and
@@ -63,12 +65,7 @@ impl Locks {
             match lease.run_unbroken(term).await {
                 Ok(Err(_)) if lease.is_cut_off().await => lease.set_outcome(Outcome::FAILED),
                 Ok(Ok(_)) if lease.renew().await.is_err_and(|error| error.needs_new_lease()) => {}
-                Ok(result) => {
-                    if let Err(error) = lease.finish(outcome_of(&result)).await {
-                        warn_of_failed_release(&fence, &error);
-                    }
-                    return result;
-                }
+                Ok(result) => return lease.end_last_term(result).await,
                 Err(_) => {}
             }
             tracing::warn!(%fence, "leadership lost: waiting for the fence again");
@@ -86,9 +83,24 @@ impl Lease {
         }
     }
 
+    /// Releases the lease, and returns the result of `lead`. Tasks that are aborted with the work are a
+    /// leader's usual end, so it fails only for a write that the application still has open.
+    async fn end_last_term<T, E: From<Error>>(self, result: Result<T, E>) -> Result<T, E> {
+        let renewed = self.renewed.clone();
+        if let Err(error) = self.finish(outcome_of(&result)).await {
+            warn_of_failed_release(&renewed.fence, &error);
+        }
+        if result.is_ok() && !renewed.uncommitted_writes.is_empty() {
+            return Err(Error::TransactionLeftOpen(renewed.fence.clone()).into());
+        }
+        result
+    }
+
     /// Returns whether an outage or the loss of the lease may be why the work has failed. A write may be
     /// refused before a renewal has noticed the loss.
     async fn is_cut_off(&self) -> bool {
-        self.renewed.has_seen_outage.load(Ordering::Relaxed) || self.renew().await.is_err()
+        let outage_at = *self.renewed.outage_at.lock();
+        let entered_at = *self.renewed.work_entered_at.lock();
+        outage_at.is_some_and(|outage_at| outage_at >= entered_at) || self.renew().await.is_err()
     }
 }

@@ -322,7 +322,7 @@ impl<P: LeaseProvider> Lease<P> {
     }
 
     /// Releases the lease of a job. The [history](Locks::history) keeps it with its outcome, however short it was.
-    /// It counts as failed if an open transaction of a guarded pool is not committed afterwards.
+    /// It counts as failed if an open write of a guarded pool is not committed afterwards.
     ///
     /// # Errors
     /// As [`Lease::release`]. A scheduled run waits for the database's verdict, and has the errors of
@@ -485,7 +485,15 @@ impl LeaseProvider for Locks {
         token: &Token,
         outcome: Outcome,
     ) -> Result<Verdict, Error> {
-        Ok(self.end_run(fence, token, outcome).await?.verdict)
+        match self.keeper.as_deref() {
+            None => Ok(self.end_run(fence, token, outcome).await?.verdict),
+            Some(keeper::Keeper::Program(_)) => Ok(self.fences.end_run(fence, token, outcome).await?.verdict),
+            // The outer run keeps the lease, and gets the verdict.
+            Some(keeper::Keeper::OuterRun(_)) => {
+                self.finish(fence, token, outcome).await?;
+                Ok(Verdict::without_reason(outcome == Outcome::Succeeded, outcome))
+            }
+        }
     }
 
     fn run_error(error: Error) -> Error {

@@ -17,6 +17,10 @@ pub(crate) fn is_dead_connection(error: &sqlx::Error) -> bool {
 pub(crate) fn is_from_read_only_server(error: &sqlx::Error) -> bool {
     match SqlState::of(error) {
         Some(SqlState::ReadOnlyTransaction) => true,
+        // From `fencegate.refuse_standby`. With a server that starts or stops, the error is fatal.
+        Some(SqlState::CannotConnectNow) => {
+            of_postgres(error).map(PgDatabaseError::severity) == Some(PgSeverity::Error)
+        }
         // "Recovery is in progress", in any language. `fencegate.timeline` calls this function.
         Some(SqlState::NotInPrerequisiteState) => {
             of_postgres(error).and_then(PgDatabaseError::routine) == Some("pg_current_wal_lsn")

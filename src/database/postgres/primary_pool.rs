@@ -6,7 +6,10 @@
 use std::{
     collections::HashSet,
     ops::Deref,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -41,6 +44,7 @@ pub struct PrimaryPool {
     pool: PgPool,
     /// `None` if the pool was made by the caller.
     servers: Option<Arc<ServerGroup>>,
+    has_logged_in: Arc<AtomicBool>,
     /// For a pool of one: see [`ConnectionShortage::close_idle`].
     _close_idle: Option<Arc<AbortOnDropHandle<()>>>,
 }
@@ -156,6 +160,7 @@ impl PrimaryPool {
         Self {
             pool,
             servers: Some(servers),
+            has_logged_in: Arc::default(),
             _close_idle: close_idle,
         }
     }
@@ -391,6 +396,7 @@ impl PrimaryPool {
         loop {
             let begun = Instant::now();
             let mut connection = self.any_connection().await?;
+            self.has_logged_in.store(true, Ordering::Relaxed);
             if let Err(error) = self.check_sharing(&mut connection).await {
                 connection.close_on_drop();
                 // The server may have restarted, or the password may have changed, since it was opened.
@@ -471,6 +477,11 @@ impl PrimaryPool {
                     Err(error) => break error,
                 }
             };
+            // The password may be in the middle of a rotation, which must not end a leader.
+            if is_login_rejected(&error) && self.has_logged_in.load(Ordering::Relaxed) {
+                let cause = format!("it rejects a login that it has accepted before: {error}");
+                return Err(DatabaseError::Unavailable(cause));
+            }
             // The size counts attempts in progress, too.
             let is_full = self.pool.size() >= self.pool.options().get_max_connections();
             let problem = match error {
@@ -522,6 +533,7 @@ impl From<PgPool> for PrimaryPool {
         Self {
             pool,
             servers: None,
+            has_logged_in: Arc::default(),
             _close_idle: None,
         }
     }

@@ -67,25 +67,23 @@ pub async fn enter(connection: &mut PgConnection, fence: &FenceName, token: &Tok
     if matches!(entered, Err(Error::Refused(_))) {
         let _ = connection.execute(ABORT).await;
     }
-    entered.map(drop)
+    entered
 }
 
-/// Returns the process id of the session.
 pub(crate) async fn try_enter(
     connection: &mut PgConnection,
     fence: &FenceName,
     token: &Token,
     is_prepared: bool,
-) -> Result<i32, Error> {
-    let row = sqlx::query("select fencegate.try_enter($1, $2), pg_catalog.pg_backend_pid()")
+) -> Result<(), Error> {
+    let row = sqlx::query("select fencegate.try_enter($1, $2)")
         .persistent(is_prepared)
         .bind(fence.as_str())
         .bind(token.expose())
         .fetch_one(&mut *connection)
-        .await
-        .map_err(DatabaseError::from)?;
-    match row.try_get(0)? {
-        true => Ok(row.try_get(1)?),
+        .await;
+    match row.map_err(DatabaseError::from)?.try_get(0)? {
+        true => Ok(()),
         false => Err(refusal_of(connection, fence, &token.digest()).await?),
     }
 }
@@ -109,13 +107,12 @@ async fn begin(
     pool: &database::PrimaryPool,
     fences: &[(&FenceName, &Token)],
     statement: &str,
-) -> Result<(PgTransaction<'static>, Option<i32>), Error> {
+) -> Result<PgTransaction<'static>, Error> {
     let mut transaction = database::begin_with(pool, statement).await?;
-    let mut process_id = None;
     for (fence, token) in fences {
-        process_id = Some(try_enter(&mut transaction, fence, token, true).await?);
+        try_enter(&mut transaction, fence, token, true).await?;
     }
-    Ok((transaction, process_id))
+    Ok(transaction)
 }
 
 /// Implements [`Database`] for a pool that converts to a [`database::PrimaryPool`].
@@ -130,15 +127,14 @@ macro_rules! postgres_database {
                 fences: &[(&FenceName, &Token)],
                 isolation: Isolation,
             ) -> Result<Self::Transaction, Error> {
-                let (transaction, _) = begin(&self.into(), fences, isolation.begin_statement()).await?;
-                Ok(transaction)
+                begin(&self.into(), fences, isolation.begin_statement()).await
             }
 
             async fn begin_blocking_commits(
                 &self,
                 fences: &[(&FenceName, &Token)],
                 isolation: Isolation,
-            ) -> Result<(Self::Transaction, Option<i32>), Error> {
+            ) -> Result<Self::Transaction, Error> {
                 begin(
                     &self.into(),
                     fences,
@@ -219,13 +215,13 @@ pub(crate) async fn loss_behind(
     if !database::is_dead_connection(error) || database::is_from_read_only_server(error) {
         return None;
     }
-    claims.note_outage();
     if claims.any_is(LeaseState::Lost) {
         return Some(Error::LeaseLost);
     }
-    find_loss(claims, server)
-        .await
-        .inspect(|loss| claims.report(loss))
+    let loss = find_loss(claims, server).await;
+    // Last, so that only what the work begins after this error counts as its recovery.
+    claims.note_outage();
+    loss.inspect(|loss| claims.report(loss))
 }
 
 /// Asks the server whether one of the tokens is stale. Returns `None` if none is, or if it does not respond.
@@ -238,7 +234,7 @@ pub(crate) async fn find_loss(claims: &Claims, server: &PgConnectOptions) -> Opt
             .await?;
         let mut entered = Ok(());
         for (fence, token) in claims.tokens() {
-            entered = entered.and(try_enter(&mut transaction, fence, token, false).await.map(drop));
+            entered = entered.and(try_enter(&mut transaction, fence, token, false).await);
         }
         drop(transaction);
         let _ = connection.close().await;
@@ -261,7 +257,7 @@ impl FencedTransaction<PgTransaction<'static>> {
     pub async fn commit(self) -> Result<(), Error> {
         let (claims, server) = (self.claims.clone(), self.server.clone());
         match server {
-            Some(server) => Ok(commit(self.into_live()?, &claims, server.options()).await?),
+            Some(server) => Ok(commit(self.into_live()?, &claims, &server).await?),
             // A `Database` of the program's own has begun it.
             None => Ok(database::commit(self.into_live()?).await?),
         }

@@ -18,6 +18,7 @@
 //! | 0.1.5 | the table `fenced_session` | [`mark`], [`check_each_checkout`] |
 //! | 0.1.6 | `jobs`, `recent_times` | no list of jobs, and the times are inferred as for SQLite |
 //! | 0.1.6 | `repeat_grant` | a retry finds only a token that was granted since the server started |
+//! | 0.1.7 | a repeatable verdict for jobs without a scheduled time | [`was_released`] |
 
 use sqlx::{Executor, PgConnection, Row, postgres::PgPoolOptions};
 
@@ -81,10 +82,27 @@ pub(super) async fn end_run(
         || match row.await {
             // Such a schema cannot tell a lost lease from a release that was repeated.
             Err(DatabaseError::NotMigrated(_)) => outcome == Outcome::Succeeded,
-            row => row?.try_get(0)?,
+            row => row?.try_get(0)? || was_released(fences, fence, token).await?,
         };
     let verdict = Verdict::without_reason(has_succeeded, outcome);
     Ok(RunEnd { verdict, was_held })
+}
+
+/// Returns whether the history has the success of a job without a scheduled time, so that its release was only
+/// repeated. Always `false` on a newer schema, which compares the whole token itself.
+pub(super) async fn was_released(
+    fences: &PostgresFences,
+    fence: &FenceName,
+    token: &Token,
+) -> Result<bool, Error> {
+    let statement = "
+        select pg_catalog.to_regproc('fencegate.was_released') is null and exists (
+            select from fencegate.history
+             where fence = $1 and number = $2 and outcome = 'released' and scheduled_for is null)";
+    let row = database::one(&fences.pool, || {
+        sqlx::query(statement).bind(fence.as_str()).bind(token.number())
+    });
+    Ok(row.await?.try_get(0)?)
 }
 
 /// Returns a view with these columns, for a `from` clause. If an older schema lacks one of them, its name refers

@@ -84,11 +84,13 @@ pub(super) async fn end_run(
         row => row?,
     };
     let has_succeeded = row.try_get::<&str, _>("verdict")? == "succeeded";
-    Ok(RunEnd {
-        verdict: Verdict::from_reason(row.try_get("reason")?)
-            .unwrap_or(Verdict::without_reason(has_succeeded, outcome)),
-        was_held: row.try_get::<&str, _>("lease")? == "released",
-    })
+    let was_held = row.try_get::<&str, _>("lease")? == "released";
+    let mut verdict = Verdict::from_reason(row.try_get("reason")?)
+        .unwrap_or(Verdict::without_reason(has_succeeded, outcome));
+    if verdict == Verdict::LeaseLost && older_schema::was_released(fences, fence, token).await? {
+        verdict = Verdict::Returned;
+    }
+    Ok(RunEnd { verdict, was_held })
 }
 
 pub(super) async fn reopen(

@@ -199,7 +199,13 @@ pub(super) async fn decide_verdict(
     } else {
         Verdict::Returned
     };
-    let query = sqlx::query("update latest_run set reason = $3 where fence = $1 and holder = $2");
+    // A run without a scheduled time has no row yet.
+    let query = sqlx::query(if is_held {
+        "insert into latest_run (fence, holder, exactly_once, reason) values ($1, $2, false, $3)
+         on conflict do update set holder = $2, reason = $3"
+    } else {
+        "update latest_run set reason = $3 where fence = $1 and holder = $2"
+    });
     let query = query
         .bind(fence.as_str())
         .bind(&token.hash[..])

@@ -7,7 +7,7 @@ mod scheduled_run;
 mod skip;
 mod verdict;
 
-use std::{pin::pin, sync::atomic::Ordering, time::Duration};
+use std::{sync::atomic::Ordering, time::Duration};
 
 pub use run_options::RunOptions;
 pub use skip::{Skip, SkipReason};
@@ -116,7 +116,7 @@ impl Locks {
     /// if the lease is lost. For another TTL or label, use [`Locks::acquire_once`] and [`Lease::run_job`].
     ///
     /// # Errors
-    /// That of the work; [`Error::LeaseLost`]; otherwise as [`Locks::acquire_once`].
+    /// As [`Locks::acquire_once`] and [`Lease::run_job`].
     ///
     /// # Cancel safety
     /// Yes: the lease is released in the background, and the run counts as failed.
@@ -148,7 +148,7 @@ impl Locks {
                 }
                 Ok(None)
             }
-            lease => lease?.run_job(work).await.map(Some),
+            lease => Box::pin(lease?.run_job(work)).await.map(Some),
         }
     }
 
@@ -195,15 +195,16 @@ impl Locks {
 }
 
 impl Lease {
-    /// Runs the work of a job, and releases the lease with its outcome. For a scheduled run, `Ok` means that
-    /// the database has stored its success. It waits up to 30 seconds for a server that does not answer.
+    /// Runs the work of a job, and releases the lease with its outcome. `Ok` means that the database has stored
+    /// its success. It waits up to 30 seconds for a server that does not answer. After that, a run without a
+    /// scheduled time logs a warning, and returns the result of its work.
     ///
     /// If the lease is lost, the work is dropped. Once [`Lease::complete`] has committed, a loss only refuses
     /// further writes, and the work goes on, within its [`Lease::set_max_hold`].
     ///
     /// # Errors
     /// That of the work, which does not undo a committed [`Lease::complete`]. [`Error::LeaseLost`] if the lease
-    /// was lost. For a scheduled run also [`Error::NotCompleted`], [`Error::TransactionLeftOpen`] and
+    /// was lost, and [`Error::TransactionLeftOpen`]. For a scheduled run also [`Error::NotCompleted`] and
     /// [`Error::VerdictUnknown`].
     ///
     /// # Cancel safety
@@ -213,34 +214,7 @@ impl Lease {
         work: impl AsyncFnOnce(&Lease) -> Result<T, E>,
     ) -> Result<T, E> {
         self.set_outcome(Outcome::FAILED);
-        if self.is_scheduled_run() {
-            return self.run_to_verdict(Box::pin(work(&self))).await;
-        }
-        let result = self.run_work(Box::pin(work(&self))).await?;
-        if self.is_lost() {
-            return Err(Error::LeaseLost.into());
-        }
-        let renewed = self.renewed.clone();
-        if let Err(error) = self.finish(outcome_of(&result)).await {
-            warn_of_failed_release(&renewed.fence, &error);
-            // The program may exit next, and without its release the history would lack the success.
-            if result.is_ok() && is_outage(&error) {
-                let release = || {
-                    let lease = renewed.clone();
-                    renewed.provider.call(|_| async move { lease.release().await })
-                };
-                let _ = despite_outages(&renewed.fence, MAX_JOB_OUTAGE, release).await;
-            }
-        }
-        result
-    }
-
-    /// Runs the work of a scheduled run, and reports the database's verdict.
-    async fn run_to_verdict<T, E: From<Error>>(
-        &self,
-        work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, E> {
-        let mut work = pin!(work);
+        let mut work = Box::pin(work(&self));
         let Ok(result) = self.run_work(work.as_mut()).await else {
             if !self.renewed.has_called_complete.load(Ordering::Relaxed) {
                 return Err(Error::LeaseLost.into());
@@ -263,6 +237,9 @@ impl Lease {
 
     /// Ends a run whose work may have stopped early because of a loss. Fails unless the run was completed.
     async fn end_lost_run(&self) -> Result<(), Error> {
+        if !self.is_scheduled_run() {
+            return Err(Error::LeaseLost);
+        }
         let verdict = self.end_run(Outcome::FAILED, MAX_JOB_OUTAGE).await?;
         verdict.require_success(self.fence())
     }

@@ -1,4 +1,4 @@
-//! The end of a scheduled run. The holder reports how its work has ended, and the database gives the verdict.
+//! The end of a job's run. The holder reports how its work has ended, and the database gives the verdict.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -63,16 +63,26 @@ impl<P: LeaseProvider> Lease<P> {
         self.renewed.is_scheduled_run.load(Ordering::Relaxed)
     }
 
-    /// Ends a scheduled run. Fails if its work has succeeded, and the run has not.
+    /// Ends a run. Fails if its work has succeeded, and the run has not.
     pub(in crate::lease) async fn finish_run(&self, outcome: Outcome) -> Result<(), Error> {
         if outcome != Outcome::Succeeded {
             return self.end_run(outcome, MAX_OUTAGE_AFTER_FAILURE).await.map(drop);
         }
-        let verdict = self.end_run(outcome, MAX_JOB_OUTAGE).await?;
-        verdict.require_success(self.fence())
+        match self.end_run(outcome, MAX_JOB_OUTAGE).await {
+            Ok(verdict) => verdict.require_success(self.fence()),
+            Err(unknown) if self.is_scheduled_run() => Err(unknown),
+            Err(_) if self.renewed.outcome_to_report() != Some(outcome) => {
+                Err(Error::TransactionLeftOpen(self.fence().clone()))
+            }
+            // Without a scheduled time, a retry could not tell whether this run has succeeded.
+            Err(_) => {
+                tracing::warn!(fence = %self.fence(), "job has returned, but its success could not be stored");
+                Ok(())
+            }
+        }
     }
 
-    /// Releases the lease of a scheduled run, and returns its verdict. Transactions that are still open get a
+    /// Releases the lease of a job, and returns its verdict. Transactions that are still open get a
     /// second to finish, and are then terminated.
     ///
     /// # Errors
@@ -101,24 +111,11 @@ impl<P: LeaseProvider> Lease<P> {
         })
     }
 
-    /// Returns the work's outcome, or a failure if a transaction that it has left open may have written.
-    async fn outcome_to_report(&self) -> Outcome {
-        let outcome = || self.renewed.outcome.lock().unwrap_or(Outcome::FAILED);
-        #[cfg(feature = "postgres-base")]
-        if outcome() == Outcome::Succeeded
-            && !self.renewed.open_transactions.have_only_read(self.token()).await
-        {
-            self.renewed.revoke_success();
-        }
-        outcome()
-    }
-
     /// Retries after any error, because a repeated request gets the same verdict.
     async fn request_verdict(&self, max_outage: Duration) -> Result<Verdict, Error> {
         let cause = Mutex::new("no response".to_owned());
         let request = || async {
-            // For each attempt, because an earlier one may have terminated such a transaction.
-            let outcome = self.outcome_to_report().await;
+            let outcome = self.renewed.outcome_to_report().unwrap_or(Outcome::FAILED);
             let lease = self.renewed.clone();
             let request = async move {
                 lease
@@ -141,8 +138,7 @@ impl<P: LeaseProvider> Lease<P> {
 }
 
 impl Locks {
-    /// Releases the lease of a job, and returns the database's verdict. For a scheduled run, a repeated call
-    /// returns the same verdict.
+    /// Releases the lease of a job, and returns the database's verdict. A repeated call returns the same.
     ///
     /// # Errors
     /// As the database fails. A failure of the lock service does not hide the verdict: the release of that

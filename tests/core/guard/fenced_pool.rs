@@ -426,89 +426,20 @@ async fn leader_returns_its_error_after_an_idle_connection_was_retired_and_a_str
 }
 
 #[tokio::test]
-async fn job_fails_if_the_server_has_rolled_back_its_open_write() {
-    let (backend, pool, _lease) = holder().await;
-    let terminate = async || {
-        let open = "pg_stat_activity where state = 'idle in transaction' and datname = current_database()";
-        let terminate = format!("select pg_terminate_backend(pid, 60000) from {open}");
-        assert_eq!(backend.session().await.must(&terminate).await, 1);
+async fn leader_returns_its_error_after_a_restart_that_it_has_survived() {
+    let (mut backend, pool, _lease) = holder().await;
+    let mut server = backend.postgres.take().unwrap();
+    let mut terms = 0;
+    let work = async |lease: &Lease| {
+        terms += 1;
+        assert_eq!(terms, 1, "the work was started again");
+        let db = lease.pool(&pool).await?;
+        server.restart().await;
+        db.execute(INSERT).await?;
+        Err::<(), _>(Error::Option("the work's own".into()))
     };
-    let in_fenced_pool = async |lease: &Lease| {
-        let mut transaction = lease.pool(&pool).await?.begin().await?;
-        transaction.execute(INSERT).await?;
-        terminate().await;
-        Ok::<_, Error>(transaction)
-    };
-    let run = backend.locks.once_for("job", "2026-12-26", in_fenced_pool).await;
-    assert!(matches!(run, Err(Error::TransactionLeftOpen { .. })), "{run:?}");
-
-    let in_fenced_transaction = async |lease: &Lease| {
-        let mut transaction = lease.begin(&pool).await?;
-        transaction.execute(INSERT).await?;
-        terminate().await;
-        Ok::<_, Error>(transaction)
-    };
-    let run = backend
-        .locks
-        .once_for("job", "2026-12-26", in_fenced_transaction)
-        .await;
-    assert!(matches!(run, Err(Error::TransactionLeftOpen { .. })), "{run:?}");
-}
-
-#[tokio::test]
-async fn open_read_does_not_hide_a_write_that_was_rolled_back() {
-    let (backend, _, _lease) = holder().await;
-    let pool = PgPool::connect(&backend.url).await.unwrap();
-    // Returns a session that reads under the token, as another process would.
-    let terminate_and_read = async |lease: &Lease| {
-        let mut other = backend.session().await;
-        let writers = "pg_stat_activity where state = 'idle in transaction' and backend_xid is not null
-                       and datname = current_database()";
-        let terminate = format!("select pg_terminate_backend(pid, 60000) from {writers}");
-        assert_eq!(other.must(&terminate).await, 1);
-        other.begin("read committed").await;
-        assert_eq!(other.enter("job", lease.token()).await, Ok(true));
-        other
-    };
-    let mut false_successes = Vec::new();
-    for (day, way) in [
-        ("2026-12-26", "pool"),
-        ("2026-12-27", "begin"),
-        ("2026-12-28", "guard"),
-    ] {
-        let job = async |lease: &Lease| {
-            let open: Box<dyn std::any::Any> = match way {
-                "pool" => {
-                    let db = lease.pool(&pool).await?;
-                    let (reader, mut writer) = (db.begin().await?, db.begin().await?);
-                    writer.execute(INSERT).await?;
-                    Box::new((reader, writer))
-                }
-                "begin" => {
-                    let mut writer = lease.begin(&pool).await?;
-                    writer.execute(INSERT).await?;
-                    Box::new(writer)
-                }
-                _ => {
-                    let mut writer = lease.guard(&pool).begin().await?;
-                    writer.execute(INSERT).await?;
-                    Box::new(writer)
-                }
-            };
-            Ok::<_, Error>((open, terminate_and_read(lease).await))
-        };
-        match backend.locks.once_for("job", day, job).await {
-            Ok(_) => false_successes.push(way),
-            Err(error) => assert!(matches!(error, Error::TransactionLeftOpen { .. }), "{error}"),
-        }
-        backend
-            .session()
-            .await
-            .must("select fencegate.force_release('job')")
-            .await;
-    }
-    assert_eq!(rows(&mut backend.session().await).await, "");
-    assert_eq!(false_successes, [""; 0]);
+    let error = backend.locks.lead("leader", LONG_TTL, work).await.unwrap_err();
+    assert!(matches!(error, Error::Option(_)), "{error}");
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Work under a lease: once in a period, as the one leader, and for a limited time.
 
+mod endings;
 mod scheduled_runs;
 mod scheduled_times;
 

@@ -29,7 +29,7 @@ use crate::{
     run::{
         acquisition::{Acquired, RunAcquisition},
         signals::{exit_code, signals},
-        supervisor::{JobEnd, Supervisor},
+        supervisor::{JobEnd, JobKind, Supervisor},
     },
     settings::Settings,
     usage_error,
@@ -44,8 +44,9 @@ use crate::{
         of the command, or 128 plus the number of the signal that terminated it; 75 if the lock could not be \
         acquired in time; 76 if the lease was lost, or --max-hold was over, before the command ended; 69 if \
         a server is unreachable; 126 if the command cannot be executed, and 127 if it is not found; 1 and 2 \
-        for other errors before the command was started. With --once-for, after a command that exited with \
-        0: 1 if the database recorded the run as failed, and 74 if its outcome is unknown.\n\n\
+        for other errors before the command was started. After a command that exited with 0: 1 if the \
+        database recorded a run of --once or --once-for as failed, and 74 if the outcome of --once-for is \
+        unknown.\n\n\
         If the command cannot \
         connect to Postgres through PgBouncer (unsupported startup parameter: options), start it without \
         PGOPTIONS: fencegate run billing -- env -u PGOPTIONS ./bill.sh. It then needs fencegate.enter() to \
@@ -112,7 +113,11 @@ impl RunCommand {
             grace: self.grace,
             max_hold: self.max_hold,
             restarts: self.lead,
-            is_scheduled_run: self.once_for.is_some(),
+            job: match (&self.once_for, self.once) {
+                (Some(_), _) => Some(JobKind::OnceFor),
+                (_, Some(_)) => Some(JobKind::Once),
+                _ => None,
+            },
         };
         if let Some(warning) = self.once_for.as_ref().and_then(WrittenTime::warning) {
             note(&warning);

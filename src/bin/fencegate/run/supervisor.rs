@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context;
 use fencegate::{
-    Lease, Outcome,
+    Error, Lease, Outcome,
     internal::{clock::Moment, fence::Verdict, lease::LeaseProvider},
     wait_for_releases,
 };
@@ -52,6 +52,12 @@ pub enum JobEnd {
     },
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub enum JobKind {
+    Once,
+    OnceFor,
+}
+
 pub struct Supervisor {
     /// The signals that are passed on to the command.
     pub signals: mpsc::Receiver<Signal>,
@@ -61,8 +67,8 @@ pub struct Supervisor {
     pub max_hold: Option<Duration>,
     /// Whether the command is started again after a loss. Then none of its processes may be left.
     pub restarts: bool,
-    /// Whether the command runs for a scheduled time, so that the database gives a verdict on it.
-    pub is_scheduled_run: bool,
+    /// What the command runs as, if the database gives a verdict on it.
+    pub job: Option<JobKind>,
 }
 
 impl Supervisor {
@@ -109,7 +115,7 @@ impl Supervisor {
         if let Some(max_hold) = self.max_hold {
             lease.set_max_hold(max_hold)?;
         }
-        if self.is_scheduled_run {
+        if self.job.is_some() {
             // A lease that is dropped after an error must not store a success.
             lease.set_outcome(Outcome::FAILED);
         }
@@ -135,8 +141,8 @@ impl Supervisor {
                         JobEnd::Exited(status),
                     ),
                 };
-                if self.is_scheduled_run {
-                    return report_verdict(&lease, outcome, status, end).await;
+                if let Some(kind) = self.job {
+                    return report_verdict(&lease, kind, outcome, status, end).await;
                 }
                 finish(lease, outcome).await;
                 return Ok(end);
@@ -146,9 +152,15 @@ impl Supervisor {
                     "the lease of {fence} was lost before the command ended. Another client may have worked \
                         meanwhile: check the result. Refused writes are in {refusals}",
                 ));
-                if self.is_scheduled_run {
-                    return report_verdict(&lease, lost, status, JobEnd::LeaseLost { may_restart: false })
-                        .await;
+                if let Some(kind @ JobKind::OnceFor) = self.job {
+                    return report_verdict(
+                        &lease,
+                        kind,
+                        lost,
+                        status,
+                        JobEnd::LeaseLost { may_restart: false },
+                    )
+                    .await;
                 }
                 if self.restarts {
                     job.end(self.grace).await?;
@@ -161,7 +173,7 @@ impl Supervisor {
                 ));
                 job.end(self.grace).await?;
             }
-            None if self.is_scheduled_run
+            None if self.job == Some(JobKind::OnceFor)
                 && lease
                     .end_run(lost, RESUME_TIMEOUT)
                     .await
@@ -220,10 +232,10 @@ impl Supervisor {
     }
 }
 
-/// Ends a scheduled run whose command has exited with `status`. Returns `end`, unless the verdict contradicts
-/// it.
+/// Ends a job whose command has exited with `status`. Returns `end`, unless the verdict contradicts it.
 async fn report_verdict(
     lease: &Lease<Backend>,
+    kind: JobKind,
     outcome: Outcome,
     status: process::ExitStatus,
     end: JobEnd,
@@ -247,6 +259,11 @@ async fn report_verdict(
             return Ok(JobEnd::LeaseLost { may_restart: false });
         }
         Ok(verdict) => verdict.require_success(fence)?,
+        Err(Error::VerdictUnknown { cause, .. }) if kind == JobKind::Once => {
+            note(&format!(
+                "{fence} was not released, so its history may lack this run: {cause}"
+            ));
+        }
         Err(unknown) if status.success() => return Err(unknown.into()),
         Err(unknown) => note(&unknown.to_string()),
     }
