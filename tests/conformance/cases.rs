@@ -20,7 +20,12 @@ use futures::poll;
 use tokio::task::JoinSet;
 
 use super::{LONG_TTL, TwoClients, acquire, assert_held};
-use crate::support::{backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases};
+use crate::support::{
+    backend::{name, until_queued},
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    wait_for_releases,
+};
 
 pub async fn token_numbers_rise_after_release_and_expiry(f: &TwoClients) {
     let first = acquire(&f.one, "f", f.once()).await;
@@ -52,7 +57,7 @@ pub async fn waiter_gets_the_fence_when_it_is_released(f: &TwoClients) {
             (next, Instant::now())
         }
     });
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    until_queued(&f.other, "f").await;
     assert!(!waiter.is_finished());
     f.one.release(&held.fence, &held.token).await.unwrap();
     let released = Instant::now();
@@ -310,7 +315,7 @@ pub async fn force_release_ends_the_lease_and_frees_the_fence(f: &TwoClients) {
         let (other, options) = (f.other.clone(), f.waiting());
         async move { acquire(&other, "f", options).await }
     });
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    until_queued(&f.other, "f").await;
     f.other.force_release(&held.fence).await.unwrap();
     let next = waiter.await.unwrap();
     f.backend.assert_stale("f", &held.token, "k").await;

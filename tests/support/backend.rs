@@ -204,6 +204,20 @@ pub fn put(fence: &str, token: &Token, key: &str, text: &str) -> Write {
     }
 }
 
+/// Waits until a request of this client is in the fence's queue. Without a queue in the lock service, that is
+/// the client's own.
+pub async fn until_queued(locks: &Locks, fence: &str) {
+    support::eventually(support::eventually::CONDITION_TIMEOUT, async || {
+        let mut fences = [locks.fences().fence(&name(fence)).await.unwrap().unwrap()];
+        match locks.service_name() {
+            "sqlite" | "redis" | "redlock" => locks.add_local_waiters(&mut fences),
+            _ => locks.update_locks(&mut fences).await,
+        }
+        fences[0].waiting > Some(0)
+    })
+    .await;
+}
+
 pub fn name(fence: &str) -> FenceName {
     fence.parse().unwrap()
 }

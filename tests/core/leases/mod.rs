@@ -20,7 +20,11 @@ use std::{
 use fencegate::{AcquireOptions, Error, Locks, Nonce, connect, internal::lease::LeaseKind};
 
 use crate::support::{
-    Backend, Postgres, Proxy, backend::name, eventually, eventually::CONDITION_TIMEOUT, wait_for_releases,
+    Backend, Postgres, Proxy,
+    backend::{name, until_queued},
+    eventually,
+    eventually::CONDITION_TIMEOUT,
+    wait_for_releases,
 };
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
@@ -136,14 +140,20 @@ async fn failed_release_is_retried_in_the_background() {
     let (backend, mut proxy, locks) = behind_a_proxy().await;
     for is_dropped in [true, false] {
         let lease = locks.acquire("f", LONG_TTL).await.unwrap();
-        proxy.refuse(true).await;
-        proxy.cut();
-        match is_dropped {
-            true => drop(lease),
-            false => drop(lease.release().await.unwrap_err()),
+        if is_dropped {
+            let dead_end = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            proxy.lead_to(dead_end.local_addr().unwrap()).await;
+            drop(lease);
+            // The release has found its connection broken, and tries a new one.
+            dead_end.accept().await.unwrap();
+        } else {
+            proxy.refuse(true).await;
+            proxy.cut();
+            lease.release().await.unwrap_err();
         }
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        proxy.refuse(false).await;
+        proxy
+            .lead_to(format!("127.0.0.1:{}", backend.postgres.as_ref().unwrap().port()))
+            .await;
         eventually(CONDITION_TIMEOUT, async || {
             backend.locks.try_acquire("f", LONG_TTL).await.is_ok()
         })
@@ -159,10 +169,10 @@ async fn waiter_gets_the_fence_soon_after_the_release() {
         let other = connect(&backend.url, None).await.unwrap();
         for waiting in [&backend.locks, &other] {
             let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
-            let waiting = waiting.clone();
+            let locks = waiting.clone();
             let waiter =
-                tokio::spawn(async move { (waiting.acquire("f", LONG_TTL).await.unwrap(), Instant::now()) });
-            tokio::time::sleep(Duration::from_millis(300)).await;
+                tokio::spawn(async move { (locks.acquire("f", LONG_TTL).await.unwrap(), Instant::now()) });
+            until_queued(waiting, "f").await;
             assert!(!waiter.is_finished());
             lease.release().await.unwrap();
             let released = Instant::now();

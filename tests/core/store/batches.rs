@@ -50,7 +50,10 @@ async fn hold_writes(backend: &Backend) -> Session {
 async fn write_together(backend: &Backend, writes: &[Write]) -> Vec<Result<WriteResult, StoreError>> {
     let mut held = hold_writes(backend).await;
     let release = async {
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        held.until(
+            "select count(*) > 0 from pg_locks where relation = 'fencegate.record'::regclass and not granted",
+        )
+        .await;
         held.must("commit").await;
     };
     tokio::join!(write_all(backend, writes), release).0
