@@ -1,42 +1,41 @@
-//! Locks in ZooKeeper, data in an SQLite file. The locks are those of Curator's `InterProcessMutex`: programs
-//! that use Curator with the same path wait for this one, and this one waits for them.
+//! A lock in ZooKeeper, and data in Postgres. The first worker stalls, the second one takes over, and Postgres
+//! refuses the late write. A token's number is the zxid of its lock, which Curator's
+//! `InterProcessMutex` on the same path respects, too.
 //!
-//!     cargo run --example zookeeper -- zookeeper://127.0.0.1:2181/fencegate/locks shop.db
+//!     cargo run --example zookeeper -- postgres://localhost/app zookeeper://localhost:2181
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
-use fencegate::{Locks, SqliteFile, Token, connect};
+use fencegate::GuardedPool;
+use sqlx::{Executor, PgPool};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut arguments = std::env::args().skip(1);
-    let zookeeper = arguments.next().ok_or("give the URL of a ZooKeeper server")?;
-    let file = arguments.next().unwrap_or_else(|| "shop.db".into());
-    let (first, second) = run(&zookeeper, Path::new(&file)).await?;
-    println!("written with token {first}, then with {second}");
+    let [_, postgres, zookeeper] = &std::env::args().collect::<Vec<_>>()[..] else {
+        return Err("give the URLs of Postgres and ZooKeeper".into());
+    };
+    println!("the late write: {}", run(postgres, zookeeper).await?);
     Ok(())
 }
 
-/// Two workers write one after the other. Returns their tokens.
-pub async fn run(zookeeper: &str, file: &Path) -> Result<(Token, Token), Box<dyn std::error::Error>> {
-    let locks = connect(&format!("sqlite:{}", file.display()), Some(zookeeper)).await?;
-    let shop = SqliteFile::open(file).await?;
-    sqlx::raw_sql("create table if not exists stock_count (worker text not null)")
-        .execute(shop.pool())
+/// Returns the error of the late write.
+pub async fn run(postgres: &str, zookeeper: &str) -> Result<sqlx::Error, Box<dyn std::error::Error>> {
+    let pool = PgPool::connect(postgres).await?;
+    fencegate::migrate(&pool).await?;
+    pool.execute("create table if not exists stock_count (worker text)")
         .await?;
-    // The second worker waits in ZooKeeper's queue.
-    tokio::try_join!(count(&locks, &shop, "one"), count(&locks, &shop, "two"))
-}
+    let locks = fencegate::connect(postgres, Some(zookeeper)).await?;
 
-async fn count(locks: &Locks, shop: &SqliteFile, worker: &str) -> Result<Token, Box<dyn std::error::Error>> {
-    let lease = locks.acquire("shop:stock", Duration::from_secs(10)).await?;
-    let mut transaction = lease.begin(shop).await?;
-    sqlx::query("insert into stock_count values ($1)")
-        .bind(worker)
-        .execute(&mut *transaction)
-        .await?;
-    transaction.commit().await?;
-    let token = lease.token().clone();
-    lease.release().await?;
-    Ok(token)
+    let first = locks.acquire("stock", Duration::from_secs(4)).await?;
+    // Like a paused process, it stops renewing, and this guard does not learn of the loss.
+    first.set_max_hold(Duration::from_millis(1))?;
+    let stalled = GuardedPool::new(&pool, first.fence(), first.token());
+
+    let second = locks.acquire("stock", Duration::from_secs(30)).await?;
+    let db = second.guard(&pool);
+    db.execute("insert into stock_count values ('second')").await?;
+
+    let late = stalled.execute("insert into stock_count values ('first')").await;
+    second.release().await?;
+    Ok(late.err().ok_or("the late write was accepted")?)
 }

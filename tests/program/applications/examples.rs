@@ -6,8 +6,12 @@ use fencegate::connect;
 
 use crate::{
     support::{
-        Backend, Postgres, Redis, Session, ZooKeeper, backend::name, eventually,
-        eventually::CONDITION_TIMEOUT, folder, gateway::HttpClient,
+        Backend, Etcd, Postgres, Redis, Session, ZooKeeper,
+        backend::{etcd_url, name},
+        eventually,
+        eventually::CONDITION_TIMEOUT,
+        folder,
+        gateway::HttpClient,
     },
     terminal::Terminal,
 };
@@ -15,6 +19,9 @@ use crate::{
 #[path = "../../../examples/axum_handler.rs"]
 #[allow(dead_code, reason = "it is also a program")]
 mod axum_handler;
+#[path = "../../../examples/etcd.rs"]
+#[allow(dead_code, reason = "it is also a program")]
+mod etcd_example;
 #[path = "../../../examples/guarded_job.rs"]
 #[allow(dead_code, reason = "it is also a program")]
 mod guarded_job;
@@ -86,13 +93,24 @@ async fn leader_that_loses_its_lease_steps_down() {
 }
 
 #[tokio::test]
-async fn workers_take_turns_on_zookeeper() {
-    let (server, folder) = (ZooKeeper::start().await, folder("zookeeper"));
-    let url = format!("zookeeper://{}/fencegate/locks", server.endpoint());
-    let (first, second) = zookeeper_example::run(&url, &folder.path().join("shop.db"))
-        .await
-        .unwrap();
-    assert_ne!(first.number(), second.number());
+async fn late_write_is_refused_on_etcd_and_on_zookeeper() {
+    let (postgres, etcd, zookeeper) = tokio::join!(Postgres::start(), Etcd::start(), ZooKeeper::start());
+    let zookeeper_url = format!("zookeeper://{}", zookeeper.endpoint());
+    for refusal in [
+        etcd_example::run(&postgres.url(), &etcd_url(&etcd))
+            .await
+            .unwrap(),
+        zookeeper_example::run(&postgres.url(), &zookeeper_url)
+            .await
+            .unwrap(),
+    ] {
+        assert!(refusal.to_string().contains("is stale"), "{refusal}");
+    }
+    let mut session = Session::open(&postgres.url()).await;
+    let workers = session
+        .text("select string_agg(worker, ' ') from stock_count")
+        .await;
+    assert_eq!(workers, "second second");
 }
 
 #[tokio::test]
