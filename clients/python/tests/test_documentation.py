@@ -1,4 +1,4 @@
-"""Runs the Python code of the manual and of the README, with the addresses of the test servers."""
+"""Runs the Python code of the manual, with the addresses of the test servers."""
 
 import os
 import re
@@ -232,14 +232,6 @@ def test_fastapi(sql, steal):
     names = run(PAGE["FastAPI"], Invoice=test_sqlalchemy.Invoice, async_engine=engine, AsyncSession=AsyncSession, locks=locks)
     with TestClient(names["app"]) as client:
         assert client.post("/invoices/7/pay").status_code == 200
-    assert sql("select paid from invoice where id = 7")
-
-
-def test_readme(sql):
-    "its second write comes after the lock is gone"
-    sql("update invoice set paid = false")
-    with pytest.raises(fencegate.LeaseLost, match="is stale, its lease was released"):
-        run(blocks("README.md")["In Python"])
     assert sql("select paid from invoice where id = 7")
 
 

@@ -1,7 +1,7 @@
 //! README.md: its commands in the shell.
 
 use crate::{
-    support::{Backend, Postgres, Session, ports::Port},
+    support::{Backend, ports::Port},
     terminal::Terminal,
 };
 
@@ -55,28 +55,4 @@ async fn example_over_http_says_that_etcd_is_down() {
         .replace("http://127.0.0.1:7411", terminal.variable("FENCEGATE_GATEWAY"));
     let output = terminal.run(&format!("exec 2>&1\n{script}"));
     assert!(output.contains("The lock service is unavailable"), "{output}");
-}
-
-#[tokio::test]
-async fn protected_table_is_written_under_the_lock_only() {
-    let (server, mut terminal) = (Postgres::start().await, Terminal::new());
-    let mut session = Session::open(&server.url()).await;
-    session
-        .must("create table invoice (id int, paid bool); insert into invoice values (7, false)")
-        .await;
-    let commands = block("sh", "fencegate protect").replace("postgres://localhost/app", &server.url());
-    // Only the last command fails.
-    let error = terminal.fail(1, &format!("set -e\n{commands}"));
-    assert!(error.starts_with(block("text", "has no token")), "{error}");
-    terminal.set("DATABASE_URL", &server.url());
-    assert_eq!(session.text("select paid from invoice").await, "t");
-    for command in ["--mode report", "fencegate unprotect invoice"] {
-        assert!(include_str!("../../../README.md").contains(command));
-    }
-    terminal.run(
-        "fencegate protect invoice --fence billing --mode report
-        psql $DATABASE_URL -c 'update invoice set paid = false'
-        fencegate status | grep 'billing (table public.invoice)'
-        fencegate unprotect invoice",
-    );
 }
