@@ -18,7 +18,8 @@ use crate::{
 
 impl<P: LeaseProvider> Lease<P> {
     /// Returns a pool that works only while this lease lasts. It is an ordinary [`PgPool`], so code that
-    /// takes one needs no change.
+    /// takes one needs no change. Prefer [`Lease::guard`], unless you need that type, or want to save round
+    /// trips under a long lease.
     ///
     /// ```no_run
     /// # async fn bill(_: &sqlx::PgPool) -> sqlx::Result<()> { Ok(()) }
@@ -29,8 +30,8 @@ impl<P: LeaseProvider> Lease<P> {
     /// # }
     /// ```
     ///
-    /// The new pool opens connections of its own, with the settings and hooks of `pool`. Further calls with
-    /// the same `pool` return the same fenced pool.
+    /// The new pool opens connections of its own, with the settings and hooks of `pool`. So each lease can
+    /// open another `max_connections`. Further calls with the same `pool` return the same fenced pool.
     ///
     /// When the lease ends, the pool is closed, and its calls fail with [`sqlx::Error::PoolClosed`]. The next
     /// holder terminates the connections that are still in use. A release waits for them, as for an open

@@ -50,7 +50,6 @@ impl LeaseKind {
     }
 }
 
-#[doc(hidden)]
 /// What a client asks for.
 #[derive(Debug, Clone)]
 pub(super) struct Acquire {
@@ -71,6 +70,7 @@ impl Acquire {
     }
 }
 
+#[doc(hidden)]
 impl Locks {
     /// Acquires a plain lease without automatic renewal.
     ///

@@ -18,9 +18,9 @@ impl Locks {
     /// Waits for the fence, and runs the work as its one leader. Returns when the work does.
     ///
     /// ```no_run
-    /// # async fn schedule(_: &sqlx::PgPool) -> Result<(), fencegate::Error> { Ok(()) }
+    /// # async fn schedule(_: &fencegate::GuardedPool) -> Result<(), fencegate::Error> { Ok(()) }
     /// # async fn example(locks: fencegate::Locks, pool: sqlx::PgPool) -> Result<(), fencegate::Error> {
-    /// let work = async move |lease: &fencegate::Lease| schedule(&lease.pool(&pool).await?).await;
+    /// let work = async move |lease: &fencegate::Lease| schedule(&lease.guard(&pool)).await;
     /// locks.lead("scheduler", std::time::Duration::from_secs(10), work).await
     /// # }
     /// ```

@@ -31,6 +31,39 @@ pub(super) const DATABASE_RENEWAL_TIMEOUT: Duration = Duration::from_millis(250)
 const EXTENSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Acquires fences. Clones share their connections.
+///
+/// Most programs need only these calls:
+///
+/// | to | call |
+/// | --- | --- |
+/// | wait for a lock | [`acquire`](Self::acquire) |
+/// | get a lock only if it is free | [`try_acquire`](Self::try_acquire) |
+/// | run a scheduled job once | [`once_for`](Self::once_for) |
+/// | elect a leader | [`lead`](Self::lead) |
+///
+/// # Other locks
+///
+/// | prefer | if you need |
+/// | --- | --- |
+/// | [`acquire_with`](Self::acquire_with) | a label, or a limited wait. It does not wait by default |
+/// | [`acquire_many`](Self::acquire_many) | several locks, without the risk of a deadlock |
+/// | [`acquire_slot`](Self::acquire_slot) | a semaphore |
+/// | [`take`](Self::take) | a token for a lock that you already hold elsewhere |
+///
+/// # Other jobs
+///
+/// | prefer | if |
+/// | --- | --- |
+/// | [`once_for_with`](Self::once_for_with) | the job must run exactly once, catch up, or wait |
+/// | [`once`](Self::once) | you do not know the scheduled time, or a failed run must not be retried |
+/// | [`acquire_once_for`](Self::acquire_once_for) | the work of `once_for` does not fit into a closure |
+/// | [`acquire_once_for_with`](Self::acquire_once_for_with) | the same is true of `once_for_with` |
+/// | [`acquire_once`](Self::acquire_once) | the same is true of `once`, or you need another TTL |
+///
+/// # For operators
+///
+/// [`holder`](Self::holder), [`status`](Self::status) and [`history`](Self::history) show who holds a lock,
+/// who waits, and who has held it. [`force_release`](Self::force_release) frees a lock whose holder hangs.
 #[derive(Debug, Clone)]
 pub struct Locks {
     /// `None`: the database itself grants leases.
@@ -110,7 +143,8 @@ impl Locks {
             .await
     }
 
-    /// Acquires a lease that renews itself.
+    /// Acquires a lease with options. Unlike [`Locks::acquire`], it waits only if [`AcquireOptions::wait`] is
+    /// set.
     ///
     /// # Errors
     /// As [`Locks::acquire`]; [`Error::Held`] when the wait is over.

@@ -65,11 +65,16 @@ use crate::{
 /// How long [`Lease::release`] waits for open transactions of guarded pools.
 const OPEN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A fence that this process holds. It renews itself when a third of its TTL has passed, on a thread of
-/// fencegate's own. So it lasts while the program blocks its runtime.
+/// A fence that this process holds.
 ///
-/// `P` is what granted it: [`Locks`], or a client of the gateway. Then the lease outlives the gateway that granted it if another gateway, or
-/// the same one after a restart, answers before the deadline. With ZooKeeper it ends with the gateway that granted it.
+#[cfg_attr(feature = "postgres-base", doc = include_str!("lease_calls.md"))]
+///
+/// # How long it lasts
+///
+/// A lease renews itself on a thread of fencegate's own, so it lasts while the program blocks its runtime.
+///
+/// `P` is what granted it: [`Locks`], or a client of the gateway. The lease outlives the gateway that granted
+/// it if any gateway answers before the deadline.
 ///
 /// Its deadline is one TTL after the last successful renewal was *sent*, on a clock that keeps running while
 /// the machine is suspended. [`Lease::run`], [`Lease::lost`] and [`Lease::cancelled`] tell work to stop then,

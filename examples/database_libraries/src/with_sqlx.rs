@@ -7,7 +7,7 @@ pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let locks = fencegate::connect_with(&pool.connect_options(), service.as_deref()).await?;
 
     let lease = locks.acquire("billing", Duration::from_secs(10)).await?; // renews itself
-    let db = lease.pool(&pool).await?; // a PgPool that works only while the lease lasts
+    let db = lease.guard(&pool); // Postgres checks the token of every write through `db`
     for invoice in sqlx::query!("select id from invoice where not paid")
         .fetch_all(&db)
         .await?

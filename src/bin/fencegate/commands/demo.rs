@@ -43,7 +43,7 @@ Over HTTP, as above (docs/tutorial-curl.md):
 
 From Rust (docs/rust.md):
   let lease = locks.acquire(\"billing\", ttl).await?;
-  let db = lease.pool(&pool).await?;
+  let db = lease.guard(&pool);
   query.execute(&db).await?;
 
 From Python, Node.js, Java or Go: README.md";
