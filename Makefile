@@ -27,7 +27,8 @@ help-all: ## List all targets
 
 demo: ## Watch a paused lock holder wake up, write, and be refused (LOCKS=etcd or zookeeper)
 	@tools/install-dependencies build $(filter etcd zookeeper,$(LOCKS))
-	@cargo build
+	@# With an example, cargo gives all crates the features of the tests, so `make test` can reuse them.
+	@cargo build --bin fencegate --example stale_writer
 	@tools/demo target/debug/fencegate $(LOCKS)
 
 demo-picture: ## Draw the README's picture anew, from a run of the demo
@@ -254,7 +255,7 @@ deny: ## Check the crates for advisories, licenses and sources
 
 check: ## Run continuous integration with all versions and combinations, then the long tests
 	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover EXAMPLES=50 \
-		RELEASES="dc9d976 09ff421 c57dc79 9b157b6" RELEASED_CLIENTS="python typescript java go" \
+		RELEASES="0.1.2 0.1.3 0.1.4 0.1.5 0.1.6" RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
 		.ci/run model each-feature test-dist-of-tests test-deploy \
 		test-rust-libraries test-service-versions test-kubernetes test-failover test-outages
