@@ -14,6 +14,9 @@ use crate::{
     name::{FenceName, NameError},
 };
 
+/// Keeps work that fails at once, for as long as an outage lasts, from running in a tight loop.
+const CAMPAIGN_PAUSE: Duration = Duration::from_millis(100);
+
 impl Locks {
     /// Waits for the fence, and runs the work as its one leader. Returns when the work does.
     ///
@@ -69,6 +72,8 @@ impl Locks {
                 Err(_) => {}
             }
             tracing::warn!(%fence, "leadership lost: waiting for the fence again");
+            drop(lease);
+            tokio::time::sleep(CAMPAIGN_PAUSE).await;
         }
     }
 }
@@ -101,6 +106,15 @@ impl Lease {
     async fn is_cut_off(&self) -> bool {
         let outage_at = *self.renewed.outage_at.lock();
         let entered_at = *self.renewed.work_entered_at.lock();
-        outage_at.is_some_and(|outage_at| outage_at >= entered_at) || self.renew().await.is_err()
+        if outage_at.is_some_and(|outage_at| outage_at >= entered_at) {
+            return true;
+        }
+        #[cfg(feature = "postgres-base")]
+        if let Some(pool) = self.provider().fences.postgres_pool()
+            && Box::pin(pool.is_suspended()).await
+        {
+            return true;
+        }
+        self.renew().await.is_err()
     }
 }

@@ -356,6 +356,13 @@ impl PrimaryPool {
         self.try_connection().await.err().map(Into::into)
     }
 
+    /// Returns whether the server is a standby now, or rejects the login. A request would hide both, because
+    /// it waits for the primary, and open connections outlast a change of the password.
+    pub(crate) async fn is_suspended(&self) -> bool {
+        let connected = self.try_connection().await;
+        connected.is_err_and(|error| session_setup::is_standby(&error) || is_login_rejected(&error))
+    }
+
     /// Opens a connection beside the pool. If that needs TLS to be turned on or off, the pool follows.
     async fn try_connection(&self) -> Result<(), sqlx::Error> {
         self.reload_login(Duration::ZERO);

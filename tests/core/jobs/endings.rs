@@ -10,7 +10,9 @@ use sqlx::{
 };
 
 use super::{HOUR, backends, endings};
-use crate::support::{Backend, backend::name, baseline::V0_1_6, eventually::CONDITION_TIMEOUT};
+use crate::support::{
+    Backend, Postgres, Session, backend::name, baseline::V0_1_6, eventually::CONDITION_TIMEOUT,
+};
 
 const BILL: &str = "insert into bill values (5)";
 const BILLS: &str = "select count(*) from bill";
@@ -190,10 +192,13 @@ async fn success_of_once_outlasts_its_reader_and_the_next_run() {
 
 #[tokio::test]
 async fn standby_answers_every_request_for_a_lease_with_one_error() {
-    let backend = database().await;
+    let backend = Backend::on(Postgres::start().await).await;
     let token = backend.grant("job").await.expose();
     let standby = backend.postgres.as_ref().unwrap().start_standby().await;
-    let mut session = crate::support::Session::open(&standby.url()).await;
+    let mut session = Session::open(&standby.url()).await;
+    session
+        .until("select to_regproc('fencegate.end_run') is not null")
+        .await;
     for call in [
         "acquire('job')",
         "acquire_many('{job}')",
