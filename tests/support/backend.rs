@@ -208,6 +208,14 @@ pub fn put(fence: &str, token: &Token, key: &str, text: &str) -> Write {
 /// the client's own.
 pub async fn until_queued(locks: &Locks, fence: &str) {
     support::eventually(support::eventually::CONDITION_TIMEOUT, async || {
+        if let Some(pool) = locks
+            .fences()
+            .postgres_pool()
+            .filter(|_| locks.service().is_none())
+        {
+            let query = sqlx::query_scalar("select fencegate.count_waiters($1) > 0").bind(fence);
+            return query.fetch_one(&**pool).await.unwrap();
+        }
         let mut fences = [locks.fences().fence(&name(fence)).await.unwrap().unwrap()];
         match locks.service_name() {
             "sqlite" | "redis" | "redlock" => locks.add_local_waiters(&mut fences),
