@@ -90,6 +90,7 @@ as $$
         ('check_schema_change', ''),
         ('check_statement', ''),
         ('check_write', 'fence,relation,is_report'),
+        ('claim_idempotency_key', 'key'),
         ('clock', ''),
         ('complete', 'fence,token'),
         ('complete_run', 'fence,hash'),
@@ -252,6 +253,7 @@ as $$
         ('statement_seed', ''),
         ('status_report', 'fence,max_fences'),
         ('store_success', 'run'),
+        ('stored_answer', 'key'),
         ('take', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('take_as_owner', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('takeover_lock', 'holder'),
@@ -4357,6 +4359,41 @@ end;
 $$;
 $file$;
 
+-- sql/rows/claim_idempotency_key.sql
+execute $file$
+-- Returns whether a request may run under this key: no other request has claimed it, and no answer is stored.
+-- The claim lasts until the transaction ends, which inserts the key together with its answer.
+create or replace function fencegate.claim_idempotency_key(key bytea) returns boolean
+    language plpgsql volatile set enable_seqscan = off set lock_timeout = '300ms'
+as $$
+begin
+    if not pg_try_advisory_xact_lock(fencegate.token_lock(key)) then
+        return false;
+    end if;
+    if current_setting('transaction_isolation') like 'read %' then
+        perform from fencegate.idempotency_key k where k.scope = key;
+        if not found then
+            return true;
+        end if;
+    else
+        -- The snapshot may be older than the lock, and under serializable a read would make requests with
+        -- different keys conflict. An insert that is rolled back has neither problem.
+        begin
+            insert into fencegate.idempotency_key (scope, fingerprint, expires_at)
+            values (key, key, '-infinity') on conflict do nothing;
+            if found then
+                raise no_data_found;
+            end if;
+        exception when no_data_found then
+            return true;
+        end;
+    end if;
+    delete from fencegate.idempotency_key k where k.scope = key and k.expires_at <= clock_timestamp();
+    return found;
+end;
+$$;
+$file$;
+
 -- sql/rows/is_same_json.sql
 execute $file$
 -- Returns whether two JSON texts differ only in white space and in the escapes of their strings. A client that parses
@@ -4429,6 +4466,31 @@ create or replace function fencegate.row_version(row_json text) returns bigint
     language sql stable
     return greatest(1, 9223372036854775807
                        & ('x' || encode(substr(sha256(convert_to(row_json, 'UTF8')), 1, 8), 'hex'))::bit(64)::bigint);
+$file$;
+
+-- sql/rows/stored_answer.sql
+execute $file$
+-- Returns the answer that is stored under an idempotency key. Raises 55P03 if a request with that key is still
+-- running. Call it at read committed. Commit if it returns a row, and otherwise roll back.
+create or replace function fencegate.stored_answer(
+    key bytea, out fingerprint bytea, out versions bigint[], out existed boolean[], out inserted_keys text[],
+    out body text
+) returns setof record
+    language plpgsql volatile set enable_seqscan = off set lock_timeout = '300ms'
+as $$
+begin
+    perform pg_advisory_xact_lock_shared(fencegate.token_lock(key));
+    -- Up to 0.1.6, a gateway claims a key by inserting it. Only another insert waits for that.
+    insert into fencegate.idempotency_key (scope, fingerprint, expires_at)
+    values (key, key, '-infinity') on conflict do nothing;
+    return query select k.fingerprint, k.versions, k.existed, k.inserted_keys, k.body
+                   from fencegate.idempotency_key k where k.scope = key and k.expires_at > clock_timestamp();
+    if found then
+        -- The answer may not have reached the standbys yet, if the wait of its commit was cancelled.
+        perform fencegate.require_durable_commit();
+    end if;
+end;
+$$;
 $file$;
 
 -- sql/rows/value_in_utc.sql
@@ -6724,13 +6786,15 @@ $file$;
 
 -- sql/rows/grants.sql
 execute $file$
--- The functions of this folder run with the rights of their caller, and read no table.
+-- The functions of this folder run with the rights of their caller.
 grant execute on function
+    fencegate.claim_idempotency_key(bytea),
     fencegate.is_same_json(json, json),
     fencegate.key_text(anyelement),
     fencegate.reject_request(text, text[]),
     fencegate.row_json(anyelement),
     fencegate.row_version(text),
+    fencegate.stored_answer(bytea),
     fencegate.value_in_utc(text, anyelement)
 to public;
 $file$;

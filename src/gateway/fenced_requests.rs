@@ -1,4 +1,4 @@
-//! Requests with a fencing token: checks before a read, and writes.
+//! Requests with a fencing token: reads and writes.
 //!
 //! The database decides about every token. The gateway adds two things. It exchanges the number of an
 //! external lock for a token, before every use. And when the database server was restarted, it renews the
@@ -120,12 +120,7 @@ impl Gateway {
         fence: &FenceName,
         token: &FencingToken,
     ) -> Result<Token, ApiError> {
-        if matches!(token, FencingToken::External(_)) {
-            // The exchange replaces the current token, which is no matter of reading.
-            client.require(&[Right::Write], fence)?;
-        }
-        let usable = self.exchange_token(client, fence, token).await;
-        let usable = usable.map_err(|error| self.token_error(client, error, &[]))?;
+        let usable = self.token_of_read(client, fence, token).await?;
         let digest = usable.digest();
         let fences = self.locks.fences();
         let mut checked = self.read(fences.check(fence, &digest)).await;
@@ -139,6 +134,62 @@ impl Gateway {
             Ok(()) => Ok(usable),
             Err(error) => Err(self.token_error(client, error, &[])),
         }
+    }
+
+    /// Runs a read of rows, which checks the token itself.
+    pub(super) async fn read_rows<T, F>(
+        &self,
+        client: &Principal,
+        fence: &FenceName,
+        token: Option<FencingToken>,
+        read: impl Fn(Option<TokenDigest>) -> F,
+    ) -> Result<T, ApiError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, StoreError>> + Send + 'static,
+    {
+        let digest = match &token {
+            Some(token) => Some(self.token_of_read(client, fence, token).await?.digest()),
+            None => None,
+        };
+        let mut result = self.read_to_completion(read(digest)).await?;
+        if let (Err(StoreError::Refused(refusal)), Some(token)) = (&result, &token)
+            && refusal.reason == RefusalReason::NotRenewed
+        {
+            self.renew_leases(client, [(fence, token)]).await?;
+            result = self.read_to_completion(read(digest)).await?;
+        }
+        result.map_err(|error| match error {
+            StoreError::Refused(refusal) => self.token_error(client, Error::Refused(refusal), &[]),
+            StoreError::TimedOut => ApiError::timed_out("--read-timeout"),
+            error => error.into(),
+        })
+    }
+
+    /// A read of rows has its own timeout. It goes on if the client disconnects, because its statement would, and
+    /// has to stay within the store's share of connections.
+    async fn read_to_completion<T: Send + 'static>(
+        &self,
+        read: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        self.tasks
+            .spawn(read.in_current_span())
+            .await
+            .map_err(ApiError::internal)
+    }
+
+    async fn token_of_read(
+        &self,
+        client: &Principal,
+        fence: &FenceName,
+        token: &FencingToken,
+    ) -> Result<Token, ApiError> {
+        if matches!(token, FencingToken::External(_)) {
+            // The exchange replaces the current token, which is no matter of reading.
+            client.require(&[Right::Write], fence)?;
+        }
+        let usable = self.exchange_token(client, fence, token).await;
+        usable.map_err(|error| self.token_error(client, error, &[]))
     }
 
     /// Executes writes. They go on if the client disconnects. At their timeout the store cancels them.

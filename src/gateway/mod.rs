@@ -31,7 +31,6 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::Instrument;
 
 pub use caller_token::CallerToken;
 pub use config::Config;
@@ -46,18 +45,12 @@ pub use {
     problem::types::PROBLEM_TYPES,
 };
 
-use crate::{
-    database::DatabaseError,
-    error::Error,
-    lease::Locks,
-    store::{Store, StoreError},
-};
+use crate::{database::DatabaseError, error::Error, lease::Locks, store::Store};
 use api::HealthState;
 use auth::{AuthenticatedClient, Rights};
 use connection_limit::ConnectionLimit;
 use extract::BodyMemory;
 use middleware::{access_log::AccessLog, origin_check::OwnOrigin};
-use problem::ApiError;
 use telemetry::Telemetry;
 
 /// The state that all requests share.
@@ -112,23 +105,6 @@ impl Gateway {
         let timeout = self.config.read_timeout;
         let result = tokio::time::timeout(timeout, read).await;
         result.unwrap_or_else(|_| Err(DatabaseError::Unavailable(no_answer_within(timeout)).into()))
-    }
-
-    /// Runs a read of rows, which has its own timeout. It goes on if the client disconnects, because its
-    /// statement would, and has to stay within the store's share of connections.
-    async fn read_to_completion<T: Send + 'static>(
-        &self,
-        read: impl Future<Output = Result<T, StoreError>> + Send + 'static,
-    ) -> Result<T, ApiError> {
-        match self
-            .tasks
-            .spawn(read.in_current_span())
-            .await
-            .map_err(ApiError::internal)?
-        {
-            Err(StoreError::TimedOut) => Err(ApiError::timed_out("--read-timeout")),
-            result => Ok(result?),
-        }
     }
 
     /// Runs a request to the lock service, with a timeout.

@@ -132,10 +132,14 @@ impl Transaction {
         })
     }
 
+    /// Returns whether the answer has values of the user's: rows, or the result of a function.
+    pub(crate) fn has_result(&self) -> bool {
+        self.returns_rows || matches!(self.operations[..], [Operation::Call(_)])
+    }
+
     /// Fails if the result may be long, and there is no memory for it.
     pub(crate) fn require_result_memory(&self) -> Result<(), StoreError> {
-        let has_result = self.returns_rows || matches!(self.operations[..], [Operation::Call(_)]);
-        if has_result && self.result_memory.as_ref().is_some_and(|memory| memory.is_full()) {
+        if self.has_result() && self.result_memory.as_ref().is_some_and(|memory| memory.is_full()) {
             return Err(StoreError::TooManyResults);
         }
         Ok(())

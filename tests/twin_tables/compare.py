@@ -16,6 +16,7 @@ import os
 import ssl
 import sys
 import time
+import uuid
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
@@ -60,6 +61,7 @@ def column(connection: Connection, query: str) -> list[Any]:
 class Comparison:
     def __init__(self, pair: Tables, production: Production, proxy: str, token: str) -> None:
         self.pair = pair
+        self.random = Random(pair.seed)
         tls = ssl.create_default_context(cafile=production.variables["GATEWAY_CA"])
         self.gateway = HTTPSConnection(proxy.removeprefix("https://"), context=tls)
         self.key = production.variables["GATEWAY_API_KEY"]
@@ -77,11 +79,19 @@ class Comparison:
         if write.resolution:
             headers["Prefer"] = f"resolution={write.resolution}"
         path = f"/v1/fences/{FENCE}/tables/{self.pair.name(side)}{write.path}"
-        self.gateway.request(write.method, path, json.dumps(write.body) if write.body else None, headers)
-        response = self.gateway.getresponse()
-        body = response.read()
-        if response.status < 300:
-            return None
+        # Half of the requests have a key, and are sent twice.
+        has_key = self.random.random() < 0.5
+        if has_key:
+            headers["Idempotency-Key"] = str(uuid.uuid4())
+
+        def send() -> tuple[int, bytes]:
+            self.gateway.request(write.method, path, json.dumps(write.body) if write.body else None, headers)
+            response = self.gateway.getresponse()
+            return response.status, response.read()
+
+        status, body = send()
+        if status < 300:
+            return "the retry got another answer" if has_key and send() != (status, body) else None
         problem = json.loads(body)
         is_mismatch = problem["type"].endswith(":fence-mismatch")
         return FENCE_MISMATCH if is_mismatch else str(problem.get("sqlstate", body))

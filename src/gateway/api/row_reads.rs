@@ -53,16 +53,16 @@ pub(super) async fn list(
     check_row_headers(&gateway, &headers, Served::Table(&table)).await?;
     let (path, text) = (table_path(&fence, &table), uri.query().unwrap_or_default());
     let query = row_query::parse(text)?;
-    // Before the read. In the other order, an older holder could write between the read and the check.
-    if let Some(token) = token {
-        gateway.check_token(&client, &fence, &token).await?;
-    }
-    let (store, limits) = (
-        gateway.store.clone(),
-        gateway.config.row_limits(gateway.config.read_timeout),
-    );
-    let page = async move { store.list_rows(&table, &fence, &query, limits).await };
-    let RowPage { json, next } = gateway.read_to_completion(page).await?;
+    let limits = gateway.config.row_limits(gateway.config.read_timeout);
+    let request = Arc::new((gateway.store.clone(), table, fence.clone(), query));
+    let read = |token| {
+        let request = request.clone();
+        async move {
+            let (store, table, fence, query) = &*request;
+            store.list_rows(table, fence, token, query, limits).await
+        }
+    };
+    let RowPage { json, next } = gateway.read_rows(&client, &fence, token, read).await?;
     let url = next.map(|last| format!("{path}?{}", row_query::next_page(text, &last)));
     let link = url.map(|url| next_link(&url, &gateway.config, &headers));
     Ok((link.transpose()?, json_response(json)).into_response())
@@ -111,16 +111,17 @@ pub(super) async fn read(
     let table = served_table(&gateway.config, &path.table)?;
     check_row_headers(&gateway, &headers, Served::Table(&table)).await?;
     let key = path.key.ok_or_else(route_not_found)?;
-    // Before the read. In the other order, an older holder could write between the read and the check.
-    if let Some(token) = token {
-        gateway.check_token(&client, &fence, &token).await?;
-    }
-    let (store, limits) = (
-        gateway.store.clone(),
-        gateway.config.row_limits(gateway.config.read_timeout),
-    );
-    let row = async move { store.read_row(&table, &fence, &key, limits).await };
-    let JsonRow { json, version } = gateway.read_to_completion(row).await?.ok_or(RowError::Absent)?;
+    let limits = gateway.config.row_limits(gateway.config.read_timeout);
+    let request = Arc::new((gateway.store.clone(), table, fence.clone(), key));
+    let read = |token| {
+        let request = request.clone();
+        async move {
+            let (store, table, fence, key) = &*request;
+            store.read_row(table, fence, token, key, limits).await
+        }
+    };
+    let row = gateway.read_rows(&client, &fence, token, read).await?;
+    let JsonRow { json, version } = row.ok_or(RowError::Absent)?;
     // A row has no date, so these do not count (RFC 9110, 13.1.3 and 13.1.4).
     headers.remove(header::IF_MODIFIED_SINCE);
     headers.remove(header::IF_UNMODIFIED_SINCE);

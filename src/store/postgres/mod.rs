@@ -36,6 +36,7 @@ use crate::{
         schema,
     },
     name::{FenceName, RecordKey},
+    token::TokenDigest,
 };
 
 /// How long a check waits for a connection before it asks why there is none.
@@ -242,12 +243,14 @@ impl RowStore for PostgresStore {
         &self,
         table: &Table,
         fence: &FenceName,
+        token: Option<TokenDigest>,
         key: &RowKey,
         limits: Limits,
     ) -> Result<Option<JsonRow>, StoreError> {
         let request = ReadRequest {
             table,
             fence,
+            token,
             key,
             max_length: limits.max_length,
         };
@@ -259,12 +262,14 @@ impl RowStore for PostgresStore {
         &self,
         table: &Table,
         fence: &FenceName,
+        token: Option<TokenDigest>,
         query: &RowQuery,
         limits: Limits,
     ) -> Result<RowPage, StoreError> {
         let request = ListRequest {
             table,
             fence,
+            token,
             query,
             max_length: limits.max_length,
         };

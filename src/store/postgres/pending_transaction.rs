@@ -1,19 +1,17 @@
 //! The writes of one request: all of them, or none.
 //!
-//! The idempotency key comes first, then the records, then the rows in the order of their operations. The
-//! first statement that writes also enters the fences.
-
-use std::sync::atomic::{AtomicBool, Ordering};
+//! The claim of the idempotency key comes first, then the records, then the rows in the order of their
+//! operations. The first statement that writes also enters the fences.
 
 use async_trait::async_trait;
-use sqlx::Row;
 
 use super::{
     records,
     request::{
-        idempotency,
+        idempotency::RequestKey,
         request_session::RequestSession,
         runner::{Prepared, Request},
+        statement::{Parameters, classify_own},
     },
     rows::{self, Definitions, PreparedBulk, RowWriter},
 };
@@ -25,17 +23,12 @@ use crate::{
     error::{Error, RefusalReason},
     fence::postgres::{refusal, refusal_query},
     name::FenceName,
-    store::{
-        IdempotencyKey, Operation, RowError, Served, StoreError, Transaction, TransactionOutcome, Version,
-        WriteResult,
-    },
+    store::{IdempotencyKey, Operation, RowError, Served, StoreError, Transaction, TransactionOutcome},
 };
 
 pub(super) struct PendingTransaction<'a> {
     transaction: &'a Transaction,
-    key: Option<&'a IdempotencyKey>,
-    /// Whether the last attempt has found that no earlier request has used the key.
-    has_inserted_key: AtomicBool,
+    key: Option<RequestKey<'a>>,
 }
 
 #[async_trait]
@@ -75,10 +68,23 @@ impl Request for PendingTransaction<'_> {
         definitions: &Definitions,
         bulk: Prepared<'_>,
     ) -> Result<TransactionOutcome, StoreError> {
+        self.transaction.require_result_memory()?;
         let error = match self.execute(session, definitions, bulk).await {
             Ok(outcome) => return Ok(outcome),
             Err(error) => error,
         };
+        // A request that was committed gets its answer, whatever is wrong with its token or its rows by now.
+        if let Some(key) = &self.key {
+            if !session.roll_back().await {
+                return Err(match error.cause() {
+                    StoreError::Row(_) => DatabaseError::Unavailable("the connection broke".into()).into(),
+                    _ => error,
+                });
+            }
+            if let Some(outcome) = Box::pin(key.replay(session)).await? {
+                return Ok(outcome);
+            }
+        }
         // A holder that has lost its lease has to learn that first, whatever else is wrong with its request.
         let may_be_stale = match error.cause() {
             StoreError::Row(RowError::Absent | RowError::Condition { .. }) => false,
@@ -87,18 +93,19 @@ impl Request for PendingTransaction<'_> {
                 StoreError::Row(_) | StoreError::Database(DatabaseError::Conflict(_))
             ),
         };
-        if may_be_stale && self.is_first_request() && session.restart().await {
+        if may_be_stale && session.restart().await {
             for (fence, token) in &self.transaction.tokens {
-                for row in session.fetch(refusal_query(fence, token)).await? {
-                    refusal(fence, token, &row)?.map_or(Ok(()), Err)?;
-                }
+                session.check_token(fence, token).await?;
             }
         }
         Err(error)
     }
 
     async fn refusal_after_takeover(&self, pool: &PrimaryPool) -> Option<StoreError> {
-        if !self.is_first_request() {
+        // A stale token does not prove that no earlier request with the same key was committed.
+        if let Some(key) = &self.key
+            && !key.is_unused(pool).await
+        {
             return None;
         }
         for (fence, token) in &self.transaction.tokens {
@@ -123,15 +130,8 @@ impl<'a> PendingTransaction<'a> {
     pub(super) fn new(transaction: &'a Transaction, key: Option<&'a IdempotencyKey>) -> Self {
         Self {
             transaction,
-            key,
-            has_inserted_key: AtomicBool::new(false),
+            key: key.map(|key| RequestKey::new(key, transaction)),
         }
-    }
-
-    /// Returns whether a stale token proves that the request has not been committed. An earlier request with the
-    /// same key may have been.
-    fn is_first_request(&self) -> bool {
-        self.key.is_none() || self.has_inserted_key.load(Ordering::Relaxed)
     }
 
     async fn execute(
@@ -142,31 +142,12 @@ impl<'a> PendingTransaction<'a> {
     ) -> Result<TransactionOutcome, StoreError> {
         let transaction = self.transaction;
         let has_records = transaction.record_operations().next().is_some();
-        transaction.require_result_memory()?;
-        self.has_inserted_key.store(false, Ordering::Relaxed);
-        if self.is_single_statement(definitions) {
+        let is_single_statement = self.is_single_statement(definitions);
+        if is_single_statement {
             session.begin_if_pooled().await?;
         } else {
-            // The role's isolation level is for the user's SQL. Records are locked, and need none.
-            let begin = if transaction.has_rows() {
-                "begin"
-            } else {
-                "begin isolation level read committed"
-            };
-            let for_key = self.key.map(|_| idempotency::SETTINGS);
-            let for_records = has_records.then_some(records::SETTINGS);
-            let settings: Vec<_> = for_key.into_iter().chain(for_records).collect();
-            session.begin(begin, &settings).await?;
+            Box::pin(self.begin(session)).await.map_err(classify_own)?;
         }
-        // Before the tokens are checked: a request that was committed gets its answer, even if its token is
-        // stale by now.
-        if let Some(key) = self.key
-            && let Some(outcome) = Box::pin(idempotency::insert_key(session, transaction, key)).await?
-        {
-            session.commit(&[]).await?;
-            return Ok(outcome);
-        }
-        self.has_inserted_key.store(true, Ordering::Relaxed);
         let mut written = Vec::new();
         if has_records {
             written = Box::pin(records::write(session, transaction)).await?;
@@ -175,6 +156,10 @@ impl<'a> PendingTransaction<'a> {
             }
         }
         let mut rows = RowWriter::new(session, definitions, transaction, has_records);
+        let mut key = self.key.as_ref();
+        if is_single_statement {
+            rows.store_key_in_statement(key.take());
+        }
         for (index, operation) in transaction.operations.iter().enumerate() {
             let result = match operation {
                 Operation::Record(_) => continue,
@@ -188,8 +173,7 @@ impl<'a> PendingTransaction<'a> {
             };
             written.insert(index, result.map_err(|error| transaction.failed(index, error))?);
         }
-        let rereads = rows.into_rereads();
-        self.commit(session, &mut written, &rereads).await?;
+        rows.commit(key, &mut written).await?;
         Ok(TransactionOutcome {
             written,
             is_replayed: false,
@@ -198,58 +182,26 @@ impl<'a> PendingTransaction<'a> {
 
     /// Returns whether the request's statement can commit by itself, because it fails unless all is right.
     fn is_single_statement(&self, definitions: &Definitions) -> bool {
-        self.key.is_none()
-            && matches!(&self.transaction.operations[..], [Operation::Row(row)] if definitions.is_self_contained(&row.table))
+        matches!(&self.transaction.operations[..], [Operation::Row(row)] if definitions.is_self_contained(&row.table))
     }
 
-    /// Commits. The same round trip reads the rows that triggers may have changed, and stores the answer.
-    async fn commit(
-        &self,
-        session: &mut RequestSession,
-        written: &mut [WriteResult],
-        rereads: &[rows::Reread],
-    ) -> Result<(), StoreError> {
-        if self.key.is_none() && rereads.is_empty() {
-            session.commit(&[]).await.map_err(rows::classify)?;
-            return Ok(());
-        }
-        let version = |result: &WriteResult| {
-            result
-                .version
-                .map_or("null".into(), |version| version.to_string())
+    /// Begins a transaction, and claims the key in the same round trip.
+    async fn begin(&self, session: &mut RequestSession) -> Result<(), sqlx::Error> {
+        // The role's isolation level is for the user's SQL. Records are locked, and need none.
+        let begin = if self.transaction.has_rows() {
+            "begin"
+        } else {
+            "begin isolation level read committed"
         };
-        let mut versions: Vec<String> = written.iter().map(version).collect();
-        let mut body = "null::text";
-        // If a trigger has deleted the row, the result stays as it was written.
-        for reread in rereads {
-            versions[reread.index] = format!("coalesce({}, {})", reread.version, versions[reread.index]);
-            if let Some(json) = &reread.json {
-                body = json;
-            }
+        let key = self.key.as_ref();
+        let claim = key.map(|key| format!("select {}", key.claim(&mut Parameters::literals())));
+        let mut statements = Vec::from_iter(claim.as_deref());
+        if self.transaction.record_operations().next().is_some() {
+            statements.push(records::SETTINGS);
         }
-        let versions = format!("array[{}]::bigint[]", versions.join(", "));
-        let mut last = format!("select {versions} as versions, {body} as body");
-        if let Some(key) = self.key {
-            if let Some(body) = written.first().and_then(|result| result.body.as_deref()) {
-                Box::pin(idempotency::store_body(session, key, body)).await?;
-            }
-            let store = idempotency::store_answer(key, written);
-            last = format!("with answer as ({last}), stored as ({store}) table answer");
+        if let [Operation::Bulk(_)] = self.transaction.operations[..] {
+            statements.extend(rows::BEGIN_BULK);
         }
-        let rows = session
-            .commit(&[rows::FIRE_DEFERRED_TRIGGERS, &last])
-            .await
-            .map_err(rows::classify)?;
-        // The write is committed, so no error may say that it is not.
-        let answer = rows
-            .first()
-            .and_then(|row| Some((row.try_get("versions").ok()?, row.try_get("body").ok()?)));
-        let (versions, mut body): (Vec<Option<i64>>, Option<String>) =
-            answer.ok_or_else(|| StoreError::Unconfirmed("its result is malformed".into()))?;
-        for (result, version) in written.iter_mut().zip(versions) {
-            result.version = version.map(Version);
-            result.body = body.take().or(result.body.take());
-        }
-        Ok(())
+        session.begin(begin, &statements).await
     }
 }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use super::{
     Function, JsonRow, Limits, RowKey, RowPage, RowQuery, Served, ServedFinding, SessionSettings, Table,
 };
-use crate::{name::FenceName, store::StoreError};
+use crate::{name::FenceName, store::StoreError, token::TokenDigest};
 
 /// Checks and reads the user's tables. The default methods are those of a store that cannot serve any.
 ///
@@ -35,11 +35,12 @@ pub trait RowStore: Send + Sync {
         Ok(String::new())
     }
 
-    /// Returns a row of the fence.
+    /// Returns a row of the fence. Like a list, it fails with [`StoreError::Refused`] for a stale token.
     async fn read_row(
         &self,
         table: &Table,
         _fence: &FenceName,
+        _token: Option<TokenDigest>,
         _key: &RowKey,
         _limits: Limits,
     ) -> Result<Option<JsonRow>, StoreError> {
@@ -51,6 +52,7 @@ pub trait RowStore: Send + Sync {
         &self,
         table: &Table,
         _fence: &FenceName,
+        _token: Option<TokenDigest>,
         _query: &RowQuery,
         _limits: Limits,
     ) -> Result<RowPage, StoreError> {

@@ -143,3 +143,39 @@ async fn cascade_into_a_protected_table_needs_its_token() {
     served.as_holder(requests).await;
     assert_eq!(served.rows("line").await, "");
 }
+
+#[tokio::test]
+async fn read_with_a_stale_token_is_refused_whatever_it_finds() {
+    let create = "create table seat (tenant text, id int, primary key (tenant, id))";
+    let mut served = ServedTables::start(&[create], &["seat:fence-column=tenant"]).await;
+    let token = served.client.acquire("billing").await;
+    // Postgres knows while it plans that some of these match no row.
+    let reads = "
+        GET billing/tables/seat/(billing|other)/(1|x) | token: $t
+        GET billing/tables/seat?(id=eq.1|id=in.%28%29|id=eq.1&id=eq.2|id=eq.x|absent=eq.1) | token: $t
+        -> 412 token-stale";
+    served.sql.must("select fencegate.force_release('billing')").await;
+    served.client.exchange([("t", &token)], reads).await;
+}
+
+#[tokio::test]
+async fn read_renews_its_lease_after_a_restart_and_delays_no_takeover() {
+    let create = "create view slow as select id, pg_advisory_xact_lock_shared(1)::text from invoice";
+    let mut served = ServedTables::start(&[INVOICES, create], &["slow:key=id:fence=billing"]).await;
+    for path in ["slow", "slow/7"] {
+        let token = served.client.acquire("billing").await;
+        served.backend.postgres.as_mut().unwrap().restart().await;
+        served.sql = served.backend.session().await;
+        served.sql.must("select pg_advisory_lock(1)").await;
+        let read = served.client.get(&format!("/v1/fences/billing/tables/{path}"));
+        let read = tokio::spawn(read.token(&token).into_future());
+        served
+            .sql
+            .until("select count(*) = 1 from pg_locks where not granted")
+            .await;
+        // A takeover terminates the sessions that it has to wait for.
+        served.sql.must("select fencegate.force_release('billing')").await;
+        served.sql.must("select pg_advisory_unlock(1)").await;
+        read.await.unwrap().expect(200);
+    }
+}

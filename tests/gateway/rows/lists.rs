@@ -265,6 +265,34 @@ const PREPARED: &str = "
       from invoice";
 
 #[tokio::test]
+async fn lists_of_many_values_leave_few_prepared_statements() {
+    let create = "
+        create table event (id int primary key) partition by hash (id);
+        do $$ begin for n in 0..19 loop
+            execute format('create table event_%s partition of event
+                            for values with (modulus 20, remainder %1$s)', n);
+        end loop; end $$;
+        create view recent as table event;
+        create view prepared as
+        select word, (select count(*) from pg_prepared_statements where strpos(statement, word) > 0)
+          from unnest(array['public.recent', 'update']) word";
+    let tables = [
+        "invoice:fence=billing",
+        "recent:key=id:fence=billing",
+        "prepared:key=word:fence=billing",
+    ];
+    let served = ServedTables::start(&[INVOICES, create], &tables).await;
+    let requests = r#"
+        PATCH billing/tables/invoice/1 | token: $t | {"paid": true}
+        GET billing/tables/recent?id=gt.(0|1|2|3|4|5)
+        GET billing/tables/invoice?id=eq.(0|1|2|3|4)(0|1|2|3|4)(0|1|2|3|4) -> 200
+        GET billing/tables/prepared/public.recent -> 200 | {"count": 2}
+        GET billing/tables/prepared/update -> 200 | {"count": 1}
+    "#;
+    served.as_holder(requests).await;
+}
+
+#[tokio::test]
 async fn repeated_filter_is_prepared_once() {
     let served = ServedTables::start(&[INVOICES, PREPARED], &["listed:key=id:fence-column=ledger"]).await;
     let requests = r#"

@@ -6,6 +6,7 @@ mod concurrency;
 mod database_timeouts;
 mod fences;
 mod functions;
+mod idempotency;
 mod keys;
 mod like_psql;
 mod lists;

@@ -6,7 +6,7 @@ use crate::support::gateway::Program;
 on_both_paths! {
     no_sql_sees_a_value_that_names_another_fence
     generated_fence_is_checked_before_the_write
-    row_needs_the_inputs_of_its_generated_fence
+    omitted_input_of_a_generated_fence_has_its_default_or_stored_value
     partition_that_was_just_attached_has_one_fence
     key_that_a_migration_has_just_widened_changes_no_row
     failed_condition_commits_nothing_that_a_policy_has_done
@@ -91,7 +91,7 @@ async fn generated_fence_is_checked_before_the_write(triggers: &str) {
     assert_no_strays(&mut served).await;
 }
 
-async fn row_needs_the_inputs_of_its_generated_fence(triggers: &str) {
+async fn omitted_input_of_a_generated_fence_has_its_default_or_stored_value(triggers: &str) {
     let create = "
         create table job (id int primary key, queue text default 'other', suffix text default '', n int,
                           fence text generated always as (queue || suffix) stored);
@@ -102,24 +102,55 @@ async fn row_needs_the_inputs_of_its_generated_fence(triggers: &str) {
         POST b/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
         POST b/tables/job | token: $t | prefer: resolution=(ignore|merge)-duplicates
             | [{"id": 3, "queue": "b", "suffix": ""}, {"id": (1|4)}]
-        -> 422 row-invalid | {"line": 2, "column": "queue"}
+        -> 403 fence-mismatch | {"line": 2}
         POST b/tables/job | token: $t | prefer: resolution=(ignore|merge)-duplicates | [{"id": (1|4)}]
         POST b/tables/job | token: $t | ({"id": 1}|[{"id": 1}])
-        PUT b/tables/job/(1|2|4) | token: $t | {} -> 422 row-invalid | {"column": "queue"}
+        PUT b/tables/job/(1|2|4) | token: $t | {}
         POST b/tables/job | token: $t | prefer: resolution=merge-duplicates | [{"id": 2, "queue": "other"}]
-        PATCH b/tables/job/2 | token: $t | {"queue": "other"} -> 422 row-invalid | {"column": "suffix"}
+        PATCH b/tables/job/2 | token: $t | {"queue": "other"} -> 403 fence-mismatch
+        PATCH b/tables/job/(1|4) | token: $t | {"queue": "b"} -> 404 row-not-found
 
         PATCH b/tables/job/2 | token: $t | {"n": 1} -> 200
         POST b/tables/job | token: $t | prefer: resolution=merge-duplicates | [{"id": 2, "n": 2}] -> 200
         POST b/tables/job | token: $t | prefer: resolution=merge-duplicates
             | [{"id": 2, "n": 3}, {"id": 5, "queue": "b", "suffix": ""}] -> 201
+
+        POST b/tables/job | token: $t | ({"id": 6, "queue": "b"}|[{"id": 7, "queue": "b"}])
+        POST b/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"id": 8, "queue": "b"}]
+        PUT b/tables/job/9 | token: $t | {"queue": "b"} -> 201
+        PATCH b/tables/job/6 | token: $t | ({"queue": "b"}|{"suffix": ""})
+        POST b/tables/job | token: $t | prefer: resolution=merge-duplicates | [{"id": 7, "suffix": ""}] -> 200
     "#;
     served.client.exchange([], requests).await;
     assert_eq!(
         served.rows("job").await,
-        r#"(1,other,"",,other) (2,b,"",3,b) (5,b,"",,b)"#
+        r#"(1,other,"",,other) (2,b,"",3,b) (5,b,"",,b) (6,b,"",,b) (7,b,"",,b) (8,b,"",,b) (9,b,"",,b)"#
     );
     assert_no_strays(&mut served).await;
+}
+
+#[tokio::test]
+async fn sequence_or_trigger_may_supply_an_input_of_a_generated_fence() {
+    let create = "
+        create table job (id serial primary key, queue text,
+                          fence text generated always as (queue || id / 4) stored);
+        create function fill() returns trigger language plpgsql as $$
+            begin new.queue := coalesce(new.queue, 'b'); return new; end $$;
+        create trigger fill before insert on job for each row execute function fill()";
+    let mut served = ServedTables::start(&[create], &["job:fence-column=fence"]).await;
+    let requests = r#"
+        POST b0/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
+        POST b0/tables/job | token: $t | ({"id": 0}|{"queue": "b"}|[{}, {}]) -> 201
+        POST b0/tables/job | token: $t | ({"id": 9}|{"queue": "b"}|[{}]) -> 403 fence-mismatch
+
+        # A skipped row could not be checked afterwards.
+        POST b0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"queue": "b"}]
+        -> 422 row-invalid | {"column": "id"}
+        POST b0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"id": 1}]
+        -> 403 fence-mismatch
+    "#;
+    served.client.exchange([], requests).await;
+    assert_eq!(served.rows("job").await, "(0,b,b0) (1,b,b0) (2,b,b0) (3,b,b0)");
 }
 
 async fn partition_that_was_just_attached_has_one_fence(triggers: &str) {

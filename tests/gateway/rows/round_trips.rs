@@ -1,4 +1,4 @@
-//! A request for one row takes at most four exchanges with Postgres, or five with an idempotency key.
+//! A request takes at most four exchanges with Postgres, with or without an idempotency key.
 
 use std::sync::{
     Arc,
@@ -20,7 +20,8 @@ const PING: &[u8] = b"S\0\0\0\x04";
 async fn single_requests_take_few_exchanges(triggers: &str) {
     let touch = "
         create function touch() returns trigger language plpgsql as 'begin new.note := now(); return new; end';
-        create trigger touch before insert or update on invoice for each row execute function touch();";
+        create trigger touch before insert or update on invoice for each row execute function touch();
+        create function one() returns int return 1;";
     let mut served = ServedTables::invoices(&format!("{touch}{triggers}")).await;
     let port = served.backend.postgres.as_ref().unwrap().port();
     let proxy = Proxy::start(format!("127.0.0.1:{port}")).await;
@@ -28,7 +29,9 @@ async fn single_requests_take_few_exchanges(triggers: &str) {
         .backend
         .url
         .replace(&port.to_string(), &proxy.addr().port().to_string());
-    served.client = serve(&url, &["invoice:fence=billing"], Config::default()).await;
+    let mut config = Config::default();
+    config.functions = vec![Arc::new("one:fence=billing".parse().unwrap())];
+    served.client = serve(&url, &["invoice:fence=billing"], config).await;
     let token = served.client.acquire("billing").await;
     let sent = Arc::new(AtomicUsize::new(0));
     let _never = proxy.cut_on_request({
@@ -40,7 +43,28 @@ async fn single_requests_take_few_exchanges(triggers: &str) {
     });
     // The request, and its exchanges without and with a trigger after the row.
     for (request, expected) in [
-        ("GET billing/tables/invoice/7 | token: $t -> 200", [2, 2]),
+        ("GET billing/tables/invoice/7 | token: $t -> 200", [1, 1]),
+        (
+            "GET billing/tables/invoice?paid=eq.false | token: $t -> 200",
+            [1, 1],
+        ),
+        (
+            "POST billing/tables/invoice | token: $t | idempotency-key: k$n | {} -> 201",
+            [1, 3],
+        ),
+        (
+            "PUT billing/tables/invoice/7 | token: $t | idempotency-key: k$n | prefer: return=representation
+             | {} -> 200",
+            [1, 4],
+        ),
+        (
+            "POST billing/tables/invoice | token: $t | idempotency-key: k$n | [{}, {}] -> 201",
+            [3, 3],
+        ),
+        (
+            "POST billing/functions/one | token: $t | idempotency-key: k$n -> 200",
+            [4, 4],
+        ),
         (
             "PATCH billing/tables/invoice/7 | token: $t | {\"paid\": true} -> 200",
             [1, 3],
@@ -56,12 +80,16 @@ async fn single_requests_take_few_exchanges(triggers: &str) {
         ),
         (
             "PUT billing/tables/invoice/2000$n | token: $t | idempotency-key: k | {} -> 201",
-            [5, 5],
+            [2, 4],
+        ),
+        (
+            "DELETE billing/tables/invoice/2000$n | token: $t | idempotency-key: k -> 204",
+            [1, 3],
         ),
         ("DELETE billing/tables/invoice/1000$n | token: $t -> 204", [1, 3]),
         (
             "PUT billing/records/k | token: $t | idempotency-key: k$n | {} -> 20*",
-            [5, 5],
+            [4, 4],
         ),
         ("PATCH billing/records/k | token: $t | {} -> 200", [4, 4]),
     ] {

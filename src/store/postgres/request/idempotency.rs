@@ -1,12 +1,21 @@
 //! Idempotency keys, in the transaction of their write.
+//!
+//! A request claims its key before any of the user's SQL runs, and inserts it with its answer at the end. For
+//! one row, both steps are part of the statement that writes. A retry fails at the claim, and only a request
+//! that has failed looks for a stored answer.
+//!
+//! The table's primary key lets only one request commit, even beside an older gateway that makes no claim.
 
-use sqlx::{AssertSqlSafe, Row};
+use sqlx::Row;
 
-use super::{request_session::RequestSession, statement::literal};
+use super::{
+    request_session::RequestSession,
+    statement::{Parameters, RequestRejection},
+};
 use crate::{
-    database::{DatabaseError, postgres as database},
+    database::postgres as database,
     store::{
-        IdempotencyKey, RowKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult,
+        IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult,
         idempotency::replay,
     },
 };
@@ -14,102 +23,110 @@ use crate::{
 /// Keys deleted in one transaction.
 const DELETE_BATCH_SIZE: u64 = 1000;
 
-/// Keeps a request from waiting for a running one with the same key. [`insert_key`] resets it.
-pub(crate) const SETTINGS: &str = "set local lock_timeout = '300ms'";
+/// An idempotency key, and the request that it belongs to.
+pub(crate) struct RequestKey<'a> {
+    key: &'a IdempotencyKey,
+    transaction: &'a Transaction,
+    fingerprint: [u8; 32],
+}
 
-/// Inserts the key, or returns the answer that is stored under it.
-///
-/// # Errors
-/// [`StoreError::KeyInFlight`] if another transaction has inserted it and has not ended.
-pub(crate) async fn insert_key(
-    session: &mut RequestSession,
-    transaction: &Transaction,
-    key: &IdempotencyKey,
-) -> Result<Option<TransactionOutcome>, StoreError> {
-    let fingerprint = transaction.fingerprint();
-    let insert = sqlx::query(
-        "insert into fencegate.idempotency_key as k (scope, fingerprint, expires_at)
-         values ($1, $2, clock_timestamp() + $3)
-         on conflict (scope) do update
-            set fingerprint = excluded.fingerprint, versions = null, existed = null, inserted_keys = null,
-                body = null, expires_at = excluded.expires_at
-          where k.expires_at <= clock_timestamp()
-         returning pg_catalog.set_config('lock_timeout', null, true)",
-    )
-    .bind(key.scope())
-    .bind(&fingerprint[..])
-    .bind(key.ttl);
-    match session.fetch(insert).await.map_err(StoreError::from) {
-        Ok(inserted) if inserted.is_empty() => {}
-        Ok(_) => return Ok(None),
-        Err(StoreError::Locked) => return Err(StoreError::KeyInFlight),
-        Err(error) => return Err(error),
+/// The SQL expressions of an answer. All but the body are arrays, with an element for each operation.
+pub(crate) struct Answer {
+    pub(crate) versions: String,
+    pub(crate) existed: String,
+    pub(crate) inserted_keys: String,
+    pub(crate) body: String,
+}
+
+impl<'a> RequestKey<'a> {
+    pub(crate) fn new(key: &'a IdempotencyKey, transaction: &'a Transaction) -> Self {
+        Self {
+            key,
+            transaction,
+            fingerprint: transaction.fingerprint(),
+        }
     }
-    // The stored answer may not have reached the standbys yet, if the wait of its commit was cancelled.
-    // The statement is planned each time, because a plan from the time when the table was small reads it all.
-    let select = sqlx::query(
-        "select fingerprint, versions, existed, inserted_keys, body, fencegate.require_durable_commit()
-           from fencegate.idempotency_key where scope = $1",
-    );
-    let row = session
-        .fetch(select.bind(key.scope()).persistent(false))
-        .await?
-        .pop();
-    // Another process may have deleted the expired key between the two statements: the next attempt inserts
-    // it.
-    let row =
-        row.ok_or_else(|| DatabaseError::Conflict("the idempotency key has just been deleted".into()))?;
-    let versions: Vec<Option<i64>> = row.try_get("versions")?;
-    let existed: Vec<bool> = row.try_get("existed")?;
-    let keys: Option<Vec<Option<String>>> = row.try_get("inserted_keys")?;
-    let mut keys = keys.into_iter().flatten();
-    let mut body: Option<String> = row.try_get("body")?;
-    let written = versions.into_iter().zip(existed);
-    let written = written.map(|(version, existed)| WriteResult {
-        version: version.map(Version),
-        existed,
-        inserted_key: keys.next().flatten().and_then(|key| key.parse().ok()),
-        body: body.take(),
-    });
-    replay(transaction, row.try_get("fingerprint")?, written.collect()).map(Some)
+
+    /// Returns a condition that claims the key, or rejects the request.
+    pub(crate) fn claim(&self, parameters: &mut Parameters) -> String {
+        let scope = parameters.bytes(self.key.scope());
+        RequestRejection::KeyInUse.unless(&format!("fencegate.claim_idempotency_key({scope})"), "")
+    }
+
+    /// Returns the `insert ... select` that stores the key with this answer. The caller may add a `from`.
+    pub(crate) fn insert(&self, parameters: &mut Parameters, answer: Answer) -> String {
+        let Answer {
+            versions,
+            existed,
+            inserted_keys,
+            body,
+        } = answer;
+        let scope = parameters.bytes(self.key.scope());
+        let fingerprint = parameters.bytes(&self.fingerprint);
+        let seconds = self.key.ttl.as_secs_f64();
+        format!(
+            "insert into fencegate.idempotency_key
+                    (scope, fingerprint, versions, existed, inserted_keys, body, expires_at)
+             select {scope}, {fingerprint}, {versions}, {existed}, {inserted_keys}, {body},
+                    pg_catalog.clock_timestamp() + pg_catalog.make_interval(secs => {seconds})"
+        )
+    }
+
+    /// Returns the stored answer, once that is durable. Without one, the caller has to roll back.
+    ///
+    /// # Errors
+    /// [`StoreError::KeyInFlight`] if another request with the key is still running.
+    pub(crate) async fn replay(
+        &self,
+        session: &mut RequestSession,
+    ) -> Result<Option<TransactionOutcome>, StoreError> {
+        session.begin("begin isolation level read committed", &[]).await?;
+        let rows = match session.fetch(self.answer_query()).await.map_err(StoreError::from) {
+            Err(StoreError::Locked) => return Err(StoreError::KeyInFlight),
+            rows => rows?,
+        };
+        let Some(row) = rows.first() else {
+            return Ok(None);
+        };
+        let versions: Vec<Option<i64>> = row.try_get("versions")?;
+        let existed: Vec<bool> = row.try_get("existed")?;
+        let keys: Option<Vec<Option<String>>> = row.try_get("inserted_keys")?;
+        let mut keys = keys.into_iter().flatten();
+        let mut body: Option<String> = row.try_get("body")?;
+        let written = versions.into_iter().zip(existed);
+        let written = written.map(|(version, existed)| WriteResult {
+            version: version.map(Version),
+            existed,
+            inserted_key: keys.next().flatten().and_then(|key| key.parse().ok()),
+            body: body.take(),
+        });
+        let outcome = replay(self.transaction, row.try_get("fingerprint")?, written.collect())?;
+        session.commit(&[]).await?;
+        Ok(Some(outcome))
+    }
+
+    /// Returns whether it is certain that no request with the key has committed or is running.
+    pub(crate) async fn is_unused(&self, pool: &database::PrimaryPool) -> bool {
+        let Ok(mut transaction) = database::begin(pool).await else {
+            return false;
+        };
+        matches!(
+            self.answer_query().fetch_optional(&mut *transaction).await,
+            Ok(None)
+        )
+    }
+
+    fn answer_query(&self) -> database::PgQuery<'a> {
+        sqlx::query("select * from fencegate.stored_answer($1)").bind(self.key.scope())
+    }
 }
 
-/// Returns the start of a statement that updates the row of a key, which this transaction has inserted.
-///
-/// A plain `update` would read the table. Under serializable, requests with different keys would then conflict.
-fn update_key(scope: &str) -> String {
-    format!(
-        "insert into fencegate.idempotency_key as k (scope, fingerprint, expires_at)
-         values ({scope}, {scope}, now()) on conflict (scope) do update"
-    )
-}
-
-/// Stores the JSON of the answer, which may be too long for the text of a statement.
-pub(crate) async fn store_body(
-    session: &mut RequestSession,
-    key: &IdempotencyKey,
-    body: &str,
-) -> Result<(), sqlx::Error> {
-    let query = sqlx::query(AssertSqlSafe(format!("{} set body = $2", update_key("$1"))));
-    session.fetch(query.bind(key.scope()).bind(body)).await.map(drop)
-}
-
-/// Returns the statement that stores the rest of the answer, which is the row `answer` of a `with` clause. It has
-/// no parameters, so that it can be sent together with the commit.
-pub(crate) fn store_answer(key: &IdempotencyKey, written: &[WriteResult]) -> String {
-    let existed = database::column(written, |written| written.existed.to_string()).join(", ");
-    let keys = database::column(written, |written| {
-        literal(written.inserted_key.as_ref().map(RowKey::to_string).as_deref())
-    });
-    let update = update_key(&format!(
-        "pg_catalog.decode('{}', 'hex')",
-        hex::encode(key.scope())
-    ));
-    format!(
-        "{update} set versions = (select versions from answer), existed = array[{existed}],
-                      inserted_keys = array[{}], body = coalesce((select body from answer), k.body)",
-        keys.join(", "),
-    )
+/// Sends the JSON of an answer ahead of the commit, and returns its expression. The statements that are sent
+/// with a commit have no parameters, and their text can appear in the server's log.
+pub(crate) async fn send_body(session: &mut RequestSession, body: &str) -> Result<String, sqlx::Error> {
+    let query = sqlx::query("select pg_catalog.set_config('fencegate.body', $1, true) is null");
+    session.fetch(query.bind(body)).await?;
+    Ok("pg_catalog.current_setting('fencegate.body')".into())
 }
 
 /// Deletes expired keys, and returns their number.

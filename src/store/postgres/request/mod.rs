@@ -2,6 +2,7 @@
 
 mod connection_share;
 pub(super) mod idempotency;
+mod prepared_lists;
 pub(super) mod request_session;
 pub(super) mod runner;
 mod session_marker;

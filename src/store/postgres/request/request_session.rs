@@ -5,13 +5,20 @@
 
 use sqlx::{AssertSqlSafe, Connection, Executor, postgres::PgRow};
 
-use super::session_marker::SessionMarker;
-use crate::database::{
-    DatabaseError, SqlState,
-    postgres::{
-        self as database, PgQuery, PgSession, PrimaryPool, STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING,
-        commit::{self, CommitOutcome},
+use super::{prepared_lists::PreparedLists, session_marker::SessionMarker};
+use crate::{
+    database::{
+        DatabaseError, SqlState,
+        postgres::{
+            self as database, PgQuery, PgSession, PrimaryPool, STATEMENT_TIMEOUT,
+            WRITE_MAX_IDLE_WITHOUT_PING,
+            commit::{self, CommitOutcome},
+        },
     },
+    fence::postgres::{refusal, refusal_query},
+    name::FenceName,
+    store::StoreError,
+    token::TokenDigest,
 };
 
 /// The settings of all requests, as names and SQL literals. Lock timeouts and the isolation level stay those of
@@ -39,6 +46,7 @@ pub(crate) struct RequestSession {
     is_set_up: bool,
     state: TransactionState,
     failure: Option<ConnectionFailure>,
+    lists: PreparedLists,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,6 +84,7 @@ impl RequestSession {
             is_set_up: false,
             state: TransactionState::Idle,
             failure: None,
+            lists: PreparedLists::default(),
         })
     }
 
@@ -178,6 +187,33 @@ impl RequestSession {
     pub(crate) async fn fetch(&mut self, statement: PgQuery<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
         let rows = statement.fetch_all(self.session.connection()).await;
         rows.inspect_err(|error| self.note_failure(error))
+    }
+
+    /// Fails with the refusal of a token that may not write.
+    pub(crate) async fn check_token(
+        &mut self,
+        fence: &FenceName,
+        token: &TokenDigest,
+    ) -> Result<(), StoreError> {
+        for row in self.fetch(refusal_query(fence, token)).await? {
+            refusal(fence, token, &row)?.map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the statement of a list may stay prepared.
+    pub(crate) async fn admit_list(
+        &mut self,
+        statement: &str,
+        relations: usize,
+    ) -> Result<bool, sqlx::Error> {
+        if self.lists.is_outdated() {
+            // sqlx cannot close a single statement.
+            let cleared = self.session.connection().clear_cached_statements().await;
+            cleared.inspect_err(|error| self.note_failure(error))?;
+            self.lists = PreparedLists::default();
+        }
+        Ok(self.lists.admit(statement, relations))
     }
 
     /// Runs a statement that writes, and returns a row. Outside a transaction it commits by itself.

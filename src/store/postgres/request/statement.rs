@@ -11,7 +11,11 @@ use crate::{
 
 /// The parameters of a statement that is being built.
 #[derive(Default)]
-pub(crate) struct Parameters(Vec<Parameter>);
+pub(crate) struct Parameters {
+    values: Vec<Parameter>,
+    /// Whether the statement is sent without parameters.
+    has_literals: bool,
+}
 
 enum Parameter {
     Text(Option<String>),
@@ -25,9 +29,25 @@ pub(crate) struct Statement {
 }
 
 impl Parameters {
+    /// Writes texts as literals, for a statement that shares its round trip with others.
+    pub(crate) fn literals() -> Self {
+        Self {
+            values: Vec::new(),
+            has_literals: true,
+        }
+    }
+
     /// Adds a `text`, and returns its placeholder.
     pub(crate) fn text(&mut self, text: impl Into<Option<String>>) -> String {
+        if self.has_literals {
+            return literal(text.into().as_deref());
+        }
         self.add(Parameter::Text(text.into()))
+    }
+
+    /// Adds a `bytea`, and returns its expression.
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> String {
+        format!("pg_catalog.decode({}, 'hex')", self.text(hex::encode(bytes)))
     }
 
     /// Adds a `text[]`, and returns its placeholder.
@@ -36,14 +56,14 @@ impl Parameters {
     }
 
     fn add(&mut self, parameter: Parameter) -> String {
-        self.0.push(parameter);
-        format!("${}", self.0.len())
+        self.values.push(parameter);
+        format!("${}", self.values.len())
     }
 
     pub(crate) fn finish(self, sql: String) -> Statement {
         Statement {
             sql,
-            parameters: self.0,
+            parameters: self.values,
         }
     }
 }
@@ -115,10 +135,12 @@ pub(crate) enum RequestRejection {
     IdentityOfNewRow,
     /// A new row lacks a column from which its fence is generated. The subject is that column.
     MissingFenceInput,
+    /// Another request has claimed the idempotency key, or has stored its answer.
+    KeyInUse,
 }
 
 impl RequestRejection {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Token,
         Self::AlteredTable,
         Self::Skipped,
@@ -133,6 +155,7 @@ impl RequestRejection {
         Self::RepeatedKey,
         Self::IdentityOfNewRow,
         Self::MissingFenceInput,
+        Self::KeyInUse,
     ];
 
     fn sqlstate(self) -> String {
@@ -173,10 +196,7 @@ pub(crate) fn enter_fences(parameters: &mut Parameters, transaction: &Transactio
         let name = parameters.text(fence.to_string());
         match transaction.whole_tokens.get(fence) {
             Some(token) => format!("fencegate.try_enter({name}, {})", parameters.text(token.expose())),
-            None => {
-                let hash = parameters.text(hex::encode(digest.hash));
-                format!("fencegate.admits({name}, pg_catalog.decode({hash}, 'hex'))")
-            }
+            None => format!("fencegate.admits({name}, {})", parameters.bytes(&digest.hash)),
         }
     });
     RequestRejection::Token.unless(&all_of(conditions), "")
@@ -195,6 +215,10 @@ pub(crate) fn classify_own(error: sqlx::Error) -> StoreError {
         // next attempt succeeds.
         Some((RequestRejection::Token, _)) => {
             DatabaseError::Conflict("a token was not admitted".into()).into()
+        }
+        // Likewise for the stored answer. If there is none, the other request has been rolled back.
+        Some((RequestRejection::KeyInUse, _)) => {
+            DatabaseError::Conflict("the idempotency key was in use".into()).into()
         }
         _ => error.into(),
     }

@@ -13,7 +13,7 @@ use crate::{
     name::FenceName,
     store::{
         RowError, RowKey, TableFence, Violation,
-        postgres::request::statement::{Parameters, RequestRejection, Statement, all_of, constant, literal},
+        postgres::request::statement::{Parameters, RequestRejection, Statement, all_of, constant},
     },
 };
 
@@ -193,8 +193,6 @@ fn unknown_column(name: &str) -> RowError {
 pub(super) struct StatementBuilder<'a> {
     scope: Scope<'a>,
     pub(super) parameters: Parameters,
-    /// Whether the statement is sent without parameters.
-    has_literals: bool,
     /// The columns whose cached types the statement relies on.
     cast_columns: BTreeSet<&'a str>,
 }
@@ -204,7 +202,6 @@ impl<'a> StatementBuilder<'a> {
         Self {
             scope,
             parameters: Parameters::default(),
-            has_literals: false,
             cast_columns: BTreeSet::new(),
         }
     }
@@ -212,7 +209,7 @@ impl<'a> StatementBuilder<'a> {
     /// Returns a builder for expressions without parameters.
     pub(super) fn with_literals(scope: Scope<'a>) -> Self {
         Self {
-            has_literals: true,
+            parameters: Parameters::literals(),
             ..Self::new(scope)
         }
     }
@@ -223,10 +220,7 @@ impl<'a> StatementBuilder<'a> {
 
     /// Returns an expression of type `text`.
     pub(super) fn text(&mut self, text: Option<&str>) -> String {
-        match self.has_literals {
-            true => literal(text),
-            false => self.parameters.text(text.map(str::to_owned)),
-        }
+        self.parameters.text(text.map(str::to_owned))
     }
 
     /// Returns the name of a column, quoted for SQL.

@@ -12,7 +12,7 @@ impl RowWriter<'_> {
         &mut self,
         fence: &FenceName,
     ) -> Result<WriteResult, StoreError> {
-        self.enter().await?;
+        self.enter().await.map_err(classify)?;
         let token = self.transaction.tokens.get(fence);
         let token = token.ok_or_else(|| StoreError::TokenMissing(fence.clone()))?;
         let query = sqlx::query("select fencegate.complete_run($1, $2)").persistent(false);

@@ -70,7 +70,7 @@ pub(super) fn is_second_row(error: &sqlx::Error) -> bool {
 }
 
 /// Returns the error for the caller.
-pub(in crate::store::postgres) fn classify(error: sqlx::Error) -> StoreError {
+pub(super) fn classify(error: sqlx::Error) -> StoreError {
     if let Some((rejection, subject)) = RequestRejection::of(&error) {
         return of_rejection(rejection, subject).map_or_else(|| classify_own(error), StoreError::from);
     }
@@ -101,11 +101,16 @@ pub(in crate::store::postgres) fn classify(error: sqlx::Error) -> StoreError {
     row_error.into()
 }
 
+/// The statement may have been committed, so the error must not say that nothing was written.
+pub(super) fn malformed_result() -> StoreError {
+    StoreError::Unconfirmed("its result is malformed".into())
+}
+
 fn of_rejection(rejection: RequestRejection, subject: Vec<String>) -> Option<RowError> {
     let first = subject.first().map_or("", String::as_str);
     let of_column = |reason| RowError::Invalid(Violation::of_column(first, reason));
     Some(match rejection {
-        RequestRejection::Token => return None,
+        RequestRejection::Token | RequestRejection::KeyInUse => return None,
         RequestRejection::AlteredTable => {
             RowError::Invalid(Violation::new("the table has just been altered: try again"))
         }

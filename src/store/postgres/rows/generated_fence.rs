@@ -1,69 +1,179 @@
-//! The check of `fence_check` for a fence column that the table generates from other columns.
+//! The check of `fence_check` for a fence column that the table generates from other columns, its inputs.
+//!
+//! An input that a row omits has its default or its stored value. That does not tell the fence if the default is
+//! volatile, or if the fence is null until a trigger has supplied the input. Such a row is left to the statement
+//! that writes it, which rolls back unless the row ends up under the request's fence.
 
-use std::collections::BTreeSet;
-
-use sqlx::Row;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     RowWriter,
     builder::{ColumnValue, Scope, StatementBuilder},
+    defaults::{self, Defaults},
 };
 use crate::store::{
-    RowError, Violation,
-    postgres::request::statement::{RequestRejection, all_of},
+    RowChange, RowError, Violation,
+    postgres::request::statement::{RequestRejection, Statement, all_of, literal},
 };
 
+/// The value of an input that a row omits.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum OmittedInput<'a> {
+    Default,
+    /// The default, which must tell the fence. The write may skip the row, and then cannot check it.
+    KnownDefault,
+    /// That of the fence's row with the same key. Without such a row, nothing is written.
+    Stored,
+    /// That of the fence's row with the same values in these columns, or else the default.
+    StoredOrDefault(&'a [String]),
+}
+
 /// The values from which a table generates its fence column.
-///
-/// A row must have them all, because a default or a trigger could supply those of another fence. The
-/// exception is an update that changes none of them.
 pub(super) struct FenceInputs<'a> {
     scope: Scope<'a>,
-    pub columns: &'a [String],
-    rows: BTreeSet<Vec<Option<String>>>,
+    columns: &'a [String],
+    omitted: OmittedInput<'a>,
+    /// Texts by column. A row that omits an input also has the columns that find the stored row.
+    rows: BTreeSet<BTreeMap<&'a str, Option<String>>>,
+    has_gaps: bool,
 }
 
 impl<'a> FenceInputs<'a> {
-    pub(super) fn new(scope: Scope<'a>) -> Self {
+    pub(super) fn new(scope: Scope<'a>, omitted: OmittedInput<'a>) -> Self {
         let column = scope.table.fence_column().map(|name| &scope.table.columns[name]);
         Self {
             scope,
             columns: column.map_or(&[], |column| &column.generated_from),
+            omitted,
             rows: BTreeSet::new(),
+            has_gaps: false,
         }
     }
 
-    /// Adds a row that is inserted or replaced.
-    pub(super) fn add_row<'v>(
-        &mut self,
+    /// Returns the inputs of one row. `values` include its key.
+    pub(super) fn of_change<'v>(
+        scope: Scope<'a>,
+        change: &RowChange,
         values: impl Iterator<Item = &'v ColumnValue<'v>> + Clone,
-    ) -> Result<(), RowError> {
-        if self.columns.is_empty() {
-            return Ok(());
-        }
-        let texts = self.columns.iter().map(|name| {
-            let value = values.clone().find(|value| value.name == name);
-            let text = value.map(|value| value.text.as_deref().map(str::to_owned));
-            text.ok_or_else(|| missing_input(name))
-        });
-        self.rows.insert(texts.collect::<Result<_, _>>()?);
-        Ok(())
-    }
-
-    /// Adds a row that keeps its key, and the columns that it omits.
-    pub(super) fn add_update<'v>(
-        &mut self,
-        values: impl Iterator<Item = &'v ColumnValue<'v>> + Clone,
-    ) -> Result<(), RowError> {
-        let is_changed = |name: &String| {
-            !self.scope.table.is_in_key(name) && values.clone().any(|value| value.name == name)
+    ) -> Self {
+        let mut inputs = match change {
+            RowChange::Insert(_) | RowChange::Put(..) => Self::new(scope, OmittedInput::Default),
+            RowChange::Patch(..) => Self::new(scope, OmittedInput::Stored),
+            RowChange::Delete(_) => return Self::new(scope, OmittedInput::Stored),
         };
-        let keeps_fence = !self.columns.iter().any(is_changed);
-        match self.add_row(values) {
-            Err(_) if keeps_fence => Ok(()),
-            added => added,
+        inputs.add_row(values);
+        inputs
+    }
+
+    pub(super) fn add_row<'v>(&mut self, values: impl Iterator<Item = &'v ColumnValue<'v>> + Clone) {
+        if self.columns.is_empty() {
+            return;
+        }
+        let table = self.scope.table;
+        let given = |name: &'a String| {
+            let value = values.clone().find(|value| value.name == name)?;
+            let text = value.text.as_deref().map(str::to_owned);
+            (!table.columns[name].is_generated).then_some((name.as_str(), text))
+        };
+        let mut row: BTreeMap<_, _> = self.columns.iter().filter_map(given).collect();
+        if row.len() < self.columns.len() {
+            // An update that changes no input keeps the fence.
+            if self.omitted == OmittedInput::Stored && row.keys().all(|name| table.is_in_key(name)) {
+                return;
+            }
+            self.has_gaps = true;
+            row.extend(self.lookup_columns().iter().filter_map(given));
+        }
+        self.rows.insert(row);
+    }
+
+    /// Returns the columns by which stored rows are found, if any have to be.
+    fn lookup_columns(&self) -> &'a [String] {
+        match self.omitted {
+            OmittedInput::Stored if self.has_gaps => &self.scope.table.key,
+            OmittedInput::StoredOrDefault(columns) if self.has_gaps => columns,
+            _ => &[],
         }
     }
+
+    /// Returns the join of each row `r` with its stored row `t`, if any is needed.
+    fn join(&self, sql: &mut StatementBuilder<'a>) -> Option<String> {
+        let columns = self.lookup_columns();
+        if columns.is_empty() {
+            return None;
+        }
+        let matches = all_of(columns.iter().map(|name| {
+            let value = given_value(sql, name);
+            sql.compare(name, "=", &value)
+        }));
+        let join = if self.omitted == OmittedInput::Stored {
+            "join"
+        } else {
+            "left join"
+        };
+        let table = &self.scope.table.identifier;
+        // A part of the join. As a filter it would seem to leave one row, which invites a quadratic plan.
+        let is_own = format!("case when r.value is not null then {} end", sql.is_own());
+        Some(format!("{join} {table} t on {matches} and {is_own}"))
+    }
+
+    /// Returns a statement that rejects a row of another fence, or `None` if the column is no longer generated.
+    fn statement(&self, defaults: &Defaults) -> Option<Statement> {
+        let fence_column = self.scope.table.fence_column()?;
+        let fence = &defaults.get(fence_column)?.expression;
+        let mut sql = StatementBuilder::new(self.scope);
+        let join = self.join(&mut sql);
+        let mut values = Vec::new();
+        let mut has_inputs = Vec::new();
+        let mut is_predictable = Vec::new();
+        for name in self.columns {
+            let column = sql.identifier(name);
+            let mut has_input = format!("r.value -> {} is not null", literal(Some(name)));
+            let mut cases = format!("when {has_input} then {}", given_value(&mut sql, name));
+            if join.is_some() {
+                let is_stored = format!("t.{} is not null", sql.identifier(fence_column));
+                cases += &format!(" when {is_stored} then t.{column}");
+                has_input = format!("({has_input} or {is_stored})");
+            }
+            match defaults.get(name).filter(|_| self.has_gaps) {
+                Some(default) if !default.is_volatile => {
+                    cases += &format!(" else ({})::{}", default.expression, sql.base_type(name).name);
+                }
+                Some(_) if self.omitted == OmittedInput::KnownDefault => {
+                    is_predictable
+                        .push(RequestRejection::MissingFenceInput.unless(&has_input, &literal(Some(name))));
+                }
+                Some(_) => is_predictable.push(has_input),
+                None if self.omitted == OmittedInput::KnownDefault => {}
+                None => has_inputs.push(has_input),
+            }
+            values.push(format!(
+                "coalesce({}, case {cases} end) as {column}",
+                sql.null_of(name)
+            ));
+        }
+        // No input has the name of the fence column, so that name is free for the flag.
+        let lacks_input = sql.identifier(fence_column);
+        values.push(format!("not ({}) as {lacks_input}", all_of(has_inputs)));
+        let may_be_own = format!("coalesce({}, {lacks_input})", sql.is_fence(fence));
+        let checks = all_of([
+            sql.require_cached_types(),
+            RequestRejection::OtherFence.unless(&may_be_own, ""),
+        ]);
+        let rows = sql.parameters.text(serde_json::json!(self.rows).to_string());
+        Some(sql.finish(format!(
+            "select bool_and({checks})
+               from (select {} from pg_catalog.json_array_elements({rows}::json) r {} where {}) t",
+            values.join(", "),
+            join.unwrap_or_default(),
+            all_of(is_predictable),
+        )))
+    }
+}
+
+/// Returns the value that the row `r` has for a column.
+fn given_value<'a>(sql: &mut StatementBuilder<'a>, name: &'a str) -> String {
+    sql.cast(name, &format!("(r.value ->> {})", literal(Some(name))))
 }
 
 pub(super) fn missing_input(column: &str) -> RowError {
@@ -77,42 +187,17 @@ impl RowWriter<'_> {
         &mut self,
         inputs: &FenceInputs<'_>,
     ) -> Result<(), sqlx::Error> {
-        let FenceInputs { scope, columns, rows } = inputs;
-        if rows.is_empty() {
+        if inputs.rows.is_empty() {
             return Ok(());
         }
-        let expression = sqlx::query(
-            "select pg_get_expr(d.adbin, d.adrelid)
-               from pg_attrdef d join pg_attribute a on (a.attrelid, a.attnum) = (d.adrelid, d.adnum)
-              where a.attrelid = $1::regclass and a.attname = $2 and a.attgenerated <> ''",
-        );
-        let expression = expression.bind(&scope.table.identifier);
-        let found = self
-            .session
-            .fetch(expression.bind(scope.table.fence_column()))
-            .await?;
-        let Some(expression) = found.first() else {
+        let defaults = defaults::read(self.session, inputs.scope).await?;
+        let Some(statement) = inputs.statement(&defaults) else {
             return Ok(());
         };
-        let mut sql = StatementBuilder::new(*scope);
-        let rows = sql.parameters.text(serde_json::json!(rows).to_string());
-        let values = columns.iter().enumerate().map(|(index, name)| {
-            let value = sql.cast(name, &format!("(r ->> {index})"));
-            format!(
-                "coalesce({}, {value}) as {}",
-                sql.null_of(name),
-                sql.identifier(name)
-            )
-        });
-        let values = values.collect::<Vec<_>>().join(", ");
-        let is_own = sql.is_fence(expression.try_get(0)?);
-        let checks = all_of([
-            sql.require_cached_types(),
-            RequestRejection::OtherFence.unless(&is_own, ""),
-        ]);
-        let statement = sql.finish(format!(
-            "select bool_and({checks}) from (select {values} from pg_catalog.json_array_elements({rows}::json) r) t"
-        ));
-        self.session.fetch(statement.into_query()).await.map(drop)
+        // A join is planned each time: a plan from the time when the table was small would read it all.
+        let query = statement
+            .into_query()
+            .persistent(inputs.lookup_columns().is_empty());
+        self.session.fetch(query).await.map(drop)
     }
 }

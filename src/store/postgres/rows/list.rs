@@ -1,8 +1,8 @@
 //! Lists of rows.
 //!
 //! The fence and the values of the filters are constants in the statement, so that Postgres can use partial
-//! indexes, and plans for the size of this tenant. Only the position is a parameter. A worker that repeats
-//! its filter therefore repeats a prepared statement.
+//! indexes, and plans for the size of this tenant. Only the position and the token are parameters. A worker
+//! that repeats its filter therefore repeats a statement, which the session keeps prepared if it has room.
 
 use async_trait::async_trait;
 use sqlx::{Row, postgres::PgRow};
@@ -12,6 +12,7 @@ use super::{
     builder::{ColumnValue, HAS_JSON_SETTINGS, Scope, StatementBuilder},
     failure,
     read::ambiguous_key,
+    read_token,
     sort_order::{Ranges, SortOrder},
     types::Shape,
 };
@@ -27,12 +28,13 @@ use crate::{
         },
         rows::{Filter, Predicate},
     },
+    token::TokenDigest,
 };
 
 /// SQLSTATEs of a filter that does not fit the type of its column: no such operator, and a type mismatch.
 const UNSUITABLE_FILTER: [SqlState; 2] = [SqlState::UndefinedFunction, SqlState::DatatypeMismatch];
 
-/// Longer filters are not prepared. They seldom repeat, and each connection keeps a hundred statements.
+/// Longer filters are not prepared. They seldom repeat.
 const MAX_PREPARED_FILTER_LENGTH: usize = 2048;
 
 /// The special inputs of dates and times whose meaning changes.
@@ -44,6 +46,7 @@ const TYPES_WITHOUT_SETTINGS: [&str; 4] = ["smallint", "integer", "bigint", "uui
 pub(in crate::store::postgres) struct ListRequest<'a> {
     pub table: &'a Table,
     pub fence: &'a FenceName,
+    pub token: Option<TokenDigest>,
     pub query: &'a RowQuery,
     pub max_length: usize,
 }
@@ -68,10 +71,22 @@ impl Request for ListRequest<'_> {
         definitions: &Definitions,
         _: Prepared<'_>,
     ) -> Result<RowPage, StoreError> {
+        let result = self.read(session, definitions).await;
+        read_token::explain(session, self.fence, self.token, result).await
+    }
+}
+
+impl ListRequest<'_> {
+    async fn read(
+        &self,
+        session: &mut RequestSession,
+        definitions: &Definitions,
+    ) -> Result<RowPage, StoreError> {
         let scope = Scope::new(definitions.table(self.table), self.fence)?;
         let list = List::new(scope, self.query, self.max_length)?;
-        session.begin_if_pooled().await?;
-        let error = match list.fetch(session).await {
+        let mut sql = StatementBuilder::new(scope);
+        let check = read_token::begin(session, scope, self.token, &mut sql).await?;
+        let error = match list.fetch(session, sql, check).await {
             Ok(rows) => return list.page(rows.first().ok_or(sqlx::Error::RowNotFound)?),
             Err(error) => error,
         };
@@ -138,30 +153,38 @@ impl<'a> List<'a> {
         })
     }
 
-    async fn fetch(&self, session: &mut RequestSession) -> Result<Vec<PgRow>, sqlx::Error> {
+    async fn fetch(
+        &self,
+        session: &mut RequestSession,
+        mut sql: StatementBuilder<'a>,
+        token_check: Option<String>,
+    ) -> Result<Vec<PgRow>, sqlx::Error> {
         let mut filters = Vec::from_iter(fence_filter(self.scope));
         for filter in &self.query.filters {
             filters.push(self.exact_filter(session, filter).await?);
         }
-        let mut sql = StatementBuilder::new(self.scope);
         let matches = all_of(filters.iter().map(|filter| condition(&mut sql, filter)));
         let ranges = if self.after.is_empty() {
             Ranges::whole_list()
         } else {
             self.order.rows_after(&mut sql, &self.after, &filters)
         };
-        let is_prepared = ranges.has_fixed_plan
+        let may_be_prepared = ranges.has_fixed_plan
             && matches.len() <= MAX_PREPARED_FILTER_LENGTH
             && !self.query.filters.iter().any(may_name_present_time);
         let rows = self.select_rows(&sql, &matches, &ranges);
-        let page = self.select_page(&sql, &rows);
+        let mut page = self.select_page(&sql, &rows);
+        if let Some(check) = token_check {
+            page = format!("select * from ({page}) page where (select {check})");
+        }
         // Postgres reads a constant only when it prepares the statement. The comment makes a new statement
         // when the constant's meaning may have changed.
-        let statement = sql.finish(format!(
-            "{page} /* {} */",
-            self.scope.table.types.locale.constants_hash
-        ));
-        session.fetch(statement.query().persistent(is_prepared)).await
+        let table = self.scope.table;
+        page += &format!(" /* {} */", table.types.locale.constants_hash);
+        let is_prepared = may_be_prepared && session.admit_list(&page, table.relations).await?;
+        session
+            .fetch(sql.finish(page).query().persistent(is_prepared))
+            .await
     }
 
     /// Returns a filter whose values can be constants. Postgres adds the offsets and units that a write of

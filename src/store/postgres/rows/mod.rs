@@ -7,35 +7,40 @@ mod builder;
 mod bulk;
 mod call;
 mod catalog;
+mod commit;
 mod completion;
+mod defaults;
 mod failure;
 mod fence_check;
 mod generated_fence;
 mod list;
 mod read;
+mod read_token;
+mod returned_row;
 mod single;
 mod sort_order;
 mod types;
 
 use std::collections::BTreeMap;
 
+use self::{bulk::Bulk, failure::classify};
 pub(super) use self::{
-    bulk::PreparedBulk,
+    bulk::{BEGIN_BULK, PreparedBulk},
     catalog::{Catalog, Definitions},
-    failure::classify,
     list::ListRequest,
     read::ReadRequest,
 };
 use super::request::{
+    idempotency::RequestKey,
     request_session::RequestSession,
     statement::{Parameters, enter_fences},
 };
-use crate::store::{RowKey, StoreError, Transaction};
+use crate::store::{RowKey, Transaction};
 
 /// Runs the checks and triggers that wait for the commit, so that later statements see what they do.
-pub(super) const FIRE_DEFERRED_TRIGGERS: &str = "set constraints all immediate";
+const FIRE_DEFERRED_TRIGGERS: &str = "set constraints all immediate";
 
-/// Writes the rows of one transaction, or calls its function. After an error the caller rolls back.
+/// Writes the rows of one transaction, or calls its function, and commits. After an error the caller rolls back.
 pub(super) struct RowWriter<'a> {
     session: &'a mut RequestSession,
     definitions: &'a Definitions,
@@ -44,15 +49,18 @@ pub(super) struct RowWriter<'a> {
     has_entered: bool,
     /// By table and key, for the last write of each row.
     rereads: BTreeMap<(&'a str, RowKey), Reread>,
+    /// Kept to find the row that a deferred constraint rejects.
+    written_bulk: Option<Bulk<'a>>,
+    statement_key: Option<&'a RequestKey<'a>>,
 }
 
 /// Expressions without parameters that read a written row again, after its triggers. They are null if the row
 /// is gone, and reject the request if it is under another fence.
-pub(super) struct Reread {
+struct Reread {
     /// The index of the operation.
-    pub(super) index: usize,
-    pub(super) version: String,
-    pub(super) json: Option<String>,
+    index: usize,
+    version: String,
+    json: Option<String>,
 }
 
 impl<'a> RowWriter<'a> {
@@ -68,11 +76,14 @@ impl<'a> RowWriter<'a> {
             transaction,
             has_entered,
             rereads: BTreeMap::new(),
+            written_bulk: None,
+            statement_key: None,
         }
     }
 
-    pub(super) fn into_rereads(self) -> Vec<Reread> {
-        self.rereads.into_values().collect()
+    /// Lets the statement of the request's only row claim this key, and store the answer.
+    pub(super) fn store_key_in_statement(&mut self, key: Option<&'a RequestKey<'a>>) {
+        self.statement_key = key;
     }
 
     /// Returns the condition with which the next statement enters the fences, if it has to.
@@ -85,12 +96,12 @@ impl<'a> RowWriter<'a> {
     }
 
     /// Enters the fences of the open transaction in a statement of its own.
-    async fn enter(&mut self) -> Result<(), StoreError> {
+    async fn enter(&mut self) -> Result<(), sqlx::Error> {
         if !self.has_entered {
             let mut parameters = Parameters::default();
             let enter = self.enter_condition(&mut parameters);
             let statement = parameters.finish(format!("select {enter}"));
-            self.session.fetch(statement.query()).await.map_err(classify)?;
+            self.session.fetch(statement.query()).await?;
         }
         Ok(())
     }

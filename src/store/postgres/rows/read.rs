@@ -7,7 +7,7 @@ use sqlx::Row;
 use super::{
     Definitions,
     builder::{ROW_JSON, Scope, StatementBuilder, at_most},
-    failure,
+    failure, read_token,
 };
 use crate::{
     name::FenceName,
@@ -18,11 +18,13 @@ use crate::{
             runner::{Prepared, Request},
         },
     },
+    token::TokenDigest,
 };
 
 pub(in crate::store::postgres) struct ReadRequest<'a> {
     pub table: &'a Table,
     pub fence: &'a FenceName,
+    pub token: Option<TokenDigest>,
     pub key: &'a RowKey,
     pub max_length: usize,
 }
@@ -47,15 +49,28 @@ impl Request for ReadRequest<'_> {
         definitions: &Definitions,
         _: Prepared<'_>,
     ) -> Result<Option<JsonRow>, StoreError> {
+        let result = self.read(session, definitions).await;
+        read_token::explain(session, self.fence, self.token, result).await
+    }
+}
+
+impl ReadRequest<'_> {
+    async fn read(
+        &self,
+        session: &mut RequestSession,
+        definitions: &Definitions,
+    ) -> Result<Option<JsonRow>, StoreError> {
         let scope = Scope::new(definitions.table(self.table), self.fence)?;
         let key = scope.own_key(self.key)?;
         let mut sql = StatementBuilder::new(scope);
         let (table, json) = (&scope.table.identifier, at_most(self.max_length, ROW_JSON));
         let (is_own, has_key, types) = (sql.is_own(), sql.has_key(&key), sql.require_cached_types());
-        let statement = sql.finish(format!(
-            "select {json} from {table} t where (select {types}) and {is_own} and {has_key} limit 2"
-        ));
-        session.begin_if_pooled().await?;
+        let mut query =
+            format!("select {json} from {table} t where (select {types}) and {is_own} and {has_key} limit 2");
+        if let Some(check) = read_token::begin(session, scope, self.token, &mut sql).await? {
+            query = format!("select null::text where not {check} union all ({query})");
+        }
+        let statement = sql.finish(query);
         let rows = match session.fetch(statement.query()).await {
             Ok(rows) => rows,
             Err(error) => return Err(failure::explain(session, scope, key.iter().collect(), error).await),

@@ -2,20 +2,20 @@
 //!
 //! One statement enters the fence, writes, and checks what it has written. It raises an error unless all is
 //! right, so it can commit by itself. No check that can fail may come after it. Only a put of a new row needs a
-//! second statement.
-
-use sqlx::{Row, postgres::PgRow};
+//! second statement. A statement that is the whole request also claims the idempotency key, and stores the
+//! answer.
 
 use super::{
     Reread, RowWriter,
     builder::{ColumnValue, ROW_JSON, ROW_VERSION, Scope, StatementBuilder, at_most},
-    failure,
+    failure::{self, malformed_result},
     generated_fence::FenceInputs,
+    returned_row::{self, ReturnedRow},
 };
 use crate::{
     database::SqlState,
     store::{
-        Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Version, Violation, WriteResult,
+        Condition, RowChange, RowError, RowKey, RowOperation, StoreError, Violation, WriteResult,
         postgres::request::statement::{RequestRejection, Statement, all_of},
     },
 };
@@ -26,6 +26,7 @@ const DURABLE: &str = "fencegate.require_durable_commit() is not null";
 /// A change, checked against the definition of its table.
 struct RowRequest<'a> {
     scope: Scope<'a>,
+    change: &'a RowChange,
     /// The key in the path. It is empty for an insert.
     key: Vec<ColumnValue<'a>>,
     /// The value of a new row's fence column, unless the key has it.
@@ -45,28 +46,7 @@ struct WriteParts {
     /// A condition that is evaluated if no row was written, and may reject the request.
     otherwise: String,
     returns_key: bool,
-}
-
-/// The result of a statement that has written its row.
-struct ReturnedRow {
-    version: Version,
-    json: Option<String>,
-    key: Option<RowKey>,
-}
-
-impl ReturnedRow {
-    /// Parses the array that a statement selects: the version, the JSON, and the values of the key.
-    fn parse(rows: &[PgRow]) -> Option<Option<Self>> {
-        let texts: Option<Vec<Option<String>>> = rows.first()?.try_get(0).ok()?;
-        let Some(mut texts) = texts.map(Vec::into_iter) else {
-            return Some(None);
-        };
-        let version = Version(texts.next()??.parse().ok()?);
-        let json = texts.next()?;
-        let key: Vec<_> = texts.collect::<Option<_>>()?;
-        let key = (!key.is_empty()).then_some(RowKey(key));
-        Some(Some(Self { version, json, key }))
-    }
+    is_insert: bool,
 }
 
 impl<'a> RowWriter<'a> {
@@ -83,21 +63,15 @@ impl<'a> RowWriter<'a> {
         let request = RowRequest::new(scope, change)?;
         // Citus has to know of the transaction before it plans the write.
         if scope.table.has_citus {
-            self.enter().await?;
+            self.enter().await.map_err(failure::classify)?;
         }
-        let mut inputs = FenceInputs::new(scope);
-        let values = request.values.iter().chain(&request.key);
-        match change {
-            RowChange::Insert(_) | RowChange::Put(..) => inputs.add_row(values)?,
-            RowChange::Patch(..) => inputs.add_update(values)?,
-            RowChange::Delete(_) => {}
-        }
+        let inputs = FenceInputs::of_change(scope, change, request.values.iter().chain(&request.key));
         if let Err(error) = self.check_generated_fence(&inputs).await {
             return Err(Box::pin(self.explain_row(&request, error)).await);
         }
         let changed = match change {
             RowChange::Insert(_) => None,
-            _ => self.change(&request, change, *condition).await?,
+            _ => self.change(&request, *condition).await?,
         };
         let existed = changed.is_some();
         let ReturnedRow { version, key, json } = match changed {
@@ -125,17 +99,16 @@ impl<'a> RowWriter<'a> {
     async fn change(
         &mut self,
         request: &RowRequest<'a>,
-        change: &RowChange,
         condition: Condition,
     ) -> Result<Option<ReturnedRow>, StoreError> {
         let mut sql = StatementBuilder::new(request.scope);
         if !request.scope.table.has_citus {
-            let write = request.change(&mut sql, change, condition);
+            let write = request.change(&mut sql, condition);
             return self.execute(request, sql, write).await;
         }
         // Citus allows no version in the `where` of a write, and runs a subquery even if its result is not
         // needed. So the row is locked and checked first, in the open transaction.
-        let lock = request.lock(&mut sql, without_row(change, condition));
+        let lock = request.lock(&mut sql, without_row(request.change, condition));
         let Some(current) = Box::pin(self.execute(request, sql, lock)).await? else {
             return Ok(None);
         };
@@ -146,7 +119,7 @@ impl<'a> RowWriter<'a> {
         let mut sql = StatementBuilder::new(request.scope);
         let write = WriteParts {
             otherwise: RequestRejection::Skipped.raise(""),
-            ..request.change(&mut sql, change, Condition::Always)
+            ..request.change(&mut sql, Condition::Always)
         };
         Box::pin(self.execute(request, sql, write)).await
     }
@@ -206,6 +179,7 @@ impl<'a> RowWriter<'a> {
             checks,
             otherwise,
             returns_key,
+            is_insert,
         } = write;
         let respelled = all_of(
             request
@@ -227,11 +201,23 @@ impl<'a> RowWriter<'a> {
             sql.require_cached_types(),
         );
         let root = sql.require_cached_root();
+        let conditions = format!("{enter} and {types} and {root} and {respelled}");
+        let texts = format!(
+            "coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end from written t),
+                      case when not ({otherwise}) then array[]::text[] end)"
+        );
+        let Some(key) = self.statement_key else {
+            return sql.finish(format!(
+                "with written as ({statement}) select {texts} where {conditions}"
+            ));
+        };
+        let claim = key.claim(&mut sql.parameters);
+        let store = returned_row::store(key, &mut sql.parameters, request.scope, request.change, is_insert);
         sql.finish(format!(
-            "with written as ({statement})
-             select coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end from written t),
-                             case when not ({otherwise}) then array[]::text[] end)
-              where {enter} and {types} and {root} and {respelled}"
+            "with written as ({statement}),
+                  returned (texts) as (select {texts} where case when {claim} then {conditions} end),
+                  stored as ({store})
+             table returned"
         ))
     }
 
@@ -258,6 +244,7 @@ impl<'a> RowRequest<'a> {
     fn new(scope: Scope<'a>, change: &'a RowChange) -> Result<Self, RowError> {
         let mut request = Self {
             scope,
+            change,
             key: change.key().map_or(Ok(Vec::new()), |key| scope.own_key(key))?,
             fence: None,
             respelled: Vec::new(),
@@ -307,11 +294,13 @@ impl<'a> RowRequest<'a> {
             checks: Vec::new(),
             otherwise,
             returns_key: false,
+            is_insert: false,
         }
     }
 
     /// Updates or deletes the row, if it exists and meets the condition.
-    fn change(&self, sql: &mut StatementBuilder<'a>, change: &RowChange, condition: Condition) -> WriteParts {
+    fn change(&self, sql: &mut StatementBuilder<'a>, condition: Condition) -> WriteParts {
+        let change = self.change;
         let table = &self.scope.table.identifier;
         let is_row = format!("{} and {}", sql.is_own(), sql.has_key(&self.key));
         let holds = match condition {
@@ -369,6 +358,7 @@ impl<'a> RowRequest<'a> {
             checks,
             otherwise,
             returns_key: self.scope.table.has_late_effects,
+            is_insert: false,
         }
     }
 
@@ -445,6 +435,7 @@ impl<'a> RowRequest<'a> {
             checks,
             otherwise: RequestRejection::Skipped.raise(""),
             returns_key: true,
+            is_insert: true,
         }
     }
 }
@@ -457,9 +448,4 @@ fn without_row(change: &RowChange, condition: Condition) -> String {
         RowChange::Delete(_) => DURABLE.into(),
         RowChange::Insert(_) | RowChange::Put(..) => "true".into(),
     }
-}
-
-/// The statement may have committed itself, so the error must not say that nothing was written.
-fn malformed_result() -> StoreError {
-    StoreError::Unconfirmed("its result is malformed".into())
 }

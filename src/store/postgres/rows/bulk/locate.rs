@@ -10,7 +10,7 @@ use crate::{
         StoreError,
         postgres::{
             request::statement::RequestRejection,
-            rows::{RowWriter, failure},
+            rows::{FIRE_DEFERRED_TRIGGERS, RowWriter, failure},
         },
     },
 };
@@ -25,13 +25,12 @@ enum Replay {
 
 impl<'a> RowWriter<'a> {
     /// Returns the error for the caller, with its row and column if they can be found.
-    pub(super) async fn explain(
+    pub(in crate::store::postgres::rows) async fn explain(
         &mut self,
         bulk: &Bulk<'a>,
-        indexes: Vec<usize>,
         error: sqlx::Error,
     ) -> StoreError {
-        let Some(index) = self.locate(bulk, indexes, &error).await else {
+        let Some(index) = self.locate(bulk, &error).await else {
             return failure::classify(error);
         };
         let members = bulk.operation.rows.members(index);
@@ -45,16 +44,12 @@ impl<'a> RowWriter<'a> {
         )
     }
 
-    async fn locate(
-        &mut self,
-        bulk: &Bulk<'a>,
-        mut indexes: Vec<usize>,
-        error: &sqlx::Error,
-    ) -> Option<usize> {
+    async fn locate(&mut self, bulk: &Bulk<'a>, error: &sqlx::Error) -> Option<usize> {
+        let mut indexes: Vec<_> = (0..bulk.operation.rows.count()).collect();
         let may_be_of_row = match RequestRejection::of(error) {
             Some((rejection, _)) => !matches!(
                 rejection,
-                RequestRejection::AlteredTable | RequestRejection::TooLong
+                RequestRejection::Token | RequestRejection::AlteredTable | RequestRejection::TooLong
             ),
             None => failure::is_about_values(error),
         };
@@ -91,10 +86,15 @@ impl<'a> RowWriter<'a> {
 
     /// Rolls back, and writes these rows. Returns `None` if the search cannot go on, as after a cancel.
     async fn try_rows(&mut self, bulk: &Bulk<'a>, indexes: &[usize], error: &sqlx::Error) -> Option<Replay> {
-        let roll_back = format!("rollback to savepoint bulk; {BEGIN_STATEMENT}");
-        self.session.control(&roll_back).await.ok()?;
+        self.roll_back_to(&format!("savepoint bulk; {BEGIN_STATEMENT}"))
+            .await
+            .ok()?;
         let first = bulk.next_source(indexes).await.ok()?;
-        match self.write_rows(bulk, indexes, first).await {
+        let write = async {
+            self.write_rows(bulk, indexes, first).await?;
+            Ok(self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await?)
+        };
+        match write.await {
             Ok(_) => Some(Replay::Written),
             Err(BulkError::Postgres(own)) if failure::is_same(&own, error) => Some(Replay::SameError),
             Err(BulkError::Postgres(own)) if failure::is_about_values(&own) => Some(Replay::OtherError),

@@ -24,6 +24,8 @@ use self::{
 use super::{
     Definitions, FIRE_DEFERRED_TRIGGERS, RowWriter,
     builder::{ROW_JSON, Scope, StatementBuilder, at_most},
+    defaults,
+    generated_fence::{FenceInputs, OmittedInput},
 };
 use crate::{
     database::SqlState,
@@ -36,8 +38,17 @@ use crate::{
 /// Lets the next statement be rolled back alone.
 const BEGIN_STATEMENT: &str = "savepoint bulk_statement";
 
+/// The first statements of the transaction. An upsert that changes nothing may rely on a commit that no standby
+/// has yet.
+pub(in crate::store::postgres) const BEGIN_BULK: [&str; 4] = [
+    "select fencegate.require_durable_commit()",
+    RESET_CONFLICTS,
+    "savepoint bulk",
+    BEGIN_STATEMENT,
+];
+
 /// The rows of a request, and the definition of their table.
-struct Bulk<'a> {
+pub(super) struct Bulk<'a> {
     scope: Scope<'a>,
     operation: &'a BulkOperation,
     target: ConflictTarget<'a>,
@@ -89,25 +100,22 @@ impl<'a> PreparedBulk<'a> {
 }
 
 impl<'a> RowWriter<'a> {
-    /// Writes all rows.
+    /// Writes all rows, after [`BEGIN_BULK`].
     pub(in crate::store::postgres) async fn write_bulk(
         &mut self,
         PreparedBulk { bulk, indexes, first }: PreparedBulk<'a>,
     ) -> Result<WriteResult, StoreError> {
-        self.enter().await?;
-        // An upsert that changes nothing may rely on a commit that no standby has yet.
-        let start = format!(
-            "select fencegate.require_durable_commit(); {RESET_CONFLICTS}; savepoint bulk; {BEGIN_STATEMENT}"
-        );
-        self.session.control(&start).await?;
         match self.write_rows(&bulk, &indexes, first).await {
-            Ok(result) => Ok(result),
+            Ok(result) => {
+                self.written_bulk = Some(bulk);
+                Ok(result)
+            }
             Err(BulkError::Value(error)) => Err(error),
-            Err(BulkError::Postgres(error)) => Err(self.explain(&bulk, indexes, error).await),
+            Err(BulkError::Postgres(error)) => Err(self.explain(&bulk, error).await),
         }
     }
 
-    /// Writes the rows with these indexes, and runs all their triggers. `source` has those of the first statement.
+    /// Writes the rows with these indexes. `source` has those of the first statement.
     async fn write_rows(
         &mut self,
         bulk: &Bulk<'a>,
@@ -139,17 +147,15 @@ impl<'a> RowWriter<'a> {
                 // Only Postgres knows that two keys are equal if they are rounded, generated or spelled differently.
                 Err(error) if bulk.is_upsert() && length > 1 && is_repeated_key(&error) => {
                     max_length = length / 2;
-                    self.session
-                        .control(&format!("rollback to {BEGIN_STATEMENT}"))
-                        .await?;
+                    self.roll_back_to(BEGIN_STATEMENT).await?;
                 }
                 Err(error) => return Err(error.into()),
             }
             let next = &indexes[..indexes.len().min(max_length)];
             source = bulk.next_source(next).await.map_err(BulkError::Value)?;
         }
-        self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await?;
         let rows = if bulk.needs_keys {
+            self.session.fetch(sqlx::query(FIRE_DEFERRED_TRIGGERS)).await?;
             self.read_again(bulk.scope, keys).await?
         } else {
             None
@@ -160,32 +166,35 @@ impl<'a> RowWriter<'a> {
         })
     }
 
+    /// The savepoints are older than the first statement, so the next statement has to enter the fence again.
+    async fn roll_back_to(&mut self, savepoint: &str) -> Result<(), sqlx::Error> {
+        self.has_entered = false;
+        self.session.control(&format!("rollback to {savepoint}")).await
+    }
+
     async fn write_statement(
         &mut self,
         bulk: &Bulk<'a>,
         source: RowSource<'a>,
         target_clause: &str,
     ) -> Result<Vec<PgRow>, sqlx::Error> {
+        // Citus has to know of the transaction before it plans the write.
+        if bulk.scope.table.has_citus {
+            self.enter().await?;
+        }
         self.check_generated_fence(&source.fence_inputs).await?;
         let defaults = if source.has_gaps() {
-            self.defaults(bulk.scope).await?
+            defaults::read(self.session, bulk.scope).await?
         } else {
             HashMap::new()
         };
-        let query = BulkStatement::new(bulk, source, target_clause)
-            .build(&defaults)
+        let mut sql = StatementBuilder::new(bulk.scope);
+        let enter = self.enter_condition(&mut sql.parameters);
+        let query = BulkStatement::new(bulk, source, target_clause, sql)
+            .build(&enter, &defaults)
             .into_query();
         // An upsert is planned each time: a plan from the time when the table was small would read it all.
         self.session.fetch(query.persistent(!bulk.is_upsert())).await
-    }
-
-    /// Returns the expressions of the columns' defaults. They are not cached, so that no row gets an old one.
-    async fn defaults(&mut self, scope: Scope<'a>) -> Result<HashMap<String, String>, sqlx::Error> {
-        let query = sqlx::query(include_str!("defaults.sql")).bind(&scope.table.identifier);
-        let rows = self.session.fetch(query).await?;
-        rows.iter()
-            .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
-            .collect()
     }
 
     /// Checks that no trigger has moved a row to another fence, and returns the rows if the caller wants them.
@@ -225,7 +234,25 @@ impl<'a> Bulk<'a> {
     /// Encodes as many of these rows as the next statement takes.
     async fn next_source(&self, indexes: &[usize]) -> Result<RowSource<'a>, StoreError> {
         let length = self.statement_length(indexes).await;
-        RowSource::new(self.scope, &self.operation.rows, &indexes[..length]).await
+        RowSource::new(
+            self.scope,
+            &self.operation.rows,
+            &indexes[..length],
+            self.fence_inputs(),
+        )
+        .await
+    }
+
+    fn fence_inputs(&self) -> FenceInputs<'a> {
+        let omitted = match self.operation.resolution {
+            // Only `on conflict` finds a row by a partial index, and it begins with the defaults.
+            Some(Resolution::Merge) if !self.target.is_partial() => {
+                OmittedInput::StoredOrDefault(self.target.columns)
+            }
+            Some(Resolution::Ignore) => OmittedInput::KnownDefault,
+            _ => OmittedInput::Default,
+        };
+        FenceInputs::new(self.scope, omitted)
     }
 
     /// Returns how many of these rows the next statement takes. That is all of them, with four exceptions:

@@ -42,12 +42,13 @@ impl<'a> RowSource<'a> {
         scope: Scope<'a>,
         rows: &'a RowBatch,
         indexes: &[usize],
+        fence_inputs: FenceInputs<'a>,
     ) -> Result<Self, StoreError> {
         let mut source = Self {
             scope,
             columns: BTreeMap::new(),
             count: indexes.len(),
-            fence_inputs: FenceInputs::new(scope),
+            fence_inputs,
             json: b"[".into(),
             members: String::new(),
         };
@@ -59,9 +60,7 @@ impl<'a> RowSource<'a> {
                 let value = scope.value(name, json);
                 values.push(value.map_err(|error| in_row(index, error.into()))?);
             }
-            // Only the statement knows which rows are new, and requires all inputs of those.
-            let added = source.fence_inputs.add_update(values.iter());
-            added.map_err(|error| in_row(index, error.into()))?;
+            source.fence_inputs.add_row(values.iter());
             source.add_row(&values);
         }
         source.json.push(b']');

@@ -5,14 +5,12 @@
 //!
 //! In all parts, `t` is a row of the table, and `s` one of the [`RowSource`].
 
-use std::collections::HashMap;
-
 use super::{Bulk, source::RowSource};
 use crate::store::{
     Resolution,
     postgres::{
         request::statement::{RequestRejection, Statement, all_of},
-        rows::{builder::StatementBuilder, catalog::TableDefinition},
+        rows::{builder::StatementBuilder, catalog::TableDefinition, defaults::Defaults},
     },
 };
 
@@ -39,19 +37,24 @@ pub(super) struct BulkStatement<'a, 'b> {
 }
 
 impl<'a, 'b> BulkStatement<'a, 'b> {
-    pub(super) fn new(bulk: &'b Bulk<'a>, source: RowSource<'a>, target_clause: &'b str) -> Self {
+    pub(super) fn new(
+        bulk: &'b Bulk<'a>,
+        source: RowSource<'a>,
+        target_clause: &'b str,
+        sql: StatementBuilder<'a>,
+    ) -> Self {
         Self {
             bulk,
             table: bulk.scope.table,
             source,
             target_clause,
-            sql: StatementBuilder::new(bulk.scope),
+            sql,
         }
     }
 
     /// Returns a statement that selects the numbers of rows that it has `written` and `updated`, and their `keys`
-    /// as JSON arrays. `defaults` has expressions by the names of their columns.
-    pub(super) fn build(mut self, defaults: &HashMap<String, String>) -> Statement {
+    /// as JSON arrays. Postgres evaluates the condition `enter` once, before it writes.
+    pub(super) fn build(mut self, enter: &str, defaults: &Defaults) -> Statement {
         let source = self.source.query(&mut self.sql);
         let update_first = self.update_first();
         let writes = if let Some(condition) = &update_first {
@@ -93,7 +96,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
             "with source as ({source}), {writes}
              select count(*) as written, count(*) filter (where w.is_updated) + {conflicts} as updated,
                     {keys} as keys, {}
-               from written w, lateral (select {stored}) t",
+               from written w, lateral (select {stored}) t where (select {enter})",
             all_of(checks)
         ))
     }
@@ -171,20 +174,10 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         )
     }
 
-    /// Returns conditions that reject a new row whose generated fence could not be checked.
-    fn require_fence_inputs(&mut self) -> Vec<String> {
-        let inputs = self.source.fence_inputs.columns.iter();
-        let conditions = inputs.filter(|name| !self.source.is_complete(name)).map(|name| {
-            let has = self.source.has(name, MEMBERS_OF_SOURCE);
-            RequestRejection::MissingFenceInput.unless(&has, &self.sql.text(Some(name)))
-        });
-        conditions.collect()
-    }
-
-    fn insert(&mut self, rows: &str, defaults: &HashMap<String, String>) -> String {
+    fn insert(&mut self, rows: &str, defaults: &Defaults) -> String {
         let mut names = Vec::new();
         let mut values = Vec::new();
-        let mut conditions = self.require_fence_inputs();
+        let mut conditions = Vec::new();
         for (&name, column) in &self.source.columns {
             let number = &column.number;
             let has = self.source.has(name, MEMBERS_OF_SOURCE);
@@ -198,6 +191,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
             values.push(
                 match defaults.get(name).filter(|_| !self.source.is_complete(name)) {
                     Some(default) => {
+                        let default = &default.expression;
                         let base = &self.sql.base_type(name).name;
                         format!("case when {has} then s.c{number} else ({default})::{base} end")
                     }

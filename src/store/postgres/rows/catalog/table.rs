@@ -27,6 +27,7 @@ pub(super) struct RelationDescription {
     has_citus: bool,
     has_late_effects: bool,
     has_children: bool,
+    relations: usize,
     unique_indexes: Vec<UniqueIndex>,
     key: Vec<String>,
     columns: BTreeMap<String, Column>,
@@ -48,6 +49,8 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     pub has_late_effects: bool,
     /// Whether other tables inherit from it. Its unique indexes do not cover their rows.
     pub has_children: bool,
+    /// How many relations a query may read: this one, its partitions, and the tables behind a view.
+    pub relations: usize,
     /// The OID of the top of its partition tree, if it is in one.
     pub partition_root: Option<u32>,
     /// Those on columns, including the primary key.
@@ -163,6 +166,7 @@ impl TableDefinition {
             is_writable: table.key.is_none(),
             has_late_effects: relation.has_late_effects,
             has_children: relation.has_children,
+            relations: relation.relations,
             partition_root: relation.partition_root,
             unique_indexes: relation.unique_indexes,
             has_citus: relation.has_citus,

@@ -23,6 +23,15 @@ with recursive named (name, is_other, oid) as (
     select oid from family
      union
     select i.inhparent from sharing_rows join pg_inherits i on i.inhrelid = sharing_rows.oid
+), scanned (oid) as (
+    select oid from relation
+     union
+    select unnest(array(select i.inhrelid from pg_inherits i where i.inhparent = scanned.oid)
+                  || array(select d.refobjid
+                             from pg_rewrite r
+                             join pg_depend d on (d.classid, d.objid) = ('pg_rewrite'::regclass, r.oid)
+                            where r.ev_class = scanned.oid and d.refclassid = 'pg_class'::regclass))
+      from scanned
 ), own_trigger as (
     select t.* from pg_trigger t
      where t.tgrelid = any (array(select oid from family)) and not starts_with(t.tgname, 'fencegate_')
@@ -81,6 +90,7 @@ with recursive named (name, is_other, oid) as (
                                or t.tgfoid in ('"RI_FKey_cascade_upd"'::regproc, '"RI_FKey_setnull_upd"'::regproc,
                                                '"RI_FKey_setdefault_upd"'::regproc))),
         'has_children', c.relkind = 'r' and c.relhassubclass,
+        'relations', (select count(*) from scanned),
         'unique_indexes', array(
             select json_build_object(
                        'oid', i.indexrelid::int8,

@@ -1,5 +1,9 @@
--- Selects the name of each column of the table $1 that has a default, and the expression of that default.
-select a.attname::text, expression
+-- Selects the name of each column of the table $1 that has a default or is generated, its expression, and
+-- whether that is volatile. Only the parse tree names built-in functions: pg_depend leaves them out.
+select a.attname::text, expression,
+       a.attidentity <> '' or 'v' in (
+           select (select p.provolatile from pg_proc p where p.oid = id[1]::oid)
+             from regexp_matches(coalesce(d.adbin, t.typdefaultbin)::text, 'funcid ([0-9]+)', 'g') id)
   from pg_attribute a
   join pg_type t on t.oid = a.atttypid
   left join pg_attrdef d on (d.adrelid, d.adnum) = (a.attrelid, a.attnum),

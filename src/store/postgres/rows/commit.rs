@@ -1,0 +1,109 @@
+//! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers may have
+//! changed, and stores the answer under the idempotency key.
+
+use sqlx::{Row, postgres::PgRow};
+
+use super::{FIRE_DEFERRED_TRIGGERS, RowWriter, classify, failure::malformed_result};
+use crate::{
+    database::postgres::column,
+    store::{
+        RowKey, StoreError, Version, WriteResult,
+        postgres::request::{
+            idempotency::{Answer, RequestKey, send_body},
+            statement::{Parameters, literal},
+        },
+    },
+};
+
+impl RowWriter<'_> {
+    /// Commits, if a transaction is open, and updates the results. The transaction must have claimed the key.
+    pub(in crate::store::postgres) async fn commit(
+        mut self,
+        key: Option<&RequestKey<'_>>,
+        written: &mut [WriteResult],
+    ) -> Result<(), StoreError> {
+        if !self.session.is_in_transaction() {
+            return Ok(());
+        }
+        let last = self.last_statement(key, written).await?;
+        let fires_triggers = !self.rereads.is_empty() || self.written_bulk.is_some();
+        let mut statements = Vec::from_iter(fires_triggers.then_some(FIRE_DEFERRED_TRIGGERS));
+        statements.extend(last.as_deref());
+        match self.session.commit(&statements).await {
+            Ok(_) if self.rereads.is_empty() => Ok(()),
+            Ok(rows) => update_results(written, &rows).ok_or_else(malformed_result),
+            Err(error) => Err(match self.written_bulk.take() {
+                Some(bulk) if self.session.is_usable() => Box::pin(self.explain(&bulk, error)).await,
+                _ => classify(error),
+            }),
+        }
+    }
+
+    /// Returns the statement that stores the answer, and returns the versions and the body after any rereads.
+    async fn last_statement(
+        &mut self,
+        key: Option<&RequestKey<'_>>,
+        written: &[WriteResult],
+    ) -> Result<Option<String>, sqlx::Error> {
+        if key.is_none() && self.rereads.is_empty() {
+            return Ok(None);
+        }
+        let (versions, reread_body) = self.reread_results(written);
+        let reread = format!("select {versions} as versions, {reread_body} as body");
+        let Some(key) = key else {
+            return Ok(Some(reread));
+        };
+        let body = match written.first().and_then(|result| result.body.as_deref()) {
+            Some(body) if self.transaction.has_result() => Box::pin(send_body(self.session, body)).await?,
+            counts => literal(counts),
+        };
+        let existed = column(written, |result| result.existed.to_string());
+        let keys = column(written, |result| {
+            literal(result.inserted_key.as_ref().map(RowKey::to_string).as_deref())
+        });
+        let mut answer = Answer {
+            versions,
+            existed: format!("array[{}]", existed.join(", ")),
+            inserted_keys: format!("array[{}]", keys.join(", ")),
+            body,
+        };
+        if self.rereads.is_empty() {
+            return Ok(Some(key.insert(&mut Parameters::literals(), answer)));
+        }
+        answer.versions = "(select versions from reread)".into();
+        answer.body = format!("coalesce((select body from reread), {})", answer.body);
+        let insert = key.insert(&mut Parameters::literals(), answer);
+        Ok(Some(format!(
+            "with reread as ({reread}), stored as ({insert}) table reread"
+        )))
+    }
+
+    /// Returns the expressions of all versions, and of a body that is read again.
+    fn reread_results(&self, written: &[WriteResult]) -> (String, &str) {
+        let mut versions = column(written, |result| {
+            result
+                .version
+                .map_or("null".into(), |version| version.to_string())
+        });
+        let mut body = "null::text";
+        // If a trigger has deleted the row, the result stays as it was written.
+        for reread in self.rereads.values() {
+            versions[reread.index] = format!("coalesce({}, {})", reread.version, versions[reread.index]);
+            if let Some(json) = &reread.json {
+                body = json;
+            }
+        }
+        (format!("array[{}]::bigint[]", versions.join(", ")), body)
+    }
+}
+
+fn update_results(written: &mut [WriteResult], rows: &[PgRow]) -> Option<()> {
+    let row = rows.first()?;
+    let versions: Vec<Option<i64>> = row.try_get(0).ok()?;
+    let mut body: Option<String> = row.try_get(1).ok()?;
+    for (result, version) in written.iter_mut().zip(versions) {
+        result.version = version.map(Version);
+        result.body = body.take().or(result.body.take());
+    }
+    Some(())
+}

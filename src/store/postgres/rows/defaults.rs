@@ -1,0 +1,30 @@
+//! The expressions of defaults and of generated columns. They are not cached, so that no row gets an old one.
+
+use std::collections::HashMap;
+
+use sqlx::Row;
+
+use super::builder::Scope;
+use crate::store::postgres::request::request_session::RequestSession;
+
+/// By the names of their columns.
+pub(super) type Defaults = HashMap<String, ColumnDefault>;
+
+pub(super) struct ColumnDefault {
+    pub(super) expression: String,
+    /// Whether each evaluation may have another result, as with `nextval`.
+    pub(super) is_volatile: bool,
+}
+
+pub(super) async fn read(session: &mut RequestSession, scope: Scope<'_>) -> Result<Defaults, sqlx::Error> {
+    let query = sqlx::query(include_str!("defaults.sql")).bind(&scope.table.identifier);
+    let mut defaults = Defaults::new();
+    for row in session.fetch(query).await? {
+        let default = ColumnDefault {
+            expression: row.try_get(1)?,
+            is_volatile: row.try_get(2)?,
+        };
+        defaults.insert(row.try_get(0)?, default);
+    }
+    Ok(defaults)
+}

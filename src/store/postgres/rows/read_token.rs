@@ -1,0 +1,52 @@
+//! The token of a read, which the statement that reads also checks.
+//!
+//! `fencegate.refusal` is stable, so it has the statement's snapshot. A snapshot in which the token is current has
+//! all writes of older holders. The check takes no lock that a takeover waits for.
+
+use super::builder::{Scope, StatementBuilder};
+use crate::{
+    name::FenceName,
+    store::{
+        StoreError,
+        postgres::request::{request_session::RequestSession, statement::RequestRejection},
+    },
+    token::TokenDigest,
+};
+
+/// Begins a read. Returns a condition that its statement must evaluate, even if no row matches.
+pub(super) async fn begin(
+    session: &mut RequestSession,
+    scope: Scope<'_>,
+    token: Option<TokenDigest>,
+    sql: &mut StatementBuilder<'_>,
+) -> Result<Option<String>, StoreError> {
+    session.begin_if_pooled().await?;
+    let Some(token) = token else {
+        return Ok(None);
+    };
+    // The workers of Citus have no tokens, and snapshots of their own. So the check has to come first.
+    if scope.table.has_citus {
+        session.check_token(scope.fence, &token).await?;
+        return Ok(None);
+    }
+    let fence = sql.text(Some(scope.fence.as_str()));
+    let hash = sql.parameters.bytes(&token.hash);
+    let is_current = format!("(fencegate.refusal({fence}, {hash})).reason is null");
+    Ok(Some(RequestRejection::Token.unless(&is_current, "")))
+}
+
+/// Replaces an error by the refusal of the token. A holder that has lost its lease has to learn that first.
+pub(super) async fn explain<T>(
+    session: &mut RequestSession,
+    fence: &FenceName,
+    token: Option<TokenDigest>,
+    result: Result<T, StoreError>,
+) -> Result<T, StoreError> {
+    if let Some(token) = token
+        && result.is_err()
+        && session.restart().await
+    {
+        session.check_token(fence, &token).await?;
+    }
+    result
+}
