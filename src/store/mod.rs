@@ -19,7 +19,8 @@ pub use merge_patch::{MergeError, MergePatch};
 pub use rows::{
     BulkOperation, Columns, FindingEffect, Function, FunctionCall, FunctionFence, JsonRow, Limits,
     Resolution, ResultMemory, RowBatch, RowChange, RowError, RowKey, RowOperation, RowPage, RowQuery,
-    RowStore, Served, ServedFinding, SessionSettings, Table, TableFence, Violation, WrittenRows,
+    RowStore, Served, ServedFinding, ServedOutline, SessionSettings, Table, TableFence, Violation,
+    WrittenRows,
 };
 pub use stats::{BatchObserver, BatchStats, StoreLoad};
 pub use transaction::{Operation, RecordOperation, Transaction};

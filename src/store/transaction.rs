@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    BulkOperation, Change, Condition, FunctionCall, Limits, MergeError, ResultMemory, RowOperation,
+    BulkOperation, Change, Condition, FunctionCall, Limits, MergeError, ResultMemory, RowOperation, Served,
     StoreError, Value, Version, Write, WriteResult,
 };
 use crate::{
@@ -58,6 +58,16 @@ impl Operation {
             Self::Bulk(operation) => &operation.fence,
             Self::Call(call) => &call.fence,
             Self::Complete(fence) => fence,
+        }
+    }
+
+    /// The table or the function that it uses.
+    pub fn served(&self) -> Option<Served<'_>> {
+        match self {
+            Self::Record(_) | Self::Complete(_) => None,
+            Self::Row(row) => Some(Served::Table(&row.table)),
+            Self::Bulk(bulk) => Some(Served::Table(&bulk.table)),
+            Self::Call(call) => Some(Served::Function(&call.function)),
         }
     }
 

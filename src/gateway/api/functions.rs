@@ -61,7 +61,7 @@ pub(super) async fn call(
         &[header::IF_MATCH, header::IF_NONE_MATCH],
         "let the function check the condition",
     )?;
-    Preferences::of(&headers)?;
+    let preferences = Preferences::of(&headers)?;
     check_row_headers(&gateway, &headers, Served::Function(&function)).await?;
     let idempotency_key = idempotency_key(&headers)?;
     let (bytes, permit) = read_body(&gateway, body, gateway.config.max_value).await?;
@@ -84,6 +84,7 @@ pub(super) async fn call(
             }),
         )
     };
+    preferences.ignored.check(&gateway, &request.operations).await?;
     let (replayed, _, written) = gateway.write(request).await?.into_single()?;
     Ok(match written.body {
         Some(json) => (replayed, write_result(&gateway, json)).into_response(),

@@ -126,6 +126,10 @@ impl RowWriteRequest {
             body,
             ..WriteRequest::single(self.client, self.token, operation)
         };
+        self.preferences
+            .ignored
+            .check(&self.gateway, &request.operations)
+            .await?;
         self.gateway.write(request).await
     }
 
@@ -193,6 +197,7 @@ impl RowWriteRequest {
         let Preferences {
             returns_rows,
             resolution,
+            ..
         } = self.preferences;
         let operation = Operation::Bulk(BulkOperation {
             fence: self.fence.clone(),
@@ -257,6 +262,7 @@ pub(super) async fn insert(write: RowWriteRequest, PlainBody(body): PlainBody) -
     let Preferences {
         returns_rows,
         resolution,
+        ..
     } = write.preferences;
     // The response to JSON Lines is a list, however many rows they have.
     let is_list = JSON_LINES.contains(&&*write.media_type);

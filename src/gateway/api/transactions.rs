@@ -81,7 +81,7 @@ pub(super) async fn transact(
         &unsupported,
         "give each operation its if_match or if_none_match",
     )?;
-    Preferences::of(&headers)?;
+    let preferences = Preferences::of(&headers)?;
     let config = &gateway.config;
     let idempotency_key = idempotency_key(&headers)?;
     let (bytes, body) = read_body(&gateway, body, config.max_transaction).await?;
@@ -97,6 +97,7 @@ pub(super) async fn transact(
         returns_rows: false,
         body,
     };
+    preferences.ignored.check(&gateway, &request.operations).await?;
     let outcome = gateway.write(request).await?;
     let replayed = outcome.replayed_header();
     let results = outcome.results.iter().map(OperationResult::from).collect();

@@ -3,6 +3,7 @@
 pub mod body;
 pub mod conditions;
 mod headers;
+mod ignored_preferences;
 pub mod path;
 mod preferences;
 mod query;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, HeaderName};
 
+use super::ignored_preferences::IgnoredPreferences;
 use crate::{
     gateway::problem::{ApiError, types::HEADER_MALFORMED},
     store::Resolution,
@@ -13,78 +14,54 @@ use crate::{
 
 pub const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 
-/// The preferences that change what is written: the name, the values that the gateway obeys, and the remedy
-/// for other values.
-const WRITE_PREFERENCES: [(&str, &[&str], &str); 6] = [
-    (
-        "resolution",
-        &["merge-duplicates", "ignore-duplicates"],
-        "use merge-duplicates or ignore-duplicates",
-    ),
-    ("tx", &["commit"], "every write commits"),
-    (
-        "missing",
-        &["default"],
-        "send null for each column that is to be null",
-    ),
-    (
-        "timezone",
-        &[],
-        "give each time its offset, or start the gateway with --time-zone",
-    ),
-    ("max-affected", &[], "leave it out, and write rows by their keys"),
-    ("params", &[], "send an object with a member for each argument"),
-];
-
-/// The preferences that the gateway obeys.
-#[derive(Default, Clone, Copy)]
+/// The preferences of a write.
 pub struct Preferences {
     /// `return=representation`
     pub returns_rows: bool,
     /// `resolution=merge-duplicates` or `resolution=ignore-duplicates`
     pub resolution: Option<Resolution>,
+    /// To be checked against the operations.
+    pub ignored: IgnoredPreferences,
 }
 
 impl Preferences {
-    /// Reads the preferences of a write.
     pub fn of(headers: &HeaderMap) -> Result<Self, ApiError> {
-        let values = first_values(headers)?;
+        let values = first_values(headers);
         let value = |name| values.get(name).map(String::as_str);
-        for (name, obeyed, remedy) in WRITE_PREFERENCES {
-            if let Some(value) = value(name).filter(|value| !obeyed.contains(value)) {
-                return Err(malformed(format!(
-                    "{name}={value:.50} is not supported: {remedy}"
-                )));
-            }
+        if value("tx") == Some("rollback") {
+            return Err(unsupported("tx=rollback", "every write commits"));
         }
         Ok(Self {
             returns_rows: value("return") == Some("representation"),
             resolution: match value("resolution") {
                 Some("merge-duplicates") => Some(Resolution::Merge),
                 Some("ignore-duplicates") => Some(Resolution::Ignore),
-                _ => None,
+                Some(other) => {
+                    let remedy = "use merge-duplicates or ignore-duplicates";
+                    return Err(unsupported(&format!("resolution={other}"), remedy));
+                }
+                None => None,
+            },
+            ignored: IgnoredPreferences {
+                max_affected: value("max-affected").and_then(|number| number.parse().ok()),
+                is_missing_null: value("missing") == Some("null"),
+                time_zone: value("timezone").map(str::to_owned),
+                is_single_object: value("params") == Some("single-object"),
             },
         })
     }
 }
 
-/// Returns the first value of each preference, in lower case. Parameters, which follow a semicolon, are ignored.
-fn first_values(headers: &HeaderMap) -> Result<BTreeMap<String, String>, ApiError> {
+/// Returns the first value of each preference, in lower case. In the RFC, a semicolon begins a parameter. Here
+/// it also separates preferences, so that `return=minimal; tx=rollback` does not commit.
+fn first_values(headers: &HeaderMap) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     for line in headers.get_all("prefer") {
-        for pair in parse_pairs(&String::from_utf8_lossy(line.as_bytes()).to_ascii_lowercase())? {
-            if !pair.is_parameter {
-                values.entry(pair.name).or_insert(pair.value.unwrap_or_default());
-            } else if WRITE_PREFERENCES.iter().any(|(name, ..)| *name == pair.name) {
-                // Otherwise `return=minimal; tx=rollback` would commit.
-                let name = pair.name;
-                return Err(malformed(format!(
-                    "{name} must follow a comma, and not a semicolon"
-                )));
-            }
+        for pair in parse_pairs(&String::from_utf8_lossy(line.as_bytes()).to_ascii_lowercase()) {
+            values.entry(pair.name).or_insert(pair.value.unwrap_or_default());
         }
     }
-    Ok(values)
+    values
 }
 
 /// A `name` or a `name=value`.
@@ -92,11 +69,10 @@ fn first_values(headers: &HeaderMap) -> Result<BTreeMap<String, String>, ApiErro
 struct Pair {
     name: String,
     value: Option<String>,
-    is_parameter: bool,
 }
 
 /// Splits a header at its commas and semicolons, and removes quotes and the white space outside them.
-fn parse_pairs(line: &str) -> Result<Vec<Pair>, ApiError> {
+fn parse_pairs(line: &str) -> Vec<Pair> {
     let mut pairs = Vec::new();
     let mut pair = Pair::default();
     let mut is_quoted = false;
@@ -108,21 +84,22 @@ fn parse_pairs(line: &str) -> Result<Vec<Pair>, ApiError> {
             '\\' if is_quoted => text.extend(characters.next()),
             _ if is_quoted => text.push(character),
             ' ' | '\t' => {}
-            ',' | ';' => {
-                pairs.push(std::mem::take(&mut pair));
-                pair.is_parameter = character == ';';
-            }
+            ',' | ';' => pairs.push(std::mem::take(&mut pair)),
             '=' => pair.value = Some(pair.value.map_or_else(String::new, |value| value + "=")),
             _ => text.push(character),
         }
     }
+    // A quote without an end must not hide a preference.
     if is_quoted {
-        return Err(malformed("a quoted value must end with a quote".into()));
+        return parse_pairs(&line.replace('"', ""));
     }
     pairs.push(pair);
-    Ok(pairs)
+    pairs
 }
 
-fn malformed(reason: String) -> ApiError {
-    ApiError::new(HEADER_MALFORMED, format!("Prefer: {reason}"))
+pub(super) fn unsupported(preference: &str, remedy: &str) -> ApiError {
+    ApiError::new(
+        HEADER_MALFORMED,
+        format!("Prefer: {preference:.60} is not supported: {remedy}"),
+    )
 }

@@ -52,7 +52,7 @@ pub async fn check_row_headers(
     refuse_other_formats(headers)?;
     for name in ["content-profile", "accept-profile"] {
         for profile in headers.get_all(name) {
-            let schema = gateway.read(gateway.store.schema(served)).await?;
+            let schema = gateway.read(gateway.store.outline(served)).await?.schema;
             if profile.as_bytes() != schema.as_bytes() {
                 let detail = format!(
                     "the header {name} must name the schema of {}, which is {schema:?}. To use another schema, \

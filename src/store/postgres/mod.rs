@@ -26,8 +26,8 @@ use self::{
 };
 use super::{
     BatchObserver, Function, IdempotencyKey, JsonRow, Limits, Record, RecordInfo, RowKey, RowPage, RowQuery,
-    RowStore, Served, ServedFinding, SessionSettings, Store, StoreError, StoreLoad, Table, Transaction,
-    TransactionOutcome, Value, Version, transaction::prefix_end,
+    RowStore, Served, ServedFinding, ServedOutline, SessionSettings, Store, StoreError, StoreLoad, Table,
+    Transaction, TransactionOutcome, Value, Version, transaction::prefix_end,
 };
 use crate::{
     database::{
@@ -235,8 +235,8 @@ impl RowStore for PostgresStore {
         self.runner.catalog().check(tables, functions).await
     }
 
-    async fn schema(&self, served: Served<'_>) -> Result<String, StoreError> {
-        self.runner.catalog().schema(served).await
+    async fn outline(&self, served: Served<'_>) -> Result<ServedOutline, StoreError> {
+        self.runner.catalog().outline(served).await
     }
 
     async fn read_row(

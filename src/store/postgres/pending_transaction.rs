@@ -42,17 +42,11 @@ impl Request for PendingTransaction<'_> {
     }
 
     fn served(&self) -> Vec<Served<'_>> {
-        let served = self
-            .transaction
+        self.transaction
             .operations
             .iter()
-            .filter_map(|operation| match operation {
-                Operation::Record(_) | Operation::Complete(_) => None,
-                Operation::Row(row) => Some(Served::Table(&row.table)),
-                Operation::Bulk(bulk) => Some(Served::Table(&bulk.table)),
-                Operation::Call(call) => Some(Served::Function(&call.function)),
-            });
-        served.collect()
+            .filter_map(Operation::served)
+            .collect()
     }
 
     async fn prepare<'a>(&'a self, definitions: &'a Definitions) -> Prepared<'a> {

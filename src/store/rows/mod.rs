@@ -47,6 +47,23 @@ impl Served<'_> {
     }
 }
 
+/// What the gateway has to know about a table or a function to check the headers of a request.
+#[derive(Debug, Default)]
+pub struct ServedOutline {
+    /// The name of its schema.
+    pub schema: String,
+    /// The columns of a table's key.
+    pub key: Vec<String>,
+    /// The time zone of defaults and triggers.
+    pub time_zone: String,
+    /// The columns or arguments in which a time without an offset is read as UTC.
+    pub zoned: Vec<String>,
+    /// The columns that have a default, and hold a date or a timestamp without a zone.
+    pub local_defaults: Vec<String>,
+    /// The columns that have a default, and may be null.
+    pub nullable_defaults: Vec<String>,
+}
+
 /// A change to a row.
 #[derive(Debug, Clone)]
 pub enum RowChange {

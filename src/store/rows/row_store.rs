@@ -5,7 +5,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::{
-    Function, JsonRow, Limits, RowKey, RowPage, RowQuery, Served, ServedFinding, SessionSettings, Table,
+    Function, JsonRow, Limits, RowKey, RowPage, RowQuery, Served, ServedFinding, ServedOutline,
+    SessionSettings, Table,
 };
 use crate::{name::FenceName, store::StoreError, token::TokenDigest};
 
@@ -30,9 +31,9 @@ pub trait RowStore: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Returns the name of the schema that has this table or function.
-    async fn schema(&self, _served: Served<'_>) -> Result<String, StoreError> {
-        Ok(String::new())
+    /// Describes this table or function.
+    async fn outline(&self, _served: Served<'_>) -> Result<ServedOutline, StoreError> {
+        Ok(ServedOutline::default())
     }
 
     /// Returns a row of the fence. Like a list, it fails with [`StoreError::Refused`] for a stale token.

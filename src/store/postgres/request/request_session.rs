@@ -37,6 +37,12 @@ pub(crate) struct TimeSettings {
     date_style: String,
 }
 
+impl TimeSettings {
+    pub(crate) fn zone_name(&self) -> &str {
+        self.time_zone.trim_matches('\'')
+    }
+}
+
 pub(crate) struct RequestSession {
     session: PgSession,
     marker: SessionMarker,

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::internal_object;
 use crate::store::{
-    Function, FunctionFence, RowError,
+    Function, FunctionFence, RowError, ServedOutline,
     postgres::rows::{
         fence_check::FenceType,
         types::{TypeOid, Types},
@@ -105,5 +105,15 @@ impl FunctionDefinition {
             arguments: found.arguments,
             types,
         })
+    }
+
+    pub(super) fn outline(&self) -> ServedOutline {
+        let arguments = self.arguments.iter();
+        let zoned = arguments.filter(|argument| self.types.has_time_zone(argument.type_oid));
+        ServedOutline {
+            schema: self.schema.clone(),
+            zoned: zoned.map(|argument| argument.name.clone()).collect(),
+            ..ServedOutline::default()
+        }
     }
 }

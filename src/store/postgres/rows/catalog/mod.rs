@@ -23,7 +23,7 @@ use super::types::Types;
 use crate::{
     database::postgres as database,
     store::{
-        Function, Served, ServedFinding, SessionSettings, StoreError, Table,
+        Function, Served, ServedFinding, ServedOutline, SessionSettings, StoreError, Table,
         postgres::request::request_session::TimeSettings,
     },
 };
@@ -107,11 +107,13 @@ impl Catalog {
         self.definitions(served, Duration::ZERO).await
     }
 
-    /// Returns the name of the schema that has this table or function.
-    pub(in crate::store::postgres) async fn schema(&self, served: Served<'_>) -> Result<String, StoreError> {
+    pub(in crate::store::postgres) async fn outline(
+        &self,
+        served: Served<'_>,
+    ) -> Result<ServedOutline, StoreError> {
         Ok(match served {
-            Served::Table(table) => self.table(table, DEFINITION_TTL).await?.schema.clone(),
-            Served::Function(function) => self.function(function, DEFINITION_TTL).await?.schema.clone(),
+            Served::Table(table) => self.table(table, DEFINITION_TTL).await?.outline(),
+            Served::Function(function) => self.function(function, DEFINITION_TTL).await?.outline(),
         })
     }
 

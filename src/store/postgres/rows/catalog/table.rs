@@ -6,8 +6,8 @@ use serde::Deserialize;
 
 use super::internal_object;
 use crate::store::{
-    RowError, Table, TableFence,
-    postgres::rows::types::{TypeOid, Types},
+    RowError, ServedOutline, Table, TableFence,
+    postgres::rows::types::{Shape, TypeOid, Types},
 };
 
 /// A relation as `table.sql` describes it.
@@ -100,6 +100,7 @@ pub(in crate::store::postgres::rows) struct Column {
     pub is_needed: bool,
     /// Whether a trigger `update of` this column exists, which fires whenever a statement assigns to it.
     pub has_update_trigger: bool,
+    has_default: bool,
     can_name_fence: bool,
 }
 
@@ -179,6 +180,25 @@ impl TableDefinition {
         match &self.fence {
             TableFence::Fixed(_) => None,
             TableFence::Column(name) => Some(name),
+        }
+    }
+
+    pub(super) fn outline(&self) -> ServedOutline {
+        let names = |matches: &dyn Fn(&Column) -> bool| {
+            let columns = self.columns.iter().filter(|(_, column)| matches(column));
+            let names = columns.map(|(name, _)| name.clone());
+            names.filter(|name| self.fence_column() != Some(name)).collect()
+        };
+        let types = &self.types;
+        ServedOutline {
+            schema: self.schema.clone(),
+            key: self.key.clone(),
+            time_zone: types.locale.time_settings.zone_name().to_owned(),
+            zoned: names(&|column| types.has_time_zone(column.type_oid)),
+            local_defaults: names(&|column| {
+                column.has_default && types.base(column.type_oid).shape == Shape::Date
+            }),
+            nullable_defaults: names(&|column| column.has_default && column.is_nullable),
         }
     }
 

@@ -113,6 +113,8 @@ with recursive named (name, is_other, oid) as (
                                'is_identity', a.attidentity <> '', 'is_always_identity', a.attidentity = 'a',
                                'is_nullable', a.attnum in (table nullable), 'is_needed', a.attnum in (table needed),
                                'generated_from', array(select input from generated where name = a.attname order by 1),
+                               'has_default', a.attgenerated = '' and (a.atthasdef or (
+                                   select t.typdefault is not null from pg_type t where t.oid = a.atttypid)),
                                'has_update_trigger', a.attname in (table watched),
                                'has_private_sequence', case when a.attidentity = 'd' then has_sequence_privilege(
                                    pg_get_serial_sequence(c.oid::regclass::text, a.attname), 'usage, update')
