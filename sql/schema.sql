@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 52;
+    revision constant int := 53;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1038,7 +1038,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 52$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 53$$;
 
 
 -- sql/fences/clock.sql
@@ -4470,8 +4470,8 @@ $file$;
 
 -- sql/rows/stored_answer.sql
 execute $file$
--- Returns the answer that is stored under an idempotency key. Raises 55P03 if a request with that key is still
--- running. Call it at read committed. Commit if it returns a row, and otherwise roll back.
+-- Returns the answer that is stored under an idempotency key. Raises 55P03 if a request with that key is
+-- still running. Call it at read committed. Commit if it returns a row, and otherwise roll back.
 create or replace function fencegate.stored_answer(
     key bytea, out fingerprint bytea, out versions bigint[], out existed boolean[], out inserted_keys text[],
     out body text

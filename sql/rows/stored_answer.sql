@@ -1,5 +1,5 @@
--- Returns the answer that is stored under an idempotency key. Raises 55P03 if a request with that key is still
--- running. Call it at read committed. Commit if it returns a row, and otherwise roll back.
+-- Returns the answer that is stored under an idempotency key. Raises 55P03 if a request with that key is
+-- still running. Call it at read committed. Commit if it returns a row, and otherwise roll back.
 create or replace function fencegate.stored_answer(
     key bytea, out fingerprint bytea, out versions bigint[], out existed boolean[], out inserted_keys text[],
     out body text

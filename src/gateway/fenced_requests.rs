@@ -166,8 +166,8 @@ impl Gateway {
         })
     }
 
-    /// A read of rows has its own timeout. It goes on if the client disconnects, because its statement would, and
-    /// has to stay within the store's share of connections.
+    /// A read of rows has its own timeout. It goes on if the client disconnects, because its statement would,
+    /// and has to stay within the store's share of connections.
     async fn read_to_completion<T: Send + 'static>(
         &self,
         read: impl Future<Output = T> + Send + 'static,

@@ -1,5 +1,5 @@
-//! The preferences of PostgREST that the gateway does not obey. A write is rejected only if ignoring one of them
-//! could change its result.
+//! The preferences of PostgREST that the gateway does not obey. A write is rejected only if ignoring one of
+//! them could change its result.
 
 use tokio::task::coop;
 
@@ -134,8 +134,8 @@ fn is_same_zone(one: &str, other: &str) -> bool {
     one.eq_ignore_ascii_case(other) || is_utc(one) && is_utc(other)
 }
 
-/// Returns false for null, and for times that end like `09:30:00Z` or `09:30+09`. Commas separate the times of
-/// an array or a range.
+/// Returns false for null, and for times that end like `09:30:00Z` or `09:30+09`. Commas separate the times
+/// of an array or a range.
 fn may_lack_offset(text: &str) -> bool {
     let has_offset = |time: &str| {
         let rest = time.split_once(':').map_or("", |(_, rest)| rest);

@@ -52,8 +52,8 @@ impl Preferences {
     }
 }
 
-/// Returns the first value of each preference, in lower case. In the RFC, a semicolon begins a parameter. Here
-/// it also separates preferences, so that `return=minimal; tx=rollback` does not commit.
+/// Returns the first value of each preference, in lower case. In the RFC, a semicolon begins a parameter.
+/// Here it also separates preferences, so that `return=minimal; tx=rollback` does not commit.
 fn first_values(headers: &HeaderMap) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     for line in headers.get_all("prefer") {

@@ -65,6 +65,7 @@ impl Request for PendingTransaction<'_> {
         self.transaction.require_result_memory()?;
         let error = match self.execute(session, definitions, bulk).await {
             Ok(outcome) => return Ok(outcome),
+            Err(error) if error.is_outcome_unknown() => return Err(error),
             Err(error) => error,
         };
         // A request that was committed gets its answer, whatever is wrong with its token or its rows by now.
@@ -176,7 +177,8 @@ impl<'a> PendingTransaction<'a> {
 
     /// Returns whether the request's statement can commit by itself, because it fails unless all is right.
     fn is_single_statement(&self, definitions: &Definitions) -> bool {
-        matches!(&self.transaction.operations[..], [Operation::Row(row)] if definitions.is_self_contained(&row.table))
+        let operations = &self.transaction.operations[..];
+        matches!(operations, [Operation::Row(row)] if definitions.is_self_contained(&row.table))
     }
 
     /// Begins a transaction, and claims the key in the same round trip.

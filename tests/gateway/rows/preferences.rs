@@ -25,8 +25,9 @@ async fn header_is_parsed_as_the_rfc_says() {
         PATCH billing/tables/invoice/7 | token: $t | prefer: (return=minimal,|return,) return=representation | {}
         -> 200 | preference-applied: | {"key": "7"}
         # Unlike in the RFC, a preference also counts after a semicolon.
-        POST billing/tables/invoice | token: $t | prefer: a; return=representation; resolution=merge-duplicates
-            | {"id": 7} -> 200 | [{"note": "merged"}]
+        POST billing/tables/invoice | token: $t
+            | prefer: a; return=representation; resolution=merge-duplicates | {"id": 7}
+        -> 200 | [{"note": "merged"}]
     "#;
     served.as_holder(requests).await;
     assert_eq!(served.rows("invoice").await, "(7,f,merged)");

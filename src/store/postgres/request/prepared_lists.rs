@@ -1,7 +1,7 @@
 //! A limit on the lists that a session keeps prepared.
 //!
-//! Each tenant and each value of a filter makes another statement, whose plan grows with the partitions that it
-//! reads. Without a limit, lists would fill the server's memory, and push the writes out of sqlx's cache.
+//! Each tenant and each value of a filter makes another statement, whose plan grows with the partitions that
+//! it reads. Without a limit, lists would fill the server's memory, and push the writes out of sqlx's cache.
 
 use std::collections::HashSet;
 

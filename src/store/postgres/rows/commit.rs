@@ -26,7 +26,7 @@ impl RowWriter<'_> {
             return Ok(());
         }
         let last = self.last_statement(key, written).await?;
-        let fires_triggers = !self.rereads.is_empty() || self.written_bulk.is_some();
+        let fires_triggers = last.is_some() || self.written_bulk.is_some();
         let mut statements = Vec::from_iter(fires_triggers.then_some(FIRE_DEFERRED_TRIGGERS));
         statements.extend(last.as_deref());
         match self.session.commit(&statements).await {

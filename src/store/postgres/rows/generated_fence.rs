@@ -1,8 +1,8 @@
 //! The check of `fence_check` for a fence column that the table generates from other columns, its inputs.
 //!
-//! An input that a row omits has its default or its stored value. That does not tell the fence if the default is
-//! volatile, or if the fence is null until a trigger has supplied the input. Such a row is left to the statement
-//! that writes it, which rolls back unless the row ends up under the request's fence.
+//! An input that a row omits has its default or its stored value. That does not tell the fence if the default
+//! is volatile, or if the fence is null until a trigger has supplied the input. Such a row is left to the
+//! statement that writes it, which rolls back unless the row ends up under the request's fence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -117,7 +117,8 @@ impl<'a> FenceInputs<'a> {
         Some(format!("{join} {table} t on {matches} and {is_own}"))
     }
 
-    /// Returns a statement that rejects a row of another fence, or `None` if the column is no longer generated.
+    /// Returns a statement that rejects a row of another fence, or `None` if the column is no longer
+    /// generated.
     fn statement(&self, defaults: &Defaults) -> Option<Statement> {
         let fence_column = self.scope.table.fence_column()?;
         let fence = &defaults.get(fence_column)?.expression;

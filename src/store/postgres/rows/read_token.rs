@@ -1,7 +1,7 @@
 //! The token of a read, which the statement that reads also checks.
 //!
-//! `fencegate.refusal` is stable, so it has the statement's snapshot. A snapshot in which the token is current has
-//! all writes of older holders. The check takes no lock that a takeover waits for.
+//! `fencegate.refusal` is stable, so it has the statement's snapshot. A snapshot in which the token is
+//! current has all writes of older holders. The check takes no lock that a takeover waits for.
 
 use super::builder::{Scope, StatementBuilder};
 use crate::{

@@ -203,7 +203,8 @@ impl<'a> RowWriter<'a> {
         let root = sql.require_cached_root();
         let conditions = format!("{enter} and {types} and {root} and {respelled}");
         let texts = format!(
-            "coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end from written t),
+            "coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end
+                         from written t),
                       case when not ({otherwise}) then array[]::text[] end)"
         );
         let Some(key) = self.statement_key else {

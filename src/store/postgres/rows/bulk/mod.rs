@@ -38,8 +38,8 @@ use crate::{
 /// Lets the next statement be rolled back alone.
 const BEGIN_STATEMENT: &str = "savepoint bulk_statement";
 
-/// The first statements of the transaction. An upsert that changes nothing may rely on a commit that no standby
-/// has yet.
+/// The first statements of the transaction. An upsert that changes nothing may rely on a commit that no
+/// standby has yet.
 pub(in crate::store::postgres) const BEGIN_BULK: [&str; 4] = [
     "select fencegate.require_durable_commit()",
     RESET_CONFLICTS,
