@@ -2,17 +2,21 @@
 //!
 //! `make bench`, or `ROUNDS=1 SECONDS=1 make bench` for a trial, or `ROWS=etcd make bench` for the rows with that word. docs/benchmarks.md explains the rows.
 
+mod delay;
 mod etcd;
 mod http;
 #[macro_use]
 mod pgbench;
+mod rows;
 #[path = "../tests/support/mod.rs"]
 mod support;
 
 use etcd::{EtcdLeases, GoMutexes};
-use http::{GatewayWrites, Import, List, PLAIN_TABLE, PROTECTED_TABLE, TABLE_WITH_TRIGGER};
+use http::GatewayWrites;
 use pgbench::Pgbench;
+use rows::{Call, Payments};
 use support::{Etcd, postgres};
+use tokio::sync::OnceCell;
 
 /// Work that is repeated for a while, by several clients at once.
 #[derive(Clone, Copy)]
@@ -27,12 +31,10 @@ enum Load {
     GoMutexes(usize, usize),
     /// Number of connections.
     HttpWrites(usize),
-    /// A table, and the number of connections.
-    HttpRows(&'static str, usize),
-    /// A list, and the number of connections.
-    HttpLists(List, usize),
-    HttpImports(Import),
-    SqlImports(Import),
+    /// A call of a client, and the number of connections.
+    HttpRows(Call, usize),
+    /// The same work in SQL.
+    SqlRows(Call, usize),
     /// Many records in each request, on one connection.
     BulkWrites,
 }
@@ -182,73 +184,64 @@ const COMPARISONS: &[Comparison] = &[
         BEST_UPDATES,
     ),
     row(
-        "row over HTTP: `PATCH` of a plain table, 1 connection",
-        Load::HttpRows(PLAIN_TABLE, 1),
-        "`update` in Postgres, 1 client",
-        &[Load::Sql(pgbench::UPDATE_SCRIPT, 1)],
+        "rows over HTTP: `patch`, 1 connection",
+        Load::HttpRows(Call::Patch, 1),
+        "the same SQL, 1 client",
+        &[Load::SqlRows(Call::Patch, 1)],
     ),
     row(
-        "row over HTTP: `PATCH` of a plain table, 64 connections",
-        Load::HttpRows(PLAIN_TABLE, 64),
-        "`update` in Postgres, the better of 16 and 64 clients",
-        BEST_UPDATES,
+        "rows over HTTP: `patch`, 64 connections",
+        Load::HttpRows(Call::Patch, 64),
+        "the same SQL, the better of 16 and 64 clients",
+        &[Load::SqlRows(Call::Patch, 16), Load::SqlRows(Call::Patch, 64)],
     ),
     row(
-        "row over HTTP: `PATCH` of a table with a trigger, 1 connection",
-        Load::HttpRows(TABLE_WITH_TRIGGER, 1),
-        "`update` of that table, 1 client",
-        &[Load::Sql(pgbench::TRIGGER_UPDATE_SCRIPT, 1)],
-    ),
-    row(
-        "row over HTTP: `PATCH` of a table with a trigger, 64 connections",
-        Load::HttpRows(TABLE_WITH_TRIGGER, 64),
-        "`update` of that table, the better of 16 and 64 clients",
+        "rows over HTTP: `patch`, 1 ms from Postgres, 64 connections",
+        Load::HttpRows(Call::DistantPatch, 64),
+        "the same SQL, the better of 16 and 64 clients",
         &[
-            Load::Sql(pgbench::TRIGGER_UPDATE_SCRIPT, 16),
-            Load::Sql(pgbench::TRIGGER_UPDATE_SCRIPT, 64),
+            Load::SqlRows(Call::DistantPatch, 16),
+            Load::SqlRows(Call::DistantPatch, 64),
         ],
     ),
     row(
-        "row over HTTP: `PATCH` of a protected table, 1 connection",
-        Load::HttpRows(PROTECTED_TABLE, 1),
-        "`update` in Postgres, 1 client",
-        &[Load::Sql(pgbench::UPDATE_SCRIPT, 1)],
+        "rows over HTTP: `insert`, 64 connections",
+        Load::HttpRows(Call::Insert, 64),
+        "the same SQL, the better of 16 and 64 clients",
+        &[Load::SqlRows(Call::Insert, 16), Load::SqlRows(Call::Insert, 64)],
     ),
     row(
-        "row over HTTP: `PATCH` of a protected table, 64 connections",
-        Load::HttpRows(PROTECTED_TABLE, 64),
-        "`update` in Postgres, the better of 16 and 64 clients",
-        BEST_UPDATES,
+        "rows over HTTP: `insert_many` of 1,000, 4 connections",
+        Load::HttpRows(Call::InsertMany, 4),
+        "the same SQL, 4 clients",
+        &[Load::SqlRows(Call::InsertMany, 4)],
     ),
     row(
-        "rows over HTTP: list of 100, 16 connections",
-        Load::HttpLists(List::All, 16),
-        "`json_agg`, 16 clients",
-        &[Load::Sql(pgbench::LIST_SCRIPT, 16)],
+        "rows over HTTP: `get`, 64 connections",
+        Load::HttpRows(Call::Get, 64),
+        "the same SQL, the better of 16 and 64 clients",
+        &[Load::SqlRows(Call::Get, 16), Load::SqlRows(Call::Get, 64)],
     ),
     row(
-        "rows over HTTP: list of 100 with `paid=eq.false`, 16 connections",
-        Load::HttpLists(List::Filtered, 16),
-        "`json_agg`, 16 clients",
-        &[Load::Sql(pgbench::FILTERED_LIST_SCRIPT, 16)],
+        "rows over HTTP: `list` of 100, 16 connections",
+        Load::HttpRows(Call::List, 16),
+        "the same SQL, 16 clients",
+        &[Load::SqlRows(Call::List, 16)],
     ),
     row(
-        "rows over HTTP: list of 100 of one tenant, 16 connections",
-        Load::HttpLists(List::OfTenant, 16),
-        "`json_agg`, 16 clients",
-        &[Load::Sql(pgbench::TENANT_LIST_SCRIPT, 16)],
+        "rows over HTTP: `list` of 100 with a filter, 16 connections",
+        Load::HttpRows(Call::FilteredList, 16),
+        "the same SQL, 16 clients",
+        &[Load::SqlRows(Call::FilteredList, 16)],
     ),
     row(
-        "rows over HTTP: insert of 1,000",
-        Load::HttpImports(Import::SameMembers),
-        "one `insert` from `json_populate_recordset`",
-        &[Load::SqlImports(Import::SameMembers)],
-    ),
-    row(
-        "rows over HTTP: the same, if every other row omits a member",
-        Load::HttpImports(Import::WithGaps),
-        "one `insert` from `json_populate_recordset`",
-        &[Load::SqlImports(Import::WithGaps)],
+        "rows over HTTP: bare `PATCH` of a plain table, 64 connections",
+        Load::HttpRows(Call::BarePatch, 64),
+        "the same SQL, the better of 16 and 64 clients",
+        &[
+            Load::SqlRows(Call::BarePatch, 16),
+            Load::SqlRows(Call::BarePatch, 64),
+        ],
     ),
 ];
 
@@ -269,45 +262,55 @@ impl Round {
     }
 }
 
-/// The running servers and clients.
+/// The running servers and clients. All but Postgres start when a row first needs them.
 struct Bench {
     pgbench: Pgbench,
-    etcd_leases: EtcdLeases,
-    go_mutexes: GoMutexes,
-    gateway: GatewayWrites,
-    _etcd: Etcd,
+    fences: OnceCell<()>,
+    etcd: OnceCell<(EtcdLeases, GoMutexes, Etcd)>,
+    records: OnceCell<GatewayWrites>,
+    payments: OnceCell<Payments>,
 }
 
 impl Bench {
     async fn start() -> Self {
-        let pgbench = Pgbench::start().await;
+        Self {
+            pgbench: Pgbench::start().await,
+            fences: OnceCell::new(),
+            etcd: OnceCell::new(),
+            records: OnceCell::new(),
+            payments: OnceCell::new(),
+        }
+    }
+
+    async fn start_etcd(&self) -> (EtcdLeases, GoMutexes, Etcd) {
         let etcd = Etcd::builder()
             .flag("--auto-compaction-mode=revision")
             .flag("--auto-compaction-retention=10000")
             .start()
             .await;
-        Self {
-            etcd_leases: EtcdLeases::connect(&pgbench.server.url(), &etcd).await,
-            go_mutexes: GoMutexes::compile(&etcd).await,
-            gateway: GatewayWrites::start(&pgbench.server.url()).await,
-            pgbench,
-            _etcd: etcd,
-        }
+        let leases = EtcdLeases::connect(&self.pgbench.server.url(), &etcd).await;
+        (leases, GoMutexes::compile(&etcd).await, etcd)
     }
 
     /// Returns the operations a second.
     async fn measure(&self, load: Load, seconds: u64) -> f64 {
+        let pgbench = &self.pgbench;
+        let store = pgbench.server.url();
+        let etcd = self.etcd.get_or_init(|| self.start_etcd());
+        let records = self.records.get_or_init(|| GatewayWrites::start(&store));
+        let payments = self.payments.get_or_init(|| Payments::start(&pgbench.server));
         match load {
-            Load::Sql(script, clients) => self.pgbench.rate("postgres", script, clients, seconds),
-            Load::Fences(database) => self.pgbench.rate(database, pgbench::FENCES_SCRIPT, 1, seconds),
-            Load::EtcdLeases(workers, fences) => self.etcd_leases.rate(workers, fences, seconds).await,
-            Load::GoMutexes(workers, locks) => self.go_mutexes.rate(workers, locks, seconds),
-            Load::HttpWrites(connections) => self.gateway.rate(connections, seconds),
-            Load::HttpRows(table, connections) => self.gateway.row_rate(table, connections, seconds),
-            Load::HttpLists(list, connections) => self.gateway.list_rate(list, connections, seconds),
-            Load::HttpImports(import) => self.gateway.import_rate(import, seconds).await,
-            Load::SqlImports(import) => self.gateway.sql_import_rate(import, seconds).await,
-            Load::BulkWrites => self.gateway.bulk_rate(seconds),
+            Load::Sql(script, clients) => pgbench.rate("postgres", script, clients, seconds),
+            Load::Fences(database) => {
+                self.fences.get_or_init(|| pgbench.create_fences()).await;
+                pgbench.rate(database, pgbench::FENCES_SCRIPT, 1, seconds)
+            }
+            Load::EtcdLeases(workers, fences) => etcd.await.0.rate(workers, fences, seconds).await,
+            Load::GoMutexes(workers, locks) => etcd.await.1.rate(workers, locks, seconds),
+            Load::HttpWrites(connections) => records.await.rate(connections, seconds),
+            Load::BulkWrites => records.await.bulk_rate(seconds),
+            Load::HttpRows(call, connections) => payments.await.http_rate(call, connections, seconds).await,
+            Load::SqlRows(call, clients) => payments.await.sql_rate(pgbench, call, clients, seconds).await,
         }
     }
 

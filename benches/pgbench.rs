@@ -50,26 +50,6 @@ pub const UPDATE_SCRIPT: &str = r"
 update pgbench_accounts set abalance = abalance + 1 where aid = :id;
 ";
 
-pub const TRIGGER_UPDATE_SCRIPT: &str = r"
-\set id random(1, 100000)
-update touched_accounts set abalance = 17 where aid = :id;
-";
-
-pub const LIST_SCRIPT: &str = r"
-\set id random(1, 99000)
-select json_agg(t) from (select * from touched_accounts where aid > :id order by aid limit 100) t;
-";
-
-pub const FILTERED_LIST_SCRIPT: &str = r"
-\set id random(1, 99000)
-select json_agg(t) from (select * from invoices where paid = false and id > :id order by id limit 100) t;
-";
-
-pub const TENANT_LIST_SCRIPT: &str = r"
-\set id random(1, 99000)
-select json_agg(t) from (select * from tenant_invoices where tenant = 7 and id > :id order by id limit 100) t;
-";
-
 pub const FENCED_UPDATE_SCRIPT: &str = r"
 \set id random(1, 100000)
 \set number :client_id + 1
@@ -175,6 +155,17 @@ impl Pgbench {
             .execute(&mut connection)
             .await
             .unwrap();
+        let (_, secret) = tokens[0].split_once('-').unwrap();
+        Self {
+            server,
+            secret: secret.to_owned(),
+        }
+    }
+
+    /// Creates the databases `few_fences` and `many_fences`.
+    pub async fn create_fences(&self) {
+        let server = &self.server;
+        let mut connection = PgConnection::connect(&server.url()).await.unwrap();
         for (database, fences) in [("few_fences", 1_000), ("many_fences", 1_000_000)] {
             sqlx::raw_sql(AssertSqlSafe(format!("create database {database}")))
                 .execute(&mut connection)
@@ -194,14 +185,9 @@ impl Pgbench {
                     .unwrap();
             }
         }
-        let (_, secret) = tokens[0].split_once('-').unwrap();
-        Self {
-            server,
-            secret: secret.to_owned(),
-        }
     }
 
-    /// Returns the runs of a script a second.
+    /// Returns the runs of a script a second. `database` is a name or a URL.
     pub fn rate(&self, database: &str, script: &str, clients: usize, seconds: u64) -> f64 {
         let file = self.server.data().with_file_name("script.sql");
         std::fs::write(&file, script).unwrap();
