@@ -1,8 +1,14 @@
-//! Retries with exponential backoff.
+//! Retries with exponential backoff for requests that fail, and hedging for requests that are slow.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use futures::{
+    StreamExt,
+    future::{Either, select},
+    stream::FuturesUnordered,
+};
+use tokio::time::{Instant, sleep};
 
 /// Pauses that double from the first to the longest. Half of each is random, so that clients which have
 /// collided do not collide again at once.
@@ -36,6 +42,30 @@ impl Backoff {
                 Err(error) => pause_after(&error, self.next_pause()).ok_or(error)?,
             };
             tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+/// Sends a hedged request: starts another attempt after each `delay` without a result, and keeps the earlier
+/// attempts running. A silent server then costs only the delay, and a slow server can still respond.
+///
+/// Returns the first result, but ignores a transient error while another attempt is running.
+pub async fn hedge<T, E, F: Future<Output = Result<T, E>>>(
+    delay: Duration,
+    mut attempt: impl FnMut() -> F,
+    is_transient: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    let started = Instant::now();
+    let mut running = FuturesUnordered::new();
+    loop {
+        running.push(attempt());
+        // The delays grow, because the servers may be slow from overload. Each begins after the attempt's
+        // first poll, which can take long on a busy machine.
+        let mut pause = pin!(async { sleep(delay.max(started.elapsed() / 3)).await });
+        while let Either::Left((Some(result), _)) = select(running.next(), &mut pause).await {
+            if running.is_empty() || !result.as_ref().is_err_and(&is_transient) {
+                return result;
+            }
         }
     }
 }

@@ -41,7 +41,19 @@ impl Gateways {
     }
 
     pub(super) fn current(&self) -> &str {
-        &self.urls[self.current.load(Ordering::Relaxed)]
+        &self.urls[self.current_index()]
+    }
+
+    pub(super) fn current_index(&self) -> usize {
+        self.current.load(Ordering::Relaxed)
+    }
+
+    /// Moves on to the next gateway, if this one is still in use. So requests that fail together move on once.
+    pub(super) fn leave(&self, index: usize) {
+        let next = (index + 1) % self.urls.len();
+        let _ = self
+            .current
+            .compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Returns the URL of a path. [`Gateways::route`] chooses the gateway when the request is sent.
@@ -51,7 +63,7 @@ impl Gateways {
 
     /// Points a URL from [`Gateways::url_of`] to the gateway in use.
     pub(super) fn route(&self, url: &mut Url) -> Attempt<'_> {
-        let index = self.current.load(Ordering::Relaxed);
+        let index = self.current_index();
         if let Some(path) = url.as_str().strip_prefix(&self.urls[0])
             && let Ok(routed) = Url::parse(&format!("{}{path}", self.urls[index]))
         {
@@ -89,10 +101,7 @@ impl Attempt<'_> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         if self.has_failed {
-            // Requests that fail together move on only once.
-            let next = (self.index + 1) % self.gateways.urls.len();
-            let current = &self.gateways.current;
-            let _ = current.compare_exchange(self.index, next, Ordering::Relaxed, Ordering::Relaxed);
+            self.gateways.leave(self.index);
         }
     }
 }

@@ -27,6 +27,7 @@ use crate::{
     },
     lock::Term,
     name::{FenceName, NameError, RecordKey},
+    retry::hedge,
     store::{Record, Value, Version},
     token::{Nonce, Token},
 };
@@ -42,8 +43,8 @@ const MIN_PROXY_TIMEOUT: Duration = Duration::from_secs(5);
 /// noticed yet that the client has disconnected.
 const UNDO_WAIT: Duration = Duration::from_secs(1);
 
-/// The shortest timeout of the renewal that follows a long wait.
-const MIN_FIRST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of a renewal is the lease's TTL, but at least this long.
+const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Acquires a lease that renews itself, waiting for as long as it takes.
@@ -290,13 +291,12 @@ impl Client {
                 }
             };
             match self.retry(attempt).await {
-                Ok(Ok(grant)) if grant.term.deadline.remaining() >= grant.term.ttl * 2 / 3 => {
+                Ok(Ok(grant)) if !grant.term.is_renewal_due() => {
                     return Ok(grant);
                 }
                 // The deadline counts from before a long wait, so it is too early.
                 Ok(Ok(grant)) => {
-                    let timeout = (grant.term.ttl / 4).clamp(MIN_FIRST_RENEWAL_TIMEOUT, REQUEST_TIMEOUT);
-                    let renewal = || self.renew_once(&grant.fence, &grant.token, timeout, None);
+                    let renewal = || self.renew_hedged(&grant.fence, &grant.token, grant.term.ttl);
                     match self.retry(renewal).await {
                         // This process was paused during its wait, and another client has had the fence.
                         Err(error) if error.is_lost() => {}
@@ -397,6 +397,28 @@ impl Client {
     pub async fn renew(&self, fence: &FenceName, token: &Token) -> Result<LeaseGrant, ClientError> {
         self.retry(|| self.renew_once(fence, token, REQUEST_TIMEOUT, None))
             .await
+    }
+
+    /// Renews a lease. While no response arrives, also sends the renewal to the next gateway. With a single
+    /// address, that takes another connection, which a load balancer may lead elsewhere.
+    async fn renew_hedged(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        ttl: Duration,
+    ) -> Result<LeaseGrant, ClientError> {
+        let timeout = ttl.clamp(MIN_RENEWAL_TIMEOUT, REQUEST_TIMEOUT);
+        let give_up = Moment::now() + timeout;
+        let mut last_gateway = None;
+        let attempt = || {
+            if let Some(slow) = last_gateway {
+                self.gateways.leave(slow);
+            }
+            last_gateway = Some(self.gateways.current_index());
+            self.renew_once(fence, token, give_up.remaining(), None)
+        };
+        // About five attempts fit between the time of a renewal and the lease's deadline.
+        hedge(timeout / 8, attempt, |error| !error.is_lost()).await
     }
 
     /// With `resume`, a lock that was lost is acquired again with this TTL.
@@ -624,19 +646,17 @@ impl LeaseProvider for Client {
         Some(crate::runtime::own())
     }
 
-    fn min_renewal_timeout(&self, ttl: Duration) -> Duration {
-        (ttl / 4).clamp(Duration::from_millis(50), REQUEST_TIMEOUT)
+    fn hedges_renewals(&self) -> bool {
+        true
     }
 
-    /// Sends one request, with a timeout that leaves time for another attempt.
     async fn renew_lease(
         &self,
         fence: &FenceName,
         token: &Token,
         ttl: Duration,
     ) -> Result<Term, ClientError> {
-        let timeout = self.min_renewal_timeout(ttl);
-        Ok(self.renew_once(fence, token, timeout, None).await?.term)
+        Ok(self.renew_hedged(fence, token, ttl).await?.term)
     }
 
     async fn resume_lease(

@@ -115,7 +115,7 @@ settings! {
     /// is logged. Errors are always logged.
     log_lines: u32 = 100;
 
-    /// Timeout for a lease request, in addition to its `wait`.
+    /// Timeout for a lease request, in addition to its `wait`. Each call to the lock service gets two thirds.
     lease_timeout: Duration = 10 * SECOND;
     /// Timeout for reads from the database.
     read_timeout: Duration = 10 * SECOND;

@@ -107,10 +107,16 @@ impl Gateway {
         result.unwrap_or_else(|_| Err(DatabaseError::Unavailable(no_answer_within(timeout)).into()))
     }
 
+    /// Gives each request that `call` sends to the lock service two thirds of `lease_timeout`. A gateway that
+    /// is cut off from the service has to say so while its client still waits, and can try another gateway.
+    fn limit_lock_requests<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
+        crate::lock::with_request_timeout(self.config.lease_timeout * 2 / 3, call)
+    }
+
     /// Runs a request to the lock service, with a timeout.
     async fn lock_request<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let timeout = self.config.lease_timeout;
-        let result = tokio::time::timeout(timeout, request).await;
+        let result = tokio::time::timeout(timeout, self.limit_lock_requests(request)).await;
         result.unwrap_or_else(|_| {
             Err(Error::LockServiceUnavailable {
                 service: self.locks.service_name().into(),

@@ -108,7 +108,7 @@ impl<'a> DatabaseRequest<'a> {
             Ok(Acquisition::Granted(fence, token)) => {
                 let mut term = Term::new(sent, self.request.ttl);
                 // After a slow response, the work must not begin with a lease that seems lost.
-                if term.deadline.remaining() < term.ttl * 2 / 3 {
+                if term.is_renewal_due() {
                     match self.locks.renew(&fence, &token).await {
                         Err(Error::LeaseLost) => return Ok(Response::Changed),
                         // After another error, the holder's renewals try again.

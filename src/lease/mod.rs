@@ -121,11 +121,13 @@ impl<P: LeaseProvider> Lease<P> {
     }
 
     /// Time until the deadline, unless another renewal succeeds. Zero if the lease is lost.
+    ///
+    /// Unlike [`Lease::is_lost`], this does not end a lease whose deadline has passed.
     pub fn remaining(&self) -> Duration {
-        match self.is_lost() {
-            true => Duration::ZERO,
-            false => self.renewed.term.lock().deadline.remaining(),
+        if self.renewed.has_ended() {
+            return Duration::ZERO;
         }
+        self.renewed.term.lock().deadline.remaining()
     }
 
     /// Limits how long the lease is held, counted from its acquisition: for a job that may hang. Then it is
@@ -453,6 +455,10 @@ impl LeaseProvider for Locks {
 
     fn runtime(&self) -> Option<&'static Handle> {
         self.runtime
+    }
+
+    fn hedges_renewals(&self) -> bool {
+        self.service.is_some() && self.keeper.is_none()
     }
 
     fn max_renewal_pause(&self) -> Duration {

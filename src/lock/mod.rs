@@ -18,7 +18,7 @@
 mod certificates;
 #[cfg(feature = "etcd")]
 pub mod etcd;
-#[cfg(any(feature = "zookeeper", feature = "redis"))]
+#[cfg(feature = "redis")]
 mod first_success;
 mod local_queue;
 #[cfg(feature = "redis")]
@@ -26,6 +26,9 @@ pub mod redis;
 #[cfg(feature = "redis")]
 pub mod redlock;
 mod server_facts;
+#[cfg(any(feature = "etcd", feature = "redis"))]
+mod shared_connection;
+mod slow_servers;
 #[cfg(feature = "zookeeper")]
 pub mod zookeeper;
 
@@ -37,6 +40,7 @@ use uuid::Uuid;
 #[doc(hidden)]
 pub use local_queue::{LocalQueues, Poll, QueuePlace};
 pub use server_facts::{Facts, Server};
+pub(crate) use slow_servers::with_request_timeout;
 
 use crate::{
     clock::Moment,
@@ -116,6 +120,22 @@ impl Term {
             ttl,
             deadline: sent + ttl,
         }
+    }
+
+    /// Returns the time between two renewals: a third of the TTL, which leaves time for retries.
+    pub(crate) fn renewal_interval(self) -> Duration {
+        self.ttl / 3
+    }
+
+    /// Returns the time until the next renewal is due.
+    pub(crate) fn until_renewal(self) -> Duration {
+        self.deadline
+            .remaining()
+            .saturating_sub(self.ttl - self.renewal_interval())
+    }
+
+    pub(crate) fn is_renewal_due(self) -> bool {
+        self.until_renewal().is_zero()
     }
 }
 

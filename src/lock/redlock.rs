@@ -28,7 +28,8 @@ use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{
     Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
-    redis::{RedisLocks, StoredLock, held_error},
+    redis::{RedisLocks, StoredLock, finish_in_background, held_error},
+    slow_servers::HEDGE_DELAY,
 };
 use crate::{
     background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName,
@@ -62,6 +63,22 @@ impl Redlock {
         self.servers.iter().cloned().map(call).collect()
     }
 
+    /// Returns the next answer. Once a majority has `answered`, gives up on servers that are much slower.
+    /// Otherwise one silent server would hold up all clients that have split the votes of the others.
+    async fn next_answer<F: Future>(
+        &self,
+        calls: &mut FuturesUnordered<F>,
+        answered: usize,
+        sent: Moment,
+    ) -> Option<F::Output> {
+        if answered < self.majority() {
+            return calls.next().await;
+        }
+        tokio::time::timeout(sent.elapsed().max(HEDGE_DELAY), calls.next())
+            .await
+            .ok()?
+    }
+
     /// Calls all servers at once, and returns when a majority has succeeded. The other calls go on in the
     /// background.
     ///
@@ -85,7 +102,7 @@ impl Redlock {
                 Err(failure) => failures.push(failure),
             }
         }
-        background_release::spawn(calls.for_each(async |_| ()));
+        finish_in_background(calls.for_each(async |_| ()));
         if successes.len() >= self.majority() {
             return Ok(successes);
         }
@@ -112,7 +129,9 @@ impl Redlock {
         let (mut known_servers, mut granted_by_known) = (0, 0);
         while granted_by_known < self.majority()
             && self.servers.len() - expiries.len() >= self.majority()
-            && let Some(answer) = calls.next().await
+            && let Some(answer) = self
+                .next_answer(&mut calls, granted.len() + expiries.len(), sent)
+                .await
         {
             match answer {
                 Ok(answer) => {
@@ -139,7 +158,7 @@ impl Redlock {
                 .into_iter()
                 .for_each(background_release::UndoGuard::disarm);
             // The other servers take part too, so that the lock outlives any of these.
-            background_release::spawn(calls.for_each(async |answer| {
+            finish_in_background(calls.for_each(async |answer| {
                 if let Some(release_on_drop) = answer.ok().and_then(|answer| answer.acquired) {
                     release_on_drop.disarm();
                 }
@@ -273,7 +292,8 @@ impl LockServiceAdmin for Redlock {
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
         let mut calls = self.call_all(|server| async move { server.stored_lock(fence).await });
         let (mut locks, mut failures) = (Vec::new(), Vec::new());
-        while let Some(answer) = calls.next().await {
+        let sent = Moment::now();
+        while let Some(answer) = self.next_answer(&mut calls, locks.len(), sent).await {
             match answer {
                 Ok(lock) => locks.push(lock),
                 Err(failure) => failures.push(failure),

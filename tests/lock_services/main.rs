@@ -7,6 +7,7 @@ mod etcd;
 mod interop;
 mod redis;
 mod redlock;
+mod slow_servers;
 mod two_databases;
 mod zookeeper;
 

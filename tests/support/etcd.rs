@@ -128,6 +128,13 @@ impl Etcd {
         }
     }
 
+    /// Returns the metrics of a member without TLS.
+    pub async fn metrics(&self) -> String {
+        readiness_probe::get(self.place.client.number(), "/metrics")
+            .await
+            .unwrap()
+    }
+
     /// Where its data is.
     pub fn data(&self) -> std::path::PathBuf {
         self.folder.path().join("data")

@@ -453,10 +453,10 @@ impl LeaseProvider for Backend {
         self.is_short_of_connections()
     }
 
-    fn min_renewal_timeout(&self, ttl: Duration) -> Duration {
+    fn hedges_renewals(&self) -> bool {
         match self {
-            Self::Gateway(client) => client.min_renewal_timeout(ttl),
-            Self::Servers { locks, .. } => locks.min_renewal_timeout(ttl),
+            Self::Gateway(client) => client.hedges_renewals(),
+            Self::Servers { locks, .. } => locks.hedges_renewals(),
         }
     }
 

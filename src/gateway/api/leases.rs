@@ -216,7 +216,7 @@ pub(super) async fn acquire(
     let acquired = tokio::select! {
         biased;
         () = gateway.closing.cancelled(), if waiter.is_some() => return Err(draining()),
-        acquired = tokio::time::timeout(timeout, acquisition) => acquired,
+        acquired = tokio::time::timeout(timeout, gateway.limit_lock_requests(acquisition)) => acquired,
     };
     match acquired {
         Ok(Ok(Err(skip))) => {

@@ -2,24 +2,22 @@
 
 use std::sync::Arc;
 
-use etcd_client::{AlarmAction, AlarmType, Client, Compare, CompareOp, StatusResponse, Txn, TxnOp};
+use etcd_client::{AlarmAction, AlarmType, Client, ResponseHeader, StatusResponse};
 
-use super::client::{EtcdClient, EtcdMember, REQUEST_TIMEOUT, is_denied, is_lease_not_found};
+use super::{
+    client::EtcdClient,
+    errors::{is_denied, is_lease_not_found},
+    member::EtcdMember,
+};
 use crate::{
     error::Error,
-    lock::{Facts, HEALTH_CHECK_FENCE},
+    lock::{Facts, slow_servers::in_time},
 };
 
 impl EtcdClient {
     /// Fails unless etcd accepts writes of this client. A full cluster still answers reads.
-    ///
-    /// The condition never holds, so nothing is stored. etcd checks quota and rights all the same.
     pub(super) async fn check_writable(&self) -> Result<(), Error> {
-        let key = format!("{}/{HEALTH_CHECK_FENCE}/", self.address.prefix);
-        let probe = Txn::new()
-            .when([Compare::version(key.clone(), CompareOp::Less, 0)])
-            .and_then([TxnOp::put(key, "", None)]);
-        let sent = self.send(async |etcd| etcd.kv_client().txn(probe.clone()).await);
+        let sent = self.send(async |etcd| etcd.kv_client().txn(self.empty_write()).await);
         sent.await.map(drop)
     }
 
@@ -48,7 +46,8 @@ impl EtcdClient {
 
     pub(super) async fn facts(&self, member: &EtcdMember) -> Result<Facts, Error> {
         let status = async |etcd: Arc<Client>| etcd.maintenance_client().status().await;
-        let mut facts = match self.send_to(member, REQUEST_TIMEOUT, status).await {
+        let status = in_time(member.send(status)).await;
+        let mut facts = match status.unwrap_or_else(|timeout| Err(timeout.into())) {
             Ok(status) => self.facts_of_status(member, &status),
             // Some versions of etcd 3.6 tell their status only to root.
             Err(error) if is_denied(&error) => Facts::default(),
@@ -65,7 +64,8 @@ impl EtcdClient {
                 .await?;
             Ok((members, alarms))
         };
-        if let Ok((members, alarms)) = self.send_to(member, REQUEST_TIMEOUT, others).await {
+        if let Ok(Ok((members, alarms))) = in_time(member.send(others)).await {
+            facts.settings.extend(members.header().map(cluster_setting));
             let alarms = alarms.alarms().iter().map(|alarm| format!("{:?}", alarm.alarm()));
             let voters = members.members().iter().filter(|member| !member.is_learner());
             let (members, alarms) = (voters.count().to_string(), alarms.collect::<Vec<_>>().join(","));
@@ -84,14 +84,20 @@ impl EtcdClient {
             ("learner", status.is_learner().to_string()),
             ("size", status.db_size().to_string()),
         ]);
+        facts.settings.extend(status.header().map(cluster_setting));
         if status.db_size_quota() > 0 {
             facts.settings.insert("quota", status.db_size_quota().to_string());
         } else if !self.address.is_encrypted {
             // Before version 3.6, only the metrics have the quota.
             facts
                 .settings
-                .insert("metrics URL", format!("http://{}/metrics", member.address));
+                .insert("metrics URL", format!("http://{}/metrics", member.address()));
         }
         facts
     }
+}
+
+/// Returns the id of the cluster that has sent a response, as etcd logs it.
+fn cluster_setting(header: &ResponseHeader) -> (&'static str, String) {
+    ("cluster", format!("{:x}", header.cluster_id()))
 }

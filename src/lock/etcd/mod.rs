@@ -14,7 +14,9 @@
 //!   either request does not end the lock.
 
 mod client;
+mod errors;
 mod health;
+mod member;
 mod queue;
 mod session;
 mod url;
@@ -29,7 +31,8 @@ use uuid::Uuid;
 
 pub use self::url::EtcdUrl;
 use self::{
-    client::{EtcdClient, REQUEST_TIMEOUT, is_lease_not_found, is_transient, retry_pauses},
+    client::{EtcdClient, RetryLimit, retry_pauses},
+    errors::is_lease_not_found,
     queue::{QueueKey, sorted},
     session::{EtcdSession, SpareSessions},
 };
@@ -81,7 +84,8 @@ impl LockService for EtcdLocks {
     }
 
     async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
-        let (give_up, retry_until) = (Moment::now() + request.wait, Moment::now() + REQUEST_TIMEOUT);
+        let give_up = Moment::now() + request.wait;
+        let mut retry_limit = RetryLimit::new();
         let mut pauses = retry_pauses();
         loop {
             let mut session = self.sessions.take(request.ttl).await?;
@@ -93,7 +97,7 @@ impl LockService for EtcdLocks {
                     self.sessions.clear();
                     continue;
                 }
-                Err(error) if is_transient(&error) && !retry_until.has_passed() => {
+                Err(error) if retry_limit.allows(&error) => {
                     tokio::time::sleep(pauses.next_pause()).await;
                     continue;
                 }
@@ -188,7 +192,7 @@ impl LockService for EtcdLocks {
 impl LockServiceAdmin for EtcdLocks {
     async fn servers(&self) -> Vec<Server> {
         let members = self.client.members.iter();
-        join_all(members.map(async |member| Server::new(&member.address, self.client.facts(member).await)))
+        join_all(members.map(async |member| Server::new(member.address(), self.client.facts(member).await)))
             .await
     }
 

@@ -162,10 +162,10 @@ impl EtcdLocks {
             }
             match &mut watched {
                 Some((key, events)) if *key == previous.key => {
-                    let pause = match short_session {
+                    let pause = match &short_session {
                         None if session.term.ttl > WAITING_TTL => long_wait.remaining(),
-                        None => session.term.ttl / 3,
-                        Some(_) => WAITING_TTL / 3,
+                        None => session.term.renewal_interval(),
+                        Some((short, _)) => short.term.renewal_interval(),
                     };
                     let pause = give_up.remaining().min(pause);
                     if timeout(pause, until_deleted(events)).await.is_ok() {

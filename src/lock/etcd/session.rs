@@ -7,7 +7,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use etcd_client::Client;
 use parking_lot::Mutex;
 
-use super::client::{EtcdClient, is_lease_not_found};
+use super::{client::EtcdClient, errors::is_lease_not_found};
 use crate::{background_release, clock::Moment, error::Error, lock::Term, name::FenceName};
 
 /// Minimum part of its TTL that a session has left when it begins to serve a lock.

@@ -1,28 +1,23 @@
 //! Connection to one Redis server, or to a cluster, which is opened again after it broke.
 //!
-//! All requests share it, so requests that are sent at the same time travel together. It is closed when an
-//! answer does not arrive in time: the path to the server may be dead.
+//! All requests share it, so requests that are sent at the same time travel together.
 
-use std::{
-    io,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::sync::Arc;
 
 use redis::{ErrorKind, FromRedisValue, RedisError, RedisResult, ScriptInvocation, ServerErrorKind};
-use tokio::sync::Mutex;
 
 use super::{
     connector::Connector, release_waiters::ReleaseWaiters, server_connection::ServerConnection,
     url::RedisServer,
 };
-use crate::{lock::certificates::Certificates, server_url::UrlSource};
-
-/// How long connecting may take, which with sentinels needs several answers.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::{
+    lock::{
+        certificates::Certificates,
+        shared_connection::{Connect, OpenConnection, SharedConnection},
+        slow_servers::in_time,
+    },
+    server_url::UrlSource,
+};
 
 /// Connection to one Redis server.
 pub(super) struct RedisConnection {
@@ -30,19 +25,11 @@ pub(super) struct RedisConnection {
     pub(super) source: UrlSource,
     pub(super) certificates: Option<Arc<Certificates>>,
     pub(super) waiters: ReleaseWaiters,
-    state: Mutex<ConnectionState>,
-}
-
-struct ConnectionState {
-    connector: Connector,
-    open: Option<Arc<OpenConnection>>,
+    shared: SharedConnection<Connector>,
 }
 
 /// A connection until it breaks. Requests on it reach the server in the order in which they are sent.
-pub(super) struct OpenConnection {
-    pub(super) redis: ServerConnection,
-    is_broken: AtomicBool,
-}
+pub(super) type OpenRedis = OpenConnection<ServerConnection>;
 
 impl RedisConnection {
     /// Does not connect yet.
@@ -58,10 +45,7 @@ impl RedisConnection {
             source,
             certificates,
             waiters,
-            state: Mutex::new(ConnectionState {
-                connector,
-                open: None,
-            }),
+            shared: SharedConnection::new(connector),
         }
     }
 
@@ -69,50 +53,63 @@ impl RedisConnection {
     ///
     /// # Cancel safety
     /// Yes.
-    pub(super) async fn open(&self) -> RedisResult<Arc<OpenConnection>> {
-        let open = async {
-            let mut state = self.state.lock().await;
-            if let Some(open) = state
-                .open
-                .as_ref()
-                .filter(|open| !open.is_broken.load(Ordering::Relaxed))
-            {
-                return Ok(open.clone());
-            }
-            let open = Arc::new(OpenConnection {
-                redis: state.connector.connect().await?,
-                is_broken: AtomicBool::new(false),
-            });
-            state.open = Some(open.clone());
-            Ok(open)
-        };
-        match tokio::time::timeout(CONNECT_TIMEOUT, open).await {
-            Ok(open) => open,
-            Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
-        }
+    pub(super) async fn open(&self) -> RedisResult<Arc<OpenRedis>> {
+        in_time(self.shared.open()).await?
     }
 
-    /// Runs a script that can safely run twice. If the connection broke, for example because the server was
-    /// restarted, repeats it on a new one.
+    /// Runs a script on `key` that can safely run twice. If the connection broke or went silent, for example
+    /// because the server was restarted, repeats the script on a new one.
     ///
     /// # Cancel safety
     /// The script may or may not run.
-    pub(super) async fn run<T: FromRedisValue>(&self, script: &ScriptInvocation<'_>) -> RedisResult<T> {
-        // The server of the second attempt may be another one, which redirects the request.
-        for _ in 0..2 {
-            match self.open().await?.run(script).await {
-                Err(error) if self.is_temporary(&error).await => {}
-                answer => return answer,
+    pub(super) async fn run<T: FromRedisValue>(
+        &self,
+        key: &str,
+        script: &ScriptInvocation<'_>,
+    ) -> RedisResult<T> {
+        let attempt = || async { self.run_once(&*self.shared.open().await?, key, script).await };
+        let attempts = async {
+            // The server of the second attempt may be another one, which redirects the request.
+            for _ in 0..2 {
+                match attempt().await {
+                    Err(error) if error.is_timeout() || self.is_temporary(&error) => {}
+                    answer => return answer,
+                }
             }
-        }
-        self.open().await?.run(script).await
+            attempt().await
+        };
+        in_time(attempts).await?
+    }
+
+    /// Runs a script on `key` once, without a timeout.
+    ///
+    /// # Cancel safety
+    /// The script may or may not run.
+    pub(super) async fn run_once<T: FromRedisValue>(
+        &self,
+        open: &OpenRedis,
+        key: &str,
+        script: &ScriptInvocation<'_>,
+    ) -> RedisResult<T> {
+        // With the key, so that a cluster routes the probe to the same master. The client library would go on
+        // asking a master that hangs, and has been replaced.
+        let probe = |mut redis: ServerConnection| async move {
+            match redis::cmd("PTTL").arg(key).exec_async(&mut redis).await {
+                Err(error) if error.redirect_node().is_some() => Ok(()),
+                probed => probed,
+            }
+        };
+        let mut redis = open.client.clone();
+        self.shared
+            .wait_for(open, script.invoke_async(&mut redis), probe)
+            .await
     }
 
     /// Returns whether a request that failed with this error may succeed soon, perhaps on another server.
-    pub(super) async fn is_temporary(&self, error: &RedisError) -> bool {
+    pub(super) fn is_temporary(&self, error: &RedisError) -> bool {
         use ServerErrorKind::{BusyLoading, ClusterDown, MasterDown, TryAgain};
         if error.redirect_node().is_some() {
-            self.state.lock().await.connector.follow_redirects();
+            self.shared.connector.follow_redirects();
             return true;
         }
         let is_starting = matches!(
@@ -123,22 +120,17 @@ impl RedisConnection {
     }
 }
 
-impl OpenConnection {
-    /// Runs a script on this connection.
-    ///
-    /// # Cancel safety
-    /// The script may or may not run.
-    pub(super) async fn run<T: FromRedisValue>(&self, script: &ScriptInvocation<'_>) -> RedisResult<T> {
-        let answer = script.invoke_async(&mut self.redis.clone()).await;
-        // Also in a cluster: the client library would go on asking a master that hangs, and has been
-        // replaced.
-        if let Err(error) = &answer {
-            let is_elsewhere = is_of_replica(error) || error.redirect_node().is_some();
-            if error.is_unrecoverable_error() || error.is_timeout() || is_elsewhere {
-                self.is_broken.store(true, Ordering::Relaxed);
-            }
-        }
-        answer
+impl Connect for Connector {
+    type Client = ServerConnection;
+    type Error = RedisError;
+
+    async fn connect(&self) -> RedisResult<ServerConnection> {
+        self.find_and_connect().await
+    }
+
+    fn needs_new_connection(error: &RedisError) -> bool {
+        let is_elsewhere = is_of_replica(error) || error.redirect_node().is_some();
+        error.is_unrecoverable_error() || error.is_timeout() || is_elsewhere
     }
 }
 

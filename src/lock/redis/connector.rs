@@ -3,8 +3,16 @@
 //! A connection leads to one server until that redirects a request. If the server belongs to a cluster, it
 //! names the others. They are tried when the servers of the URL do not answer.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
+use parking_lot::Mutex;
 use redis::{
     AsyncConnectionConfig, Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, ErrorKind, PushInfo,
     RedisResult, TlsCertificates, TlsMode, Value,
@@ -24,8 +32,8 @@ use crate::{
     server_url::UrlSource,
 };
 
-/// How long an answer may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a new connection to a cluster waits for each server. It then does without that server at first.
+const CLUSTER_SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a server has to accept a connection before the next one is tried, too.
 const NEXT_SERVER_DELAY: Duration = Duration::from_millis(200);
@@ -39,14 +47,14 @@ const NOT_A_CLUSTER: &str = "several hosts in redis:// have to be servers of one
 
 /// Opens the connections to one [`RedisServer`].
 pub(super) struct Connector {
-    server: RedisServer,
+    server: Mutex<RedisServer>,
     source: UrlSource,
     /// `None`: connections are not encrypted.
     certificates: Option<Arc<Certificates>>,
     waiters: ReleaseWaiters,
     /// Host and port of the servers of the cluster, as of the last connection.
-    cluster: Vec<(String, u16)>,
-    is_redirected: bool,
+    cluster: Mutex<Vec<(String, u16)>>,
+    is_redirected: AtomicBool,
 }
 
 /// A server that has answered.
@@ -65,25 +73,26 @@ impl Connector {
         waiters: ReleaseWaiters,
     ) -> Self {
         Self {
-            server: server.clone(),
+            server: Mutex::new(server.clone()),
             source,
             certificates,
             waiters,
-            cluster: Vec::new(),
-            is_redirected: false,
+            cluster: Mutex::default(),
+            is_redirected: AtomicBool::new(false),
         }
     }
 
     /// Has later connections lead to all servers of the cluster.
-    pub(super) fn follow_redirects(&mut self) {
-        self.is_redirected = true;
+    pub(super) fn follow_redirects(&self) {
+        self.is_redirected.store(true, Ordering::Relaxed);
     }
 
     /// Reads the login and the certificates, and connects.
-    pub(super) async fn connect(&mut self) -> RedisResult<ServerConnection> {
-        self.server.reload_login(&self.source);
+    pub(super) async fn find_and_connect(&self) -> RedisResult<ServerConnection> {
+        self.server.lock().reload_login(&self.source);
+        let server = self.server.lock().clone();
         let tls = self.certificates.as_deref().map(read_certificates);
-        let found = match &self.server.target {
+        let found = match &server.target {
             RedisTarget::Hosts(named) => self.find_server(named, tls.as_ref()).await?,
             RedisTarget::Sentinels {
                 sentinels,
@@ -95,14 +104,13 @@ impl Connector {
                 return found.await.map(ServerConnection::Single);
             }
         };
-        self.cluster = found.cluster;
-        if !self.is_redirected {
+        *self.cluster.lock() = found.cluster;
+        if !self.is_redirected.load(Ordering::Relaxed) {
             return Ok(ServerConnection::Single(found.connection));
         }
         let mut cluster = ClusterClient::builder([found.server.clone()])
             .tcp_settings(found.server.tcp_settings().clone())
-            .connection_timeout(ANSWER_TIMEOUT)
-            .response_timeout(ANSWER_TIMEOUT)
+            .connection_timeout(CLUSTER_SERVER_TIMEOUT)
             .push_sender(self.receiver());
         if let Some(tls) = tls {
             cluster = cluster.certs(tls);
@@ -118,7 +126,7 @@ impl Connector {
         tls: Option<&TlsCertificates>,
     ) -> RedisResult<FoundServer> {
         let mut servers = named.to_vec();
-        for (host, port) in &self.cluster {
+        for (host, port) in self.cluster.lock().iter() {
             let server = at_address(&named[0], host.clone(), *port);
             if servers.iter().all(|known| known.addr() != server.addr()) {
                 servers.push(server);
@@ -181,10 +189,11 @@ impl Connector {
         client.get_async_connection_with_config(&self.config()).await
     }
 
+    /// Turns off the client library's timeouts, because each request has that of its caller.
     fn config(&self) -> AsyncConnectionConfig {
         AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(ANSWER_TIMEOUT))
-            .set_response_timeout(Some(ANSWER_TIMEOUT))
+            .set_connection_timeout(None)
+            .set_response_timeout(None)
             .set_pipeline_buffer_size(MAX_QUEUED_REQUESTS)
             .set_push_sender(self.receiver())
     }

@@ -13,7 +13,7 @@ const INFO_FIELDS: [&str; 4] = ["aof_enabled", "maxmemory", "maxmemory_policy", 
 
 /// Reads what the user may read: the usual rule `-@dangerous` forbids `INFO` and `CONFIG`.
 pub(super) async fn read(connection: &RedisConnection) -> RedisResult<Facts> {
-    let redis = &mut connection.open().await?.redis.clone();
+    let redis = &mut connection.open().await?.client.clone();
     let mut hello = hello(redis).await?;
     let mut facts = Facts {
         version: hello.remove("version"),

@@ -30,16 +30,19 @@ use std::{
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
 use redis::{ErrorKind, RedisError, RedisResult, Script, ScriptInvocation};
+use tokio::time::timeout;
 use uuid::{Uuid, fmt::Simple};
 
 pub use self::url::{RedisTarget, RedisUrl};
 use self::{
-    connection::{OpenConnection, RedisConnection},
+    connection::{OpenRedis, RedisConnection},
     release_subscription::ReleaseSubscription,
 };
 use super::{
     Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
-    certificates::Certificates, keep_lock_of_other_database,
+    certificates::Certificates,
+    keep_lock_of_other_database,
+    slow_servers::{HEDGE_DELAY, in_time},
 };
 use crate::{
     background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName, retry::Backoff,
@@ -143,7 +146,7 @@ impl RedisLocks {
             let answer = self.send_request(request).await;
             let is_temporary = match &answer {
                 Ok(_) => false,
-                Err(error) => self.connection.is_temporary(error).await,
+                Err(error) => self.connection.is_temporary(error),
             };
             if !is_temporary || !pause.is_zero() && give_up.has_passed() {
                 return answer.map_err(|error| self.unavailable(&error));
@@ -173,7 +176,9 @@ impl RedisLocks {
             self.clone()
                 .release_attempt(connection.clone(), request.fence.clone(), attempt, request.ttl);
         let release_on_drop: ReleaseOnDrop = background_release::UndoGuard::new(Box::pin(release));
-        let answer: RedisResult<(bool, i64, u64)> = connection.run(&script).await;
+        let key = self.key(&request.fence);
+        let answer: RedisResult<(bool, i64, u64)> =
+            in_time(self.connection.run_once(&connection, &key, &script)).await?;
         let is_certainly_not_acquired = match &answer {
             Ok((is_acquired, ..)) => !is_acquired,
             Err(error) => matches!(error.kind(), ErrorKind::Server(_) | ErrorKind::Extension),
@@ -195,7 +200,7 @@ impl RedisLocks {
     /// Releases the lock of an attempt that was given up, or that has an unknown outcome.
     async fn release_attempt(
         self,
-        connection: Arc<OpenConnection>,
+        connection: Arc<OpenRedis>,
         fence: FenceName,
         attempt: String,
         ttl: Duration,
@@ -203,9 +208,13 @@ impl RedisLocks {
         let expiry = Moment::now() + ttl;
         let script = self.script("release", &fence, &attempt);
         // On the same connection, the release cannot overtake the request.
-        if connection.run::<()>(&script).await.is_err() {
+        let mut redis = connection.client.clone();
+        let released = timeout(HEDGE_DELAY, script.invoke_async(&mut redis)).await;
+        if !matches!(released, Ok(Ok(()))) {
+            let key = self.key(&fence);
             tokio::time::sleep(LATE_REQUEST_PAUSE).await;
-            background_release::retry_until(&fence, expiry, || self.connection.run::<()>(&script)).await;
+            background_release::retry_until(&fence, expiry, || self.connection.run::<()>(&key, &script))
+                .await;
         }
     }
 
@@ -239,7 +248,7 @@ impl RedisLocks {
     ) -> Result<T, Error> {
         let script = self.script(operation, fence, beginning);
         self.connection
-            .run(&script)
+            .run(&self.key(fence), &script)
             .await
             .map_err(|error| self.unavailable(&error))
     }
@@ -274,6 +283,12 @@ fn unavailable(address: &str, error: &RedisError) -> Error {
         service: format!("redis at {address}"),
         detail: error.to_string(),
     }
+}
+
+/// Runs requests whose results no caller needs. A process that exits waits only briefly for them, because
+/// their server may be silent.
+pub(super) fn finish_in_background(requests: impl Future<Output = ()> + Send + 'static) {
+    background_release::spawn(async { drop(timeout(HEDGE_DELAY, tokio::spawn(requests)).await) });
 }
 
 /// How the value of this owner's locks begins.
@@ -368,7 +383,9 @@ impl LockServiceAdmin for RedisLocks {
                 self.connection.source.clone(),
                 self.connection.certificates.clone(),
             );
-            let (address, facts) = (&connection.server.address, facts::read(&connection).await);
+            let address = &connection.server.address;
+            let facts = in_time(facts::read(&connection)).await;
+            let facts = facts.unwrap_or_else(|timeout| Err(timeout.into()));
             Server::new(address, facts.map_err(|error| unavailable(address, &error)))
         }))
         .await

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use super::connection::RedisConnection;
-use crate::{background_release, lock::Poll};
+use super::{connection::RedisConnection, finish_in_background};
+use crate::lock::{Poll, slow_servers::in_time};
 
 /// Subscription to the releases of a lock, until it is dropped.
 pub(in crate::lock) struct ReleaseSubscription {
@@ -18,9 +18,9 @@ impl ReleaseSubscription {
     pub(super) fn new(connection: Arc<RedisConnection>, key: String, poll: Poll) -> Self {
         connection.waiters.insert(&key, poll);
         let (server, channel) = (connection.clone(), key.clone());
-        background_release::spawn(async move {
+        finish_in_background(async move {
             if let Ok(open) = server.open().await {
-                let _ = open.redis.clone().subscribe(channel).await;
+                let _ = in_time(open.client.clone().subscribe(channel)).await;
             }
         });
         Self { connection, key }
@@ -31,9 +31,9 @@ impl Drop for ReleaseSubscription {
     fn drop(&mut self) {
         self.connection.waiters.remove(&self.key);
         let (server, channel) = (self.connection.clone(), std::mem::take(&mut self.key));
-        background_release::spawn(async move {
+        finish_in_background(async move {
             if let Ok(open) = server.open().await {
-                let _ = open.redis.clone().unsubscribe(channel).await;
+                let _ = in_time(open.client.clone().unsubscribe(channel)).await;
             }
         });
     }

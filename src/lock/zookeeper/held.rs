@@ -71,7 +71,9 @@ impl HeldLocks {
             }
             tokio::time::sleep(remaining.min(check_pause)).await;
             if remaining > check_pause {
-                if let Ok(None) = session.read(path.clone()).await {
+                // A slow response must not delay the deletion.
+                let check = tokio::time::timeout(remaining - check_pause, session.read(path.clone()));
+                if let Ok(Ok(None)) = check.await {
                     return self.remove(&key, &path);
                 }
                 check_pause *= 2;

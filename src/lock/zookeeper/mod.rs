@@ -22,32 +22,42 @@
 //!
 //! A missing znode therefore does not prove that its lock has ended. Only the queue does.
 
+mod connector;
 mod held;
 mod session;
+mod sessions;
 #[cfg_attr(not(feature = "zookeeper-tls"), path = "no_tls.rs")]
 mod tls;
 mod url;
 
-use std::{io, sync::Once, time::Duration};
+use std::{
+    io,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use async_trait::async_trait;
-use futures::future::{join, join_all};
+use futures::{
+    FutureExt,
+    future::{join, join_all},
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
-    time::timeout,
 };
 use zookeeper_client::Error as ZkError;
 
 pub use self::url::ZookeeperUrl;
 use self::{
+    connector::SessionConnector,
     held::{HeldLock, HeldLocks, LockKey},
-    session::{Contender, Session, Sessions, ZnodeData, new_name_prefix},
+    session::{Contender, STALLED, Session, ZnodeData, new_name_prefix},
+    sessions::Sessions,
     tls::ZookeeperTls,
 };
 use super::{
     Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
-    keep_lock_of_other_database,
+    keep_lock_of_other_database, slow_servers::in_time,
 };
 use crate::{
     background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName,
@@ -57,20 +67,14 @@ use crate::{
 /// Number of times that a client queues up if it loses its place, even if the wait is over.
 const MIN_ATTEMPTS: u32 = 3;
 
-/// Requests that belong to no lock of this process use the session for locks of this TTL. It is the default one,
-/// so that most processes have a single session.
-const STATUS_TTL: Duration = Duration::from_secs(30);
-
-/// How long a server may take to tell its status. Its first TLS handshake can take seconds.
-const SERVER_STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The longest session that a server allows, as its configuration names it.
 const LONGEST_SESSION: &str = "maxSessionTimeout";
 
 /// The lock service in a ZooKeeper ensemble.
 #[derive(Debug)]
 pub struct ZookeeperLocks {
-    sessions: Sessions,
+    connector: Arc<SessionConnector>,
+    sessions: Arc<Sessions>,
     held: HeldLocks,
     warning_of_short_sessions: Once,
 }
@@ -82,8 +86,10 @@ impl ZookeeperLocks {
     /// # Errors
     /// [`Error::LockServiceUrl`] if the URL cannot be used.
     pub fn new(url: impl Into<UrlSource>) -> Result<Self, Error> {
+        let connector = Arc::new(SessionConnector::new(url.into())?);
         Ok(Self {
-            sessions: Sessions::new(url.into())?,
+            sessions: Sessions::new(connector.clone()),
+            connector,
             held: HeldLocks::default(),
             warning_of_short_sessions: Once::new(),
         })
@@ -96,9 +102,9 @@ impl ZookeeperLocks {
         request: &LockRequest,
         give_up: Moment,
     ) -> Result<Result<Lock, Error>, ZkError> {
-        let queue = self.sessions.address.queue_path(&request.fence);
+        let queue = &self.connector.address.queue_path(&request.fence);
         if request.wait.is_zero()
-            && let Some((holder, _)) = session.holder(&queue).await?
+            && let Some((holder, _)) = session.unless_stalled(session.holder(queue)).await?
         {
             return self.adopt_or_refuse(session, request, &holder).await;
         }
@@ -113,22 +119,26 @@ impl ZookeeperLocks {
         let data = ZnodeData::new(request);
         let mut sent = Moment::now();
         // Sent together. The server handles both in this order, so the queue contains the new znode.
-        let (created, names) = join(session.create(&path_prefix, &data), session.queue(&queue)).await;
+        let joined = join(session.create(&path_prefix, &data), session.queue(queue));
+        let (created, names) = session.unless_stalled(joined.map(Ok)).await?;
         if created == Err(ZkError::NoNode) {
             delete_on_drop.disarm();
+            let prefix = &self.connector.address.prefix;
             session
-                .create_queue(&self.sessions.address.prefix, &queue)
+                .unless_stalled(session.create_queue(prefix, queue))
                 .await?;
             return Err(ZkError::NoNode);
         }
         let (mut number, mut names) = (created?, names?);
+        // Only a response in the znode's own session proves that the znode lasts for another TTL.
+        let mut is_session_confirmed = true;
         loop {
             let place = names.iter().position(|name| name.starts_with(&name_prefix));
             // The znode is gone if the session ended, an administrator deleted it, or a repeated request
             // adopted it.
             let place = place.ok_or(ZkError::NoNode)?;
             let path = format!("{queue}/{}", names[place]);
-            if place == 0 {
+            if place == 0 && is_session_confirmed {
                 if number.is_none() {
                     number = session.read(path.clone()).await?.map(|znode| znode.number());
                 }
@@ -139,21 +149,32 @@ impl ZookeeperLocks {
                 delete_on_drop.disarm();
                 return Ok(Ok(lock));
             }
-            if let Some(holder) = session.read(format!("{queue}/{}", names[0])).await?
+            if place == 0 {
+                // The renewal adopts the znode into the stand-in.
+                return match Box::pin(self.renew_lock(&request.fence, &request.owner)).await {
+                    Err(Error::LeaseLost) => Err(ZkError::NoNode),
+                    renewed => Ok(renewed.inspect(|_| delete_on_drop.disarm())),
+                };
+            }
+            let first = &format!("{queue}/{}", names[0]);
+            let read_first = |via: Session| async move { via.read(first.clone()).await };
+            if let Some(holder) = session.with_failover(read_first).await?
                 && (give_up.has_passed() || holder.data_of(&request.owner).is_some())
             {
                 // Not in the background: the caller's next attempt would have to wait for this znode.
-                if session.delete(&path).await.is_ok() {
+                if self.delete(session, &path).await.is_ok() {
                     delete_on_drop.disarm();
                 }
                 return self.adopt_or_refuse(session, request, &holder).await;
             }
-            let predecessor = format!("{queue}/{}", names[place - 1]);
-            session
-                .wait_until_deleted(&predecessor, give_up.remaining())
-                .await?;
+            let predecessor = &format!("{queue}/{}", names[place - 1]);
+            let wait =
+                |via: Session| async move { via.wait_until_deleted(predecessor, give_up.remaining()).await };
+            session.with_failover(wait).await?;
             sent = Moment::now();
-            names = session.queue(&queue).await?;
+            let list =
+                |via: Session| async move { via.queue(queue).await.map(|names| (names, via.is(session))) };
+            (names, is_session_confirmed) = session.with_failover(list).await?;
         }
     }
 
@@ -213,7 +234,7 @@ impl ZookeeperLocks {
             .clone()
             .insert_if_adopted(key.clone(), session.clone(), path.clone(), lock);
         let check_on_drop = background_release::UndoGuard::new(check);
-        response.await?;
+        session.unless_stalled(response).await?;
         check_on_drop.disarm();
         self.held.insert_adopted(key, session, path, lock);
         Ok(lock)
@@ -236,51 +257,94 @@ impl ZookeeperLocks {
 
     /// Returns the holder of a lock, and the number of waiting clients.
     async fn holder(&self, fence: &FenceName) -> Result<Option<(Contender, usize)>, Error> {
-        let queue = self.sessions.address.queue_path(fence);
-        let session = self.sessions.get(STATUS_TTL).await?;
-        let holder = match session.holder(&queue).await {
-            Err(_) if session.is_over() => self.sessions.get(STATUS_TTL).await?.holder(&queue).await,
-            Err(ZkError::NoAuth) if self.sessions.log_in_again(&session).await => {
-                session.holder(&queue).await
-            }
+        let queue = &self.connector.address.queue_path(fence);
+        let read = |via: Session| async move { via.holder(queue).await };
+        let session = self.sessions.for_status().await?;
+        let holder = match session.with_failover(read).await {
+            Err(_) if session.is_over() => read(self.sessions.for_status().await?).await,
+            Err(ZkError::NoAuth) if self.sessions.log_in_again(&session).await => read(session).await,
             holder => holder,
         };
         holder.map_err(|error| self.sessions.error(error))
     }
 
-    /// Renews a lock whose znode is in a session of this process. Returns `None` if there is no such znode.
+    /// Renews a lock, and adopts it unless its znode is in a working session of this process.
+    async fn renew_lock(&self, fence: &FenceName, owner: &LockOwner) -> Result<Lock, Error> {
+        let key = (fence.clone(), *owner);
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            if let Some(lock) = self.renew_held(&key).await? {
+                return Ok(lock);
+            }
+            let (holder, _) = self.holder(fence).await?.ok_or(Error::LeaseLost)?;
+            let data = holder.data_of(owner).ok_or(Error::LeaseLost)?;
+            let queue = self.connector.address.queue_path(fence);
+            let session = self.sessions.for_lock(&queue, data.ttl()).await?;
+            match self.adopt(&session, key.clone(), &holder, data).await {
+                Ok(lock) => return Ok(lock),
+                // Another renewal has adopted the lock first, or the lock has ended.
+                Err(ZkError::NoNode) => {}
+                Err(error) if error == STALLED => {}
+                Err(ZkError::NoAuth)
+                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session).await => {}
+                Err(error) => return Err(self.sessions.error(error)),
+            }
+        }
+    }
+
+    /// Renews a lock whose znode is in a session of this process. Returns `None` if there is no such znode,
+    /// or if a stand-in has to adopt it.
     async fn renew_held(&self, key: &LockKey) -> Result<Option<Lock>, Error> {
         let Some(held) = self.held.get(key) else {
             return Ok(None);
         };
         let sent = Moment::now();
-        match held.session.read(held.path.clone()).await {
+        let read = held.session.read(held.path.clone());
+        match held.session.unless_stalled(read).await {
             Ok(Some(_)) => match held.extend(sent) {
                 Some(lock) => return Ok(Some(lock)),
                 // The znode has expired. Another process may have adopted the lock since the read, though.
                 None => self.delete_held(&held).await.map(drop)?,
             },
+            Err(error) if error == STALLED => {
+                if held.deadline().has_passed() {
+                    self.delete_held(&held).await?;
+                }
+            }
             Err(error) if !held.session.is_over() => return Err(self.sessions.error(error)),
             Ok(None) | Err(_) => self.held.forget(&held),
         }
         Ok(None)
     }
 
+    /// Deletes a znode through a session or its stand-in. Returns `false` if it did not exist any more.
+    async fn delete(&self, session: &Session, path: &str) -> Result<bool, Error> {
+        match session
+            .with_failover(|via| async move { via.delete(path).await })
+            .await
+        {
+            Err(_) if session.is_over() => Ok(false),
+            deleted => deleted.map_err(|error| self.sessions.error(error)),
+        }
+    }
+
     /// Deletes a znode of this process. Returns `false` if it did not exist any more.
     async fn delete_held(&self, held: &HeldLock) -> Result<bool, Error> {
-        let deleted = held.session.delete(&held.path).await;
-        let was_held = deleted.map_err(|error| self.sessions.error(error))?;
+        let was_held = self.delete(&held.session, &held.path).await?;
         self.held.forget(held);
         Ok(was_held)
     }
 
     /// Queues up for a lock, again if the client loses its place.
     async fn queue_up_with_retries(&self, request: &LockRequest, give_up: Moment) -> Result<Lock, Error> {
+        let queue = self.connector.address.queue_path(&request.fence);
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let session = self.sessions.get(request.ttl).await?;
+            let session = self.sessions.for_lock(&queue, request.ttl).await?;
             match self.queue_up(&session, request, give_up).await {
+                Err(error) if error == STALLED => attempts -= 1,
                 // The queue did not exist yet, or the client lost its place in it.
                 Err(error)
                     if (error == ZkError::NoNode || session.is_over())
@@ -302,8 +366,10 @@ impl ZookeeperLocks {
         while let Some((holder, _)) = self.holder(fence).await?
             && matches(&holder)
         {
-            let deleted = self.sessions.get(STATUS_TTL).await?.delete(&holder.path).await;
-            if deleted.map_err(|error| self.sessions.error(error))? {
+            if self
+                .delete(&self.sessions.for_status().await?, &holder.path)
+                .await?
+            {
                 return Ok(true);
             }
         }
@@ -329,25 +395,7 @@ impl LockService for ZookeeperLocks {
     }
 
     async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
-        let key = (fence.clone(), *owner);
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            if let Some(lock) = self.renew_held(&key).await? {
-                return Ok(lock.term);
-            }
-            let (holder, _) = self.holder(fence).await?.ok_or(Error::LeaseLost)?;
-            let data = holder.data_of(owner).ok_or(Error::LeaseLost)?;
-            let session = self.sessions.get(data.ttl()).await?;
-            match self.adopt(&session, key.clone(), &holder, data).await {
-                Ok(lock) => return Ok(lock.term),
-                // Another renewal has adopted the lock first, or the lock has ended.
-                Err(ZkError::NoNode) => {}
-                Err(ZkError::NoAuth)
-                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session).await => {}
-                Err(error) => return Err(self.sessions.error(error)),
-            }
-        }
+        Ok(self.renew_lock(fence, owner).await?.term)
     }
 
     async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
@@ -376,13 +424,10 @@ impl LockService for ZookeeperLocks {
 #[async_trait]
 impl LockServiceAdmin for ZookeeperLocks {
     async fn servers(&self) -> Vec<Server> {
-        join_all(self.sessions.address.servers.iter().map(async |address| {
-            let status = timeout(
-                SERVER_STATUS_TIMEOUT,
-                read_server_status(address, self.sessions.tls.as_ref()),
-            )
-            .await;
-            let status = status.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        join_all(self.connector.address.servers.iter().map(async |address| {
+            let status = in_time(read_server_status(address, self.connector.tls.as_ref()))
+                .await
+                .flatten();
             let unavailable = |error: io::Error| Error::LockServiceUnavailable {
                 service: format!("zookeeper at {address}"),
                 detail: error.to_string(),
@@ -391,7 +436,7 @@ impl LockServiceAdmin for ZookeeperLocks {
                 .map(|status| parse_server_status(&status))
                 .map_err(unavailable);
             if let Ok(facts) = &mut facts
-                && let Ok(Ok(longest)) = timeout(SERVER_STATUS_TIMEOUT, self.sessions.longest(address)).await
+                && let Ok(Ok(longest)) = in_time(self.connector.longest_session(address)).await
             {
                 let longest = humantime::format_duration(longest).to_string();
                 facts.settings.insert(LONGEST_SESSION, longest);

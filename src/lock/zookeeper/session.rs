@@ -1,61 +1,46 @@
-//! ZooKeeper sessions, and the requests that this process sends in them.
+//! A ZooKeeper session, and the requests that this process sends in it.
 //!
-//! A session's timeout is fixed when it begins, and a server accepts 60 connections from one address by default.
-//! So locks of similar TTLs share a session, as do all with a TTL above the longest session that the server allows.
-//! Idle sessions are disconnected.
+//! The client library leaves a silent server only after two fifths of the session's timeout, so a slow
+//! ensemble keeps its sessions. Requests do not wait that long if another server works. Each session is
+//! probed, and while it is silent, a new session that has connected meanwhile is its *stand-in*. The stand-in
+//! reads and deletes for the silent session, and adopts its locks when they are renewed.
 
-use std::{
-    cmp::Reverse,
-    collections::HashMap,
-    fmt,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{fmt, pin::pin, sync::Arc, time::Duration};
 
 use futures::{
     FutureExt,
-    future::{join, pending, try_join_all},
+    future::{BoxFuture, join, pending, try_join_all},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     runtime::Handle,
-    sync::Semaphore,
-    time::{Instant, timeout},
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    time::{sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
-use zookeeper_client::{Acl, Acls, Client, CreateMode, Error as ZkError, Permission, SessionState};
+use zookeeper_client::{Acl, Acls, Client, CreateMode, Error as ZkError, Permission};
 
-use super::{
-    tls::ZookeeperTls,
-    url::{ZookeeperUrl, url_error},
-};
+use super::connector::SessionConnector;
 use crate::{
     background_release,
     clock::Moment,
     database::DatabaseId,
-    error::Error,
-    lock::{LockRequest, first_success::first_success},
+    lock::{
+        LockRequest,
+        slow_servers::{find_faster_connection, in_time},
+    },
     name::FenceName,
-    server_url::UrlSource,
     token::LockOwner,
 };
 
-/// How long a request may take, reconnecting included.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two probes of a session, and how long a probe may take before a stand-in is sought.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_HEAD_START: Duration = Duration::from_millis(1500);
 
-/// How long it may take to begin a session with TLS. A server that has just started loads its TLS code during
-/// the first handshake, which takes many seconds on a busy machine.
-const TLS_SESSION_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How long a server may be silent before the client tries another one.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Attempts to begin a session, and the time between them. During an election all servers refuse it. An
-/// attempt can also wait for a server that hangs, several times in a row.
-const SESSION_ATTEMPTS: usize = 5;
-const SESSION_ATTEMPT_DELAY: Duration = Duration::from_secs(1);
+/// The error of a request that was given up because its session has a stand-in.
+pub(super) const STALLED: ZkError = ZkError::SessionMoved;
 
 /// Access to the znodes above the prefix of a login: other logins may create their prefixes there.
 static SHARED_PARENT_ACLS: [Acl; 2] = [
@@ -63,22 +48,12 @@ static SHARED_PARENT_ACLS: [Acl; 2] = [
     Acl::new_const(Permission::CREATE, "world", "anyone"),
 ];
 
-/// How long a new lock waits for a session to reconnect before it gets another session.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limit on the bytes of the paths of a session's znodes. ZooKeeper logs the end of a session as one record
+/// with all these paths. If that exceeds 2 MiB, no server can read its log any more (ZOOKEEPER-4306).
+const MAX_ZNODE_BYTES: usize = 512 * 1024;
 
-/// A shorter session could end while the machine is busy. By default servers allow none: it is two ticks.
-const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// Above every limit that a server is likely to have.
-const LONGEST_SESSION: Duration = Duration::from_secs(7 * 24 * 3600);
-
-/// How often the server's limit is read again while it shortens locks: an operator may have raised it.
-const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// A session is idle if it has no lock, no waiter and no request. It is disconnected when it has not been
-/// used for this long, or when more than so many are idle.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_IDLE_SESSIONS: usize = 8;
+/// What a znode adds to that record, besides the path of its queue.
+const ZNODE_NAME_BYTES: usize = 64;
 
 /// Limit on the bytes of watched paths in a session. After a disconnect the client library registers all watches
 /// again. Above 128 KiB it does so in two requests with the same id, takes the second answer for an error, and
@@ -87,261 +62,6 @@ const MAX_WATCHED_BYTES: usize = 96 * 1024;
 
 /// How often a waiter without a watch checks the queue.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The sessions of this process in one ensemble, by the timeout that was asked for.
-#[derive(Debug)]
-pub(super) struct Sessions {
-    pub(super) address: ZookeeperUrl,
-    source: UrlSource,
-    /// `None`: connections are not encrypted.
-    pub(super) tls: Option<ZookeeperTls>,
-    slots: Arc<SessionSlots>,
-    /// The longest session that the server allows, once it has shortened one.
-    limit: Mutex<Option<SessionLimit>>,
-}
-
-type SessionSlots = Mutex<HashMap<Duration, SessionSlot>>;
-
-#[derive(Debug)]
-struct SessionSlot {
-    /// Locked while the session is being established, so that this happens once.
-    session: Arc<tokio::sync::Mutex<Option<Session>>>,
-    last_used: Instant,
-}
-
-#[derive(Debug)]
-struct SessionLimit {
-    longest: Duration,
-    checked: Instant,
-}
-
-impl Sessions {
-    /// Reads the certificates.
-    pub(super) fn new(source: UrlSource) -> Result<Self, Error> {
-        let address = ZookeeperUrl::parse(source.url())?;
-        let tls = address.certificates.as_ref().map(ZookeeperTls::load).transpose();
-        Ok(Self {
-            tls: tls.map_err(|detail| url_error(&detail))?,
-            address,
-            source,
-            slots: Arc::default(),
-            limit: Mutex::default(),
-        })
-    }
-
-    /// Returns a session that outlives locks of this TTL, as far as the server allows.
-    pub(super) async fn get(&self, ttl: Duration) -> Result<Session, Error> {
-        let ttl = self.shorten(ttl).await;
-        let session_timeout = session_timeout(ttl);
-        let slot = {
-            let mut slots = self.slots.lock();
-            let session = slots.remove(&session_timeout).map(|slot| slot.session);
-            let slot = SessionSlot {
-                session: session.unwrap_or_default(),
-                last_used: Instant::now(),
-            };
-            slots.entry(session_timeout).or_insert(slot).session.clone()
-        };
-        let get = async {
-            let mut slot = slot.lock().await;
-            if let Some(session) = &*slot
-                && session.timeout() >= ttl.min(self.known_limit())
-                && session.is_connected().await
-            {
-                return Ok(session.clone());
-            }
-            close_idle(&self.slots);
-            let session = self.begin_on_any_server(session_timeout).await?;
-            if session.timeout() < ttl {
-                self.set_limit(session.timeout());
-            }
-            tokio::spawn(close_idle_regularly(
-                Arc::downgrade(&self.slots),
-                Arc::downgrade(&session.runtime_probe),
-            ));
-            Ok(slot.insert(session).clone())
-        };
-        let limit = match self.tls {
-            Some(_) => TLS_SESSION_TIMEOUT,
-            None => REQUEST_TIMEOUT,
-        };
-        match timeout(limit, get).await {
-            Ok(session) => session.map_err(|error| self.error(error)),
-            Err(_) => Err(self.unavailable(no_answer(limit))),
-        }
-    }
-
-    /// Shortens a TTL to the longest session that the server allows, as far as that is known.
-    async fn shorten(&self, ttl: Duration) -> Duration {
-        let is_outdated = match &mut *self.limit.lock() {
-            Some(limit) if ttl > limit.longest && limit.checked.elapsed() > LIMIT_CHECK_INTERVAL => {
-                limit.checked = Instant::now();
-                true
-            }
-            _ => false,
-        };
-        if is_outdated
-            && let Ok(Ok(longest)) =
-                timeout(CONNECTION_TIMEOUT, self.longest(&self.address.connect_string())).await
-        {
-            self.set_limit(longest);
-        }
-        ttl.min(self.known_limit())
-    }
-
-    fn known_limit(&self) -> Duration {
-        self.limit
-            .lock()
-            .as_ref()
-            .map_or(Duration::MAX, |limit| limit.longest)
-    }
-
-    fn set_limit(&self, longest: Duration) {
-        let checked = Instant::now();
-        *self.limit.lock() = Some(SessionLimit { longest, checked });
-    }
-
-    async fn begin_on_any_server(&self, session_timeout: Duration) -> Result<Session, ZkError> {
-        let servers = &self.address.connect_string();
-        let attempts = (0..SESSION_ATTEMPTS).map(|attempt| async move {
-            let repeats_handshake = attempt == 0 && self.tls.is_some();
-            match self
-                .begin_session(servers, session_timeout, repeats_handshake)
-                .await
-            {
-                // Further attempts would fail in the same way.
-                Err(ZkError::AuthFailed) => Ok(Err(ZkError::AuthFailed)),
-                session => session.map(Ok),
-            }
-        });
-        first_success(attempts.collect(), SESSION_ATTEMPT_DELAY).await?
-    }
-
-    /// With `repeats_handshake`, tries again for as long as the servers are slow. A refusal comes quickly.
-    async fn begin_session(
-        &self,
-        servers: &str,
-        session_timeout: Duration,
-        repeats_handshake: bool,
-    ) -> Result<Session, ZkError> {
-        loop {
-            let slow = Moment::now() + CONNECTION_TIMEOUT;
-            match self.connect(servers, session_timeout).await {
-                Err(error) if error != ZkError::AuthFailed && repeats_handshake && slow.has_passed() => {}
-                session => return session,
-            }
-        }
-    }
-
-    async fn connect(&self, servers: &str, session_timeout: Duration) -> Result<Session, ZkError> {
-        Session::connect(
-            self.login().as_deref(),
-            self.tls.as_ref(),
-            servers,
-            session_timeout,
-        )
-        .await
-    }
-
-    /// Returns the login that the URL's file has now.
-    fn login(&self) -> Option<Vec<u8>> {
-        let current = ZookeeperUrl::parse(&self.source.reread()).ok();
-        let login = &current.as_ref().unwrap_or(&self.address).login;
-        login.as_deref().map(<[u8]>::to_vec)
-    }
-
-    /// Adds the present login to a session that may have begun with an earlier one, and returns whether the
-    /// session has it now. The session keeps its earlier login, and so the access to the znodes of its locks.
-    pub(super) async fn log_in_again(&self, session: &Session) -> bool {
-        let Some(login) = self.login() else {
-            return false;
-        };
-        let is_known = session.login.lock().as_ref() == Some(&login);
-        if !is_known {
-            if session
-                .request(|| session.client.auth("digest", &login))
-                .await
-                .is_err()
-            {
-                return false;
-            }
-            *session.login.lock() = Some(login);
-        }
-        true
-    }
-
-    /// Returns the longest session that one server allows.
-    pub(super) async fn longest(&self, server: &str) -> Result<Duration, ZkError> {
-        Ok(self.connect(server, LONGEST_SESSION).await?.timeout())
-    }
-
-    pub(super) fn error(&self, error: ZkError) -> Error {
-        let detail = match error {
-            ZkError::NoHosts => "no server accepts a connection".to_owned(),
-            ZkError::Timeout => no_answer(REQUEST_TIMEOUT),
-            ZkError::NoAuth => {
-                "the login may not use its znodes: check user and password in the URL, and that \
-                 the ACLs name its digest identity, not a SASL one"
-                    .to_owned()
-            }
-            // The digest scheme accepts every password.
-            ZkError::AuthFailed => {
-                "the server requires another kind of login, such as SASL. fencegate logs in \
-                 only with the digest scheme, and only if the URL has a user: allow that in \
-                 enforce.auth.schemes, and turn off sessionRequireClientSASLAuth"
-                    .to_owned()
-            }
-            error => error.to_string(),
-        };
-        self.unavailable(detail)
-    }
-
-    fn unavailable(&self, detail: String) -> Error {
-        Error::LockServiceUnavailable {
-            service: self.address.to_string(),
-            detail,
-        }
-    }
-}
-
-impl SessionSlot {
-    fn is_idle(&self) -> bool {
-        // Each lock, waiter and request has a clone of its session.
-        let is_unused = |session: &Session| Arc::strong_count(&session.runtime_probe) == 1;
-        Arc::strong_count(&self.session) == 1
-            && self
-                .session
-                .try_lock()
-                .is_ok_and(|session| session.as_ref().is_none_or(is_unused))
-    }
-}
-
-/// Disconnects idle sessions, except for the few that were used last.
-fn close_idle(slots: &SessionSlots) {
-    let mut slots = slots.lock();
-    let idle = slots.iter().filter(|(_, slot)| slot.is_idle());
-    let mut idle: Vec<_> = idle.map(|(key, slot)| (slot.last_used, *key)).collect();
-    idle.sort_unstable_by_key(|(last_used, _)| Reverse(*last_used));
-    for (rank, (last_used, key)) in idle.into_iter().enumerate() {
-        if rank >= MAX_IDLE_SESSIONS || last_used.elapsed() >= IDLE_TIMEOUT {
-            slots.remove(&key);
-        }
-    }
-}
-
-/// Calls [`close_idle`] for as long as a session exists.
-async fn close_idle_regularly(slots: Weak<SessionSlots>, session: Weak<AbortOnDropHandle<()>>) {
-    while session.strong_count() > 0 {
-        tokio::time::sleep(IDLE_TIMEOUT / 3).await;
-        if let Some(slots) = slots.upgrade() {
-            close_idle(&slots);
-        }
-    }
-}
-
-fn no_answer(limit: Duration) -> String {
-    format!("no answer within {} s", limit.as_secs())
-}
 
 /// A session. Clones share it. It times out after the last clone was dropped.
 #[derive(Clone)]
@@ -354,10 +74,14 @@ pub(super) struct Session {
     parent_acls: Acls<'static>,
     /// Bytes of paths that may still be watched.
     free_watch_bytes: Arc<Semaphore>,
+    /// Bytes of paths that may still be created, and those that this value and its clones have reserved.
+    free_znode_bytes: Arc<Semaphore>,
+    _reservation: Option<Arc<OwnedSemaphorePermit>>,
+    stand_in: watch::Receiver<Option<Session>>,
     /// The runtime that serves the connection, and a task that ends with it. The task renews the
-    /// certificates.
+    /// certificates, and probes the session.
     pub(super) runtime: Handle,
-    runtime_probe: Arc<AbortOnDropHandle<()>>,
+    pub(super) runtime_probe: Arc<AbortOnDropHandle<()>>,
 }
 
 /// Shows no password.
@@ -443,25 +167,19 @@ impl ZnodeData {
 }
 
 impl Session {
-    async fn connect(
-        login: Option<&[u8]>,
-        tls: Option<&ZookeeperTls>,
-        servers: &str,
+    /// Makes one attempt to begin a session.
+    pub(super) async fn connect(
+        connector: &Arc<SessionConnector>,
         session_timeout: Duration,
     ) -> Result<Self, ZkError> {
-        let mut connector = Client::connector()
-            .with_session_timeout(session_timeout)
-            .with_connection_timeout(CONNECTION_TIMEOUT)
-            // Closing the session at exit would delete locks that another process can still adopt.
-            .with_detached()
-            .with_fail_eagerly();
-        if let Some(login) = login {
-            connector = connector.with_auth("digest", login);
-        }
-        let (client, background) = match tls {
-            None => (connector.connect(servers).await?, pending().boxed()),
-            Some(tls) => tls.connect_client(connector, servers).await?,
-        };
+        let login = connector.login();
+        let servers = connector.address.connect_string();
+        let (client, certificate_renewal) = connector
+            .connect(&servers, login.as_deref(), session_timeout)
+            .await?;
+        let (stand_ins, stand_in) = watch::channel(None);
+        let probes = provide_stand_ins(client.clone(), connector.clone(), stand_ins);
+        let background = join(certificate_renewal, probes).map(drop);
         let (acls, parent_acls) = match login {
             Some(_) => (Acls::creator_all(), Acls::new(&SHARED_PARENT_ACLS)),
             None => (Acls::anyone_all(), Acls::anyone_all()),
@@ -469,13 +187,20 @@ impl Session {
         let runtime = Handle::current();
         Ok(Self {
             client,
-            login: Arc::new(Mutex::new(login.map(<[u8]>::to_vec))),
+            login: Arc::new(Mutex::new(login)),
             acls,
             parent_acls,
             free_watch_bytes: Arc::new(Semaphore::new(MAX_WATCHED_BYTES)),
+            free_znode_bytes: Arc::new(Semaphore::new(MAX_ZNODE_BYTES)),
+            _reservation: None,
+            stand_in,
             runtime_probe: Arc::new(AbortOnDropHandle::new(runtime.spawn(background))),
             runtime,
         })
+    }
+
+    pub(super) fn is(&self, other: &Self) -> bool {
+        self.client.session_id() == other.client.session_id()
     }
 
     /// The timeout that the server granted.
@@ -488,33 +213,83 @@ impl Session {
         self.client.state().is_terminated() || self.runtime_probe.is_finished()
     }
 
-    /// Returns whether the session is connected, or is so again soon. A server that was restored from a backup
-    /// refuses sessions that have seen later transactions, and accepts new ones.
-    async fn is_connected(&self) -> bool {
-        let mut states = self.client.state_watcher();
-        let connected = async {
-            while !self.is_over() && states.state() != SessionState::SyncConnected {
-                states.changed().await;
-            }
-        };
-        timeout(RECONNECT_TIMEOUT, connected).await.is_ok() && !self.is_over()
+    /// Returns a clone that may create one znode in this queue, or `None` if the session is full. The znode
+    /// counts until that clone and its own clones are dropped.
+    pub(super) fn reserve_znode(&self, queue: &str) -> Option<Self> {
+        let bytes = (queue.len() + ZNODE_NAME_BYTES).min(MAX_ZNODE_BYTES);
+        let reserved = self
+            .free_znode_bytes
+            .clone()
+            .try_acquire_many_owned(bytes as u32)
+            .ok()?;
+        Some(Self {
+            _reservation: Some(Arc::new(reserved)),
+            ..self.clone()
+        })
     }
 
-    /// Sends a request, and repeats it if the connection breaks before the answer.
+    /// Waits until the session has a stand-in.
+    async fn stand_in(&self) -> Self {
+        let mut changes = self.stand_in.clone();
+        let found = changes.wait_for(|session| session.as_ref().is_some_and(|session| !session.is_over()));
+        let found = found.await.ok().and_then(|session| session.clone());
+        match found {
+            Some(session) => session,
+            None => pending().await,
+        }
+    }
+
+    /// Returns the session's stand-in if it has one, and otherwise the session itself.
+    pub(super) fn or_stand_in(&self) -> Self {
+        match &*self.stand_in.borrow() {
+            Some(stand_in) if !stand_in.is_over() => stand_in.or_stand_in(),
+            _ => self.clone(),
+        }
+    }
+
+    /// Runs requests that only this session can send. Fails with [`STALLED`] as soon as it has a stand-in.
+    pub(super) async fn unless_stalled<T>(
+        &self,
+        requests: impl Future<Output = Result<T, ZkError>>,
+    ) -> Result<T, ZkError> {
+        tokio::select! {
+            biased;
+            _ = self.stand_in() => Err(STALLED),
+            result = requests => result,
+        }
+    }
+
+    /// Runs requests that any session can send, and that are safe to repeat in a stand-in.
+    pub(super) async fn with_failover<F: Future>(&self, requests: impl Fn(Self) -> F) -> F::Output {
+        let mut session = self.clone();
+        loop {
+            session = tokio::select! {
+                biased;
+                stand_in = session.stand_in() => stand_in,
+                result = requests(session.clone()) => return result,
+            };
+        }
+    }
+
+    /// Adds a login, and returns whether the session has it now. The session keeps its earlier login, and so
+    /// the access to the znodes of its locks.
+    pub(super) async fn add_login(&self, login: Vec<u8>) -> bool {
+        let is_known = self.login.lock().as_ref() == Some(&login);
+        if !is_known {
+            if self.request(|| self.client.auth("digest", &login)).await.is_err() {
+                return false;
+            }
+            *self.login.lock() = Some(login);
+        }
+        true
+    }
+
+    /// Sends a request that is safe to repeat, and waits until the caller's timeout.
     async fn request<T, F>(&self, send: impl Fn() -> F) -> Result<T, ZkError>
     where
         F: Future<Output = Result<T, ZkError>>,
     {
-        let answer = async {
-            loop {
-                match send().await {
-                    // The next request waits until the client has reconnected.
-                    Err(error) if is_disconnected(&error) => {}
-                    answer => return answer,
-                }
-            }
-        };
-        timeout(REQUEST_TIMEOUT, answer)
+        in_time(until_answered(send))
             .await
             .unwrap_or(Err(ZkError::Timeout))
     }
@@ -524,7 +299,7 @@ impl Session {
     pub(super) async fn create(&self, path_prefix: &str, data: &ZnodeData) -> Result<Option<i64>, ZkError> {
         let data = data.to_json();
         let options = CreateMode::EphemeralSequential.with_acls(self.acls);
-        let created = timeout(REQUEST_TIMEOUT, self.client.create(path_prefix, &data, &options)).await;
+        let created = in_time(self.client.create(path_prefix, &data, &options)).await;
         match created.unwrap_or(Err(ZkError::Timeout)) {
             Ok((stat, _)) => Ok(Some(stat.czxid)),
             Err(error) if is_disconnected(&error) => Ok(None),
@@ -547,7 +322,7 @@ impl Session {
             &CreateMode::Ephemeral.with_acls(self.acls),
         )?;
         transaction.add_delete(old_path, None)?;
-        let response = timeout(REQUEST_TIMEOUT, transaction.commit());
+        let response = in_time(transaction.commit());
         Ok(async move {
             response.await.map_err(|_| ZkError::Timeout)??;
             Ok(())
@@ -638,7 +413,7 @@ impl Session {
     /// Waits until a znode is deleted, at most for `limit`. May return earlier.
     pub(super) async fn wait_until_deleted(&self, path: &str, limit: Duration) -> Result<(), ZkError> {
         let Ok(_watched) = self.free_watch_bytes.try_acquire_many(path.len() as u32) else {
-            tokio::time::sleep(POLL_INTERVAL.min(limit)).await;
+            sleep(POLL_INTERVAL.min(limit)).await;
             return Ok(());
         };
         match self.request(|| self.client.get_and_watch_data(path)).await {
@@ -653,7 +428,6 @@ impl Session {
     pub(super) async fn delete(&self, path: &str) -> Result<bool, ZkError> {
         match self.request(|| self.client.delete(path, None)).await {
             Err(ZkError::NoNode) => Ok(false),
-            Err(_) if self.is_over() => Ok(false),
             deleted => deleted.map(|()| true),
         }
     }
@@ -661,6 +435,19 @@ impl Session {
     /// Deletes the znode with this beginning of its path, if there is one. Retries until that is done or the session is
     /// over.
     pub(super) async fn delete_with_retries(&self, fence: &FenceName, path_prefix: &str) {
+        // A stand-in frees the queue sooner. But only this session's own response proves that no request to
+        // create the znode is still on its way.
+        let through_stand_in = async {
+            self.stand_in().await.find_and_delete(fence, path_prefix).await;
+            pending().await
+        };
+        tokio::select! {
+            () = self.find_and_delete(fence, path_prefix) => {}
+            () = through_stand_in => {}
+        }
+    }
+
+    async fn find_and_delete(&self, fence: &FenceName, path_prefix: &str) {
         let (queue, name) = path_prefix.rsplit_once('/').unwrap_or_default();
         let delete = || async {
             let names = match self.queue(queue).await {
@@ -676,11 +463,49 @@ impl Session {
     }
 }
 
-/// Returns the timeout of the session for locks of this TTL. If the process dies, they last for as long, so it is at most a quarter longer.
-fn session_timeout(ttl: Duration) -> Duration {
-    let ms = u64::try_from(ttl.max(MIN_SESSION_TIMEOUT).as_millis()).unwrap_or(u64::MAX / 2);
-    // 2048, 2560, 3072, 3584, 4096, 5120 and so on: four steps for each power of two.
-    Duration::from_millis(ms.next_multiple_of(ms.next_power_of_two() / 8))
+/// Probes a session until it is over, and publishes a stand-in for as long as the probes are slow.
+fn provide_stand_ins(
+    client: Client,
+    connector: Arc<SessionConnector>,
+    stand_ins: watch::Sender<Option<Session>>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let connect = || Session::connect(&connector, client.session_timeout());
+        while !client.state().is_terminated() {
+            sleep(PROBE_INTERVAL).await;
+            // A sync also stalls on a server that is cut off from the leader.
+            let mut probe = pin!(until_answered(|| client.sync("/")));
+            let sent = Moment::now();
+            let has_stand_in = stand_ins
+                .borrow()
+                .as_ref()
+                .is_some_and(|session| !session.is_over());
+            if !has_stand_in {
+                let Some(stand_in) = find_faster_connection(&mut probe, PROBE_HEAD_START, connect).await
+                else {
+                    continue;
+                };
+                stand_ins.send_replace(Some(stand_in));
+            }
+            if probe.await.is_ok() && sent.elapsed() < PROBE_HEAD_START {
+                stand_ins.send_replace(None);
+            }
+        }
+    })
+}
+
+/// Sends a request, and repeats it if the connection breaks before the answer.
+async fn until_answered<T, F>(send: impl Fn() -> F) -> Result<T, ZkError>
+where
+    F: Future<Output = Result<T, ZkError>>,
+{
+    loop {
+        match send().await {
+            // The next request waits until the client has reconnected.
+            Err(error) if is_disconnected(&error) => {}
+            answer => return answer,
+        }
+    }
 }
 
 /// Returns whether the connection broke, so that the server may or may not have handled the request.
@@ -721,21 +546,6 @@ fn sequence(name: &str) -> Option<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sessions_are_little_longer_than_locks() {
-        for ms in [1, 2000, 4000, 4096, 4097, 10_000, 30_000, 86_400_000] {
-            let (ttl, session) = (
-                Duration::from_millis(ms),
-                session_timeout(Duration::from_millis(ms)),
-            );
-            assert!(session >= ttl, "{ttl:?}: {session:?}");
-            assert!(
-                session <= ttl.max(MIN_SESSION_TIMEOUT) * 5 / 4,
-                "{ttl:?}: {session:?}"
-            );
-        }
-    }
 
     const CURATOR_PREFIX: &str = "_c_0b6a2f0e-6d5c-4f5e-9f0e-0123456789ab-lock-";
     const KAZOO_PREFIX: &str = "f3b8c1d2e4a54b6f8a7c9d0e1f2a3b4c__lock__";

@@ -86,6 +86,20 @@ async fn lease_is_lost_at_its_deadline_while_the_gateway_is_silent() {
 }
 
 #[tokio::test]
+async fn reading_the_remaining_time_does_not_end_an_overdue_lease() {
+    let gateway = sqlite_gateway(|_| ()).await;
+    let proxy = Proxy::start(format!("127.0.0.1:{}", gateway.port)).await;
+    let lease = client(proxy.addr().port()).acquire("a", SHORT_TTL).await.unwrap();
+    proxy.pause();
+    eventually(CONDITION_TIMEOUT, async || lease.remaining().is_zero()).await;
+    proxy.resume();
+    lease
+        .put(&key("k"), vec![], "text/plain", WriteOptions::default())
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
 async fn failed_renewals_are_repeated() {
     let gateway = sqlite_gateway(|_| ()).await;
     let mut proxy = Proxy::start(format!("127.0.0.1:{}", gateway.port)).await;
@@ -106,6 +120,33 @@ async fn failed_renewals_are_repeated() {
     })
     .await;
     assert!(!lease.is_lost());
+}
+
+/// Each renewal takes more than a quarter of the TTL, so they have to run at the same time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_leases_outlast_their_ttl_on_a_slow_network() {
+    const TTL: Duration = Duration::from_secs(16);
+    let gateway = sqlite_gateway(|_| ()).await;
+    let proxy = Proxy::start(format!("127.0.0.1:{}", gateway.port)).await;
+    let client = client(proxy.addr().port());
+    let mut leases = Vec::new();
+    for number in 0..50 {
+        leases.push(client.acquire(fence(&format!("f{number}")), TTL).await.unwrap());
+    }
+    proxy.delay(TTL / 8 + Duration::from_millis(50));
+    let first_loss = futures::future::select_all(leases.iter().map(|lease| Box::pin(lease.lost())));
+    assert!(
+        tokio::time::timeout(TTL * 11 / 10, first_loss).await.is_err(),
+        "a lease was lost"
+    );
+    proxy.delay(Duration::ZERO);
+    for lease in leases {
+        lease
+            .put(&key("k"), vec![], "text/plain", WriteOptions::default())
+            .await
+            .unwrap();
+        lease.release().await.unwrap();
+    }
 }
 
 /// Starts a gateway in a separate process.

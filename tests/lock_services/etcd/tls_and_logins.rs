@@ -11,9 +11,12 @@ use fencegate::{
 };
 use futures::future::join_all;
 use rcgen::KeyPair;
+use tokio::sync::Notify;
 
 use super::*;
-use crate::support::{Process, certificates::write_certificates, folder, installed_programs, ports::Port};
+use crate::support::{
+    Process, Proxy, certificates::write_certificates, folder, installed_programs, ports::Port,
+};
 
 #[tokio::test]
 async fn client_and_server_check_their_certificates() {
@@ -144,6 +147,52 @@ async fn start_with_users() -> Etcd {
     let server = Etcd::start().await;
     enable_authentication(&mut plain_client(&server).await).await;
     server
+}
+
+#[tokio::test]
+async fn lock_is_renewed_after_authentication_is_turned_off_and_on() {
+    let server = start_with_users().await;
+    let locks = connect(format!("app:pass%3Aword@{}", server.endpoint())).await;
+    let request = once();
+    locks.acquire(&request).await.unwrap();
+    let mut root = plain_client(&server).await;
+    root.update_user(Some(("root".into(), "pass:word".into())))
+        .await
+        .unwrap();
+    root.auth_disable().await.unwrap();
+    locks.renew(&request.fence, &request.owner).await.unwrap();
+    plain_client(&server).await.auth_enable().await.unwrap();
+    locks.renew(&request.fence, &request.owner).await.unwrap();
+}
+
+#[tokio::test]
+async fn login_outlives_the_request_that_began_it() {
+    static LOGIN_SENT: Notify = Notify::const_new();
+    let server = start_with_users().await;
+    let mut proxy = Proxy::start(server.endpoint()).await;
+    let locks = connect(format!("app:pass%3Aword@{}", proxy.addr())).await;
+    proxy.pause_at_request(|data| {
+        let is_login = String::from_utf8_lossy(data).contains("pass:word");
+        if is_login {
+            LOGIN_SENT.notify_one();
+        }
+        is_login
+    });
+    let fence = fence();
+    tokio::select! {
+        status = locks.status(&fence) => panic!("{status:?}"),
+        () = LOGIN_SENT.notified() => {}
+    }
+    // Another connection would need a login of its own.
+    proxy.refuse(true).await;
+    proxy.resume();
+    for status in join_all([(); 10].map(|()| locks.status(&fence))).await {
+        status.unwrap();
+    }
+    let metrics = server.metrics().await;
+    let counter = r#"grpc_server_started_total{grpc_method="Authenticate""#;
+    let logins = metrics.lines().find(|line| line.starts_with(counter)).unwrap();
+    assert!(logins.ends_with(" 1"), "{logins}");
 }
 
 /// Some versions of etcd 3.6 tell their status only to root.

@@ -116,8 +116,9 @@ async fn silent_server_is_an_error_until_it_answers_again() {
     let request = request("a");
     through.acquire(&request).await.unwrap();
     proxy.pause();
-    for _ in 0..3 {
-        let error = through.renew(&request.fence, &request.owner).await.unwrap_err();
+    let renewals = [(); 3].map(|()| through.renew(&request.fence, &request.owner));
+    for renewed in futures::future::join_all(renewals).await {
+        let error = renewed.unwrap_err();
         assert!(matches!(error, Error::LockServiceUnavailable { .. }), "{error}");
     }
     proxy.resume();

@@ -348,3 +348,38 @@ async fn raised_session_limit_reaches_a_running_process() {
     skip(Duration::from_secs(10)).await;
     eventually(CONDITION_TIMEOUT, async || granted_ttl().await == Some(LONG_TTL)).await;
 }
+
+/// ZooKeeper logs the end of a session as one record, with the paths of all its znodes.
+#[tokio::test]
+async fn no_session_has_more_paths_than_the_server_can_log() {
+    const MAX_RECORD_BYTES: usize = 1024 * 1024;
+    const LOCK_COUNT: usize = 60;
+    let ensemble = Ensemble::start().await;
+    let address = format!("{}/{}", ensemble.server.endpoint(), "p".repeat(20_000));
+    let locks = ensemble.process_at(&address).await;
+    let assert_spread = async || {
+        let dump = ensemble.server.ask("dump").await.unwrap();
+        assert_eq!(dump.matches("-lock-").count(), LOCK_COUNT);
+        let sizes: Vec<_> = dump
+            .split("\n0x")
+            .filter(|paths| paths.contains("-lock-"))
+            .map(str::len)
+            .collect();
+        assert!(
+            sizes.len() < 10 && sizes.iter().all(|size| *size < MAX_RECORD_BYTES),
+            "{sizes:?}"
+        );
+    };
+    let mut grants = Vec::new();
+    for number in 0..LOCK_COUNT {
+        let fence = format!("f{number}").parse().unwrap();
+        grants.push(locks.acquire_grant(&fence, once(LONG_TTL)).await.unwrap());
+    }
+    assert_spread().await;
+
+    let adopter = ensemble.process_at(&address).await;
+    for grant in &grants {
+        renew(&adopter, grant).await.unwrap();
+    }
+    assert_spread().await;
+}

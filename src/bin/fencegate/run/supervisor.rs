@@ -298,9 +298,11 @@ async fn follow_fence(lease: &Lease<Backend>) -> Infallible {
 /// not answer that in time.
 async fn keep(lease: &mut Lease<Backend>, timeout: Duration) -> bool {
     // Without an answer, it lasts until its deadline. Then it would count as lost.
-    let renewal = tokio::time::timeout(lease.remaining().min(RENEWAL_TIMEOUT), lease.renew());
-    if !matches!(renewal.await, Ok(Err(error)) if Backend::is_lost(&error)) {
-        return true;
+    if !lease.is_lost() {
+        let renewal = tokio::time::timeout(lease.remaining().min(RENEWAL_TIMEOUT), lease.renew());
+        if !matches!(renewal.await, Ok(Err(error)) if Backend::is_lost(&error)) {
+            return true;
+        }
     }
     let resumed = async {
         loop {

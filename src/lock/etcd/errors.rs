@@ -1,0 +1,105 @@
+//! Classification of etcd's errors.
+
+use etcd_client::Error as EtcdError;
+
+/// Returns `true` if another member may answer, or this one a little later.
+pub(super) fn is_transient(error: &EtcdError) -> bool {
+    match error {
+        // Cancelled, unknown, deadline exceeded, aborted, unavailable.
+        EtcdError::GRpcStatus(status) if matches!(status.code() as i32, 1 | 2 | 4 | 10 | 14) => true,
+        EtcdError::TransportError(_) | EtcdError::IoError(_) => true,
+        EtcdError::WatchError(_) | EtcdError::LeaseKeepAliveError(_) => true,
+        error => is_overloaded(error) || is_of_learner(error),
+    }
+}
+
+/// Returns `true` for an error that no member has sent.
+pub(super) fn is_connection_failure(error: &EtcdError) -> bool {
+    match error {
+        EtcdError::GRpcStatus(status) => std::error::Error::source(status).is_some(),
+        error => matches!(error, EtcdError::TransportError(_)),
+    }
+}
+
+/// Returns `true` if the member is a learner, as each new member is at first. Its code depends on the
+/// version.
+fn is_of_learner(error: &EtcdError) -> bool {
+    matches!(error, EtcdError::GRpcStatus(status) if status.message().contains("not supported for learner"))
+}
+
+/// Returns `true` if a member refused a request because it is overloaded, and executed nothing. A full disk has the same code.
+fn is_overloaded(error: &EtcdError) -> bool {
+    matches!(error, EtcdError::GRpcStatus(status) if status.message().contains("too many requests"))
+}
+
+/// Returns `true` if an etcd lease has ended.
+pub(super) fn is_lease_not_found(error: &EtcdError) -> bool {
+    match error {
+        EtcdError::GRpcStatus(status) => status.message().contains("requested lease not found"),
+        EtcdError::LeaseKeepAliveError(detail) => detail == "lease not found",
+        _ => false,
+    }
+}
+
+/// Returns `true` if the client is not logged in, or authentication was enabled or changed since its login.
+pub(super) fn is_login_missing(error: &EtcdError) -> bool {
+    let messages = [
+        "invalid auth token",
+        "user name is empty",
+        "revision of auth store is old",
+    ];
+    let has_message = |text: &str| messages.iter().any(|message| text.contains(message));
+    match error {
+        EtcdError::GRpcStatus(status) => has_message(status.message()),
+        // Older versions of etcd deny the watch, whatever the cause is.
+        EtcdError::WatchError(reason) => has_message(reason) || reason.contains("permission denied"),
+        _ => false,
+    }
+}
+
+/// Returns `true` if a login failed because the cluster needs none.
+pub(super) fn is_authentication_off(error: &EtcdError) -> bool {
+    matches!(error, EtcdError::GRpcStatus(status) if status.message().contains("authentication is not enabled"))
+}
+
+/// Returns `true` if etcd knows the user, who lacks a right.
+pub(super) fn is_denied(error: &EtcdError) -> bool {
+    matches!(error, EtcdError::GRpcStatus(status) if status.message().contains("permission denied"))
+}
+
+/// Returns the innermost cause of a connection's failure, or the message of the server.
+pub(super) fn describe(error: &EtcdError) -> String {
+    let (error, message): (&dyn std::error::Error, _) = match error {
+        EtcdError::GRpcStatus(status) => (status, status.message().to_owned()),
+        EtcdError::TransportError(error) => (error, error.to_string()),
+        EtcdError::IoError(error) => return error.to_string(),
+        error => return error.to_string(),
+    };
+    match std::iter::successors(error.source(), |error| error.source()).last() {
+        Some(cause) => cause.to_string(),
+        None => message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A login would have to expire between a waiter's last request and its watch.
+    #[test]
+    fn watch_that_is_cancelled_for_a_missing_login_logs_in_again() {
+        for (reason, logs_in) in [
+            ("Unauthenticated desc = etcdserver: invalid auth token", true),
+            (
+                "InvalidArgument desc = etcdserver: revision of auth store is old",
+                true,
+            ),
+            ("InvalidArgument desc = etcdserver: user name is empty", true),
+            ("PermissionDenied desc = etcdserver: permission denied", true),
+            ("Unavailable desc = etcdserver: no leader", false),
+        ] {
+            let error = EtcdError::WatchError(format!("rpc error: code = {reason}"));
+            assert_eq!(is_login_missing(&error), logs_in, "{reason}");
+        }
+    }
+}

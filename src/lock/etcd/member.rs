@@ -1,0 +1,177 @@
+//! One member of an etcd cluster: the connection to it, and the login.
+
+use std::{io, sync::Arc, time::Duration};
+
+use etcd_client::{Certificate, Client, ConnectOptions, Error as EtcdError, Identity, TlsOptions};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use super::{
+    errors::{is_authentication_off, is_connection_failure, is_denied, is_login_missing},
+    url::EtcdUrl,
+};
+use crate::{
+    clock::Moment,
+    lock::{
+        certificates::Certificates,
+        shared_connection::{Connect, SharedConnection},
+    },
+    server_url::UrlSource,
+};
+
+/// While requests or watches are open. A member closes connections with pings at shorter intervals than 5 s, or
+/// without requests (`--grpc-keepalive-min-time`).
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Finds out in place of pings whether an idle connection is dead, and keeps it open in firewalls.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// Ends the watches on a dead connection. Requests move to another connection much sooner.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct EtcdMember {
+    connection: SharedConnection<MemberConnector>,
+    source: UrlSource,
+    /// User and password as of the start. They count if the URL cannot be read again.
+    login: Option<(String, String)>,
+}
+
+struct MemberConnector {
+    address: String,
+    /// `None`: connections are not encrypted.
+    certificates: Option<Arc<Certificates>>,
+}
+
+#[derive(Clone)]
+struct MemberClient {
+    etcd: Arc<Client>,
+    /// Locked while logging in, so that concurrent requests log in once.
+    last_login: Arc<Mutex<Option<Moment>>>,
+}
+
+impl EtcdMember {
+    /// Checks the address and the certificates. Does not connect yet.
+    pub(super) async fn new(
+        address: &str,
+        url: &EtcdUrl,
+        source: UrlSource,
+        certificates: Option<Arc<Certificates>>,
+    ) -> Result<Self, EtcdError> {
+        let address = address.to_owned();
+        let connection = SharedConnection::new(MemberConnector {
+            address,
+            certificates,
+        });
+        connection.open().await?;
+        Ok(Self {
+            connection,
+            source,
+            login: url.login.clone(),
+        })
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.connection.connector.address
+    }
+
+    /// Sends a request, without a timeout.
+    pub(super) async fn send<T, F>(&self, request: impl Fn(Arc<Client>) -> F) -> Result<T, EtcdError>
+    where
+        F: Future<Output = Result<T, EtcdError>>,
+    {
+        let open = self.connection.open().await?;
+        let response = Box::pin(self.send_with_login(&open.client, request));
+        self.connection.wait_for(&open, response, probe).await
+    }
+
+    /// Sends a request. If the member demands a login, logs in and sends the request again.
+    async fn send_with_login<T, F>(
+        &self,
+        client: &MemberClient,
+        request: impl Fn(Arc<Client>) -> F,
+    ) -> Result<T, EtcdError>
+    where
+        F: Future<Output = Result<T, EtcdError>>,
+    {
+        let sent = Moment::now();
+        let error = match request(client.etcd.clone()).await {
+            Err(error) if self.login.is_some() && (is_login_missing(&error) || is_denied(&error)) => error,
+            answer => return answer,
+        };
+        let last_login = client.last_login.clone().lock_owned().await;
+        match *last_login {
+            Some(time) if time >= sent => drop(last_login),
+            // Before the first login, etcd takes the name in the client's certificate for the user.
+            Some(_) if is_denied(&error) => return Err(error),
+            // In a task that outlives the request. Checking a password is expensive, so a busy member would
+            // never catch up if each retry began another login.
+            _ => {
+                let login = log_in(Client::clone(&client.etcd), self.current_login(), last_login);
+                tokio::spawn(login).await.map_err(io::Error::other)??;
+            }
+        }
+        request(client.etcd.clone()).await
+    }
+
+    fn current_login(&self) -> Option<(String, String)> {
+        let url = EtcdUrl::parse(&self.source.reread()).ok();
+        url.and_then(|url| url.login).or_else(|| self.login.clone())
+    }
+}
+
+async fn log_in(
+    mut etcd: Client,
+    login: Option<(String, String)>,
+    mut last_login: OwnedMutexGuard<Option<Moment>>,
+) -> Result<(), EtcdError> {
+    match etcd.update_user(login).await {
+        Ok(()) => *last_login = Some(Moment::now()),
+        // After `auth disable`, etcd rejects requests that still carry a token.
+        Err(error) if is_authentication_off(&error) => {
+            etcd.update_user(None).await?;
+            *last_login = None;
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Succeeds if the member responds, even with an error. It needs no quorum for that.
+async fn probe(client: MemberClient) -> Result<(), EtcdError> {
+    match client.etcd.maintenance_client().status().await {
+        Err(error) if is_connection_failure(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+impl Connect for MemberConnector {
+    type Client = MemberClient;
+    type Error = EtcdError;
+
+    /// Reads the certificates. The client library connects with the first request.
+    async fn connect(&self) -> Result<MemberClient, EtcdError> {
+        let mut options = ConnectOptions::new()
+            .with_keep_alive(PING_INTERVAL, PING_TIMEOUT)
+            .with_keep_alive_while_idle(false)
+            .with_tcp_keepalive(TCP_KEEPALIVE)
+            .with_require_leader(true);
+        if let Some(pem) = self.certificates.as_deref().map(Certificates::read) {
+            let mut tls = match pem.ca {
+                Some(ca) => TlsOptions::new().ca_certificate(Certificate::from_pem(ca)),
+                None => TlsOptions::new().with_native_roots(),
+            };
+            if let Some((cert, key)) = pem.identity {
+                tls = tls.identity(Identity::from_pem(cert, key));
+            }
+            options = options.with_tls(tls);
+        }
+        Ok(MemberClient {
+            etcd: Arc::new(Client::connect([self.address.as_str()], Some(options)).await?),
+            last_login: Arc::default(),
+        })
+    }
+
+    /// The client library would reconnect by itself, but with the old certificates.
+    fn needs_new_connection(error: &EtcdError) -> bool {
+        is_connection_failure(error)
+    }
+}

@@ -1,0 +1,82 @@
+//! How all lock services tell a slow server from a dead one.
+//!
+//! No fixed timeout can do that, so they follow two rules:
+//!
+//! - A request waits for as long as its caller can use the response ([`with_request_timeout`]).
+//! - A silent connection is given up only when another one has proved faster ([`find_faster_connection`]).
+
+#![cfg_attr(
+    not(any(feature = "etcd", feature = "zookeeper", feature = "redis")),
+    allow(dead_code, reason = "only lock services send requests")
+)]
+
+use std::{io, time::Duration};
+
+use tokio::time::{sleep, timeout};
+
+use crate::retry::hedge;
+
+/// How long a server may be silent before another server, or another connection, is tried as well.
+pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);
+
+/// For callers that have set no timeout.
+const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long new connections are hedged before the search starts again, with short delays.
+const SEARCH_ROUND: Duration = Duration::from_secs(6);
+
+tokio::task_local! {
+    static REQUEST_TIMEOUT: Duration;
+}
+
+/// Runs a call in which each request to a lock service may take this long.
+pub(crate) fn with_request_timeout<F: Future>(limit: Duration, call: F) -> impl Future<Output = F::Output> {
+    REQUEST_TIMEOUT.scope(limit, call)
+}
+
+/// Returns the timeout that the caller has set, if any.
+pub(super) fn caller_timeout() -> Option<Duration> {
+    REQUEST_TIMEOUT.try_with(|limit| *limit).ok()
+}
+
+/// Returns how long a request of the present caller may take.
+pub(super) fn request_timeout() -> Duration {
+    caller_timeout().unwrap_or(DEFAULT_REQUEST_TIMEOUT)
+}
+
+/// Waits for a response until the caller's timeout.
+pub(super) async fn in_time<T>(response: impl Future<Output = T>) -> io::Result<T> {
+    let limit = request_timeout();
+    timeout(limit, response).await.map_err(|_| no_answer(limit))
+}
+
+pub(super) fn no_answer(limit: Duration) -> io::Error {
+    let detail = format!("no answer within {:.1} s", limit.as_secs_f64());
+    io::Error::new(io::ErrorKind::TimedOut, detail)
+}
+
+/// Races a `probe` on an open connection against new connections, which begin after `head_start`. Returns
+/// the new connection that wins, or `None` if the probe does.
+///
+/// If the whole service is slow, the probe wins. Reconnecting would then only add handshakes and logins.
+pub(super) async fn find_faster_connection<C, E, F: Future<Output = Result<C, E>>>(
+    probe: impl Future,
+    head_start: Duration,
+    connect: impl Fn() -> F,
+) -> Option<C> {
+    let search = async {
+        sleep(head_start).await;
+        loop {
+            match timeout(SEARCH_ROUND, hedge(HEDGE_DELAY, &connect, |_| true)).await {
+                Ok(Ok(connection)) => return connection,
+                Ok(Err(_)) => sleep(HEDGE_DELAY).await,
+                Err(_) => {}
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = probe => None,
+        connection = search => Some(connection),
+    }
+}
