@@ -446,6 +446,22 @@ async fn etcd_is_checked_for_its_size_and_known_bugs() {
 }
 
 #[tokio::test]
+async fn etcd_members_of_different_clusters_are_unsafe() {
+    let (one, other) = tokio::join!(Etcd::start(), Etcd::start());
+    let servers = format!(
+        "--store sqlite:store.db --locks etcd://{},{}",
+        one.endpoint(),
+        other.endpoint()
+    );
+    check(
+        &Terminal::new(),
+        &servers,
+        UNSAFE_STATUS,
+        [("unsafe", "belong to different clusters")],
+    );
+}
+
+#[tokio::test]
 async fn etcd_that_fills_up_is_a_warning_and_then_down() {
     let etcd = Etcd::builder()
         .flag("--quota-backend-bytes=4000000")

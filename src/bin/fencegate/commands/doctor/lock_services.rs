@@ -66,6 +66,26 @@ pub fn check(report: &mut Report, service: &str, server: &Server) {
     }
 }
 
+/// Checks that all members in an etcd URL belong to one cluster.
+pub fn check_same_cluster(report: &mut Report, servers: &[Server]) {
+    let mut members = servers
+        .iter()
+        .filter_map(|server| Some((&server.address, server.facts.as_ref().ok()?.setting("cluster")?)));
+    if let Some((first, cluster)) = members.next()
+        && let Some((other, other_cluster)) = members.find(|(_, id)| *id != cluster)
+    {
+        let finding =
+            format!("{first} and {other} belong to different clusters, {cluster} and {other_cluster}");
+        report
+            .add(Unsafe, finding)
+            .why("each cluster grants the same lock, so holders displace each other and renewals fail")
+            .remedy(
+                "name the members of one cluster in --locks. To replace a member, run etcdctl member add, \
+                 and start it without data and with --initial-cluster-state=existing",
+            );
+    }
+}
+
 /// Checks the login and the room for new locks, which servers do not need to tell their status.
 pub async fn check_rights(report: &mut Report, service: &dyn LockService) {
     let Err(error) = service.check().await else {

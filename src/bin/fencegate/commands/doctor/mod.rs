@@ -94,6 +94,7 @@ impl DoctorCommand {
                 etcd_quota::add_from_metrics(server).await;
                 lock_services::check(report, service.name(), server);
             }
+            lock_services::check_same_cluster(report, &servers);
             if servers.iter().any(|server| server.facts.is_ok()) {
                 lock_services::check_rights(report, &*service).await;
             }
