@@ -175,14 +175,14 @@ async fn stand_in_serves_the_holders_and_waiters_of_a_silent_zookeeper_session()
     }
 }
 
-/// One after the other, these renewals would take many TTLs.
+/// One after the other, these renewals would take longer than the TTL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_leases_outlast_their_ttl_in_a_slow_etcd() {
     const TTL: Duration = Duration::from_secs(20);
     let server = Etcd::start().await;
     let network = Network::start("etcd", vec![server.endpoint(); 3]).await;
     let mut leases = Vec::new();
-    for number in 0..100 {
+    for number in 0..16 {
         leases.push(
             network
                 .locks

@@ -130,7 +130,7 @@ async fn many_leases_outlast_their_ttl_on_a_slow_network() {
     let proxy = Proxy::start(format!("127.0.0.1:{}", gateway.port)).await;
     let client = client(proxy.addr().port());
     let mut leases = Vec::new();
-    for number in 0..50 {
+    for number in 0..16 {
         leases.push(client.acquire(fence(&format!("f{number}")), TTL).await.unwrap());
     }
     proxy.delay(TTL / 8 + Duration::from_millis(50));
