@@ -354,7 +354,8 @@ async fn raised_session_limit_reaches_a_running_process() {
 async fn no_session_has_more_paths_than_the_server_can_log() {
     const MAX_RECORD_BYTES: usize = 1024 * 1024;
     const LOCK_COUNT: usize = 60;
-    let ensemble = Ensemble::start().await;
+    let server = ZooKeeper::builder().set("maxSessionTimeout", 3_600_000);
+    let ensemble = Ensemble::with(server.start().await);
     let address = format!("{}/{}", ensemble.server.endpoint(), "p".repeat(20_000));
     let locks = ensemble.process_at(&address).await;
     let assert_spread = async || {
@@ -373,7 +374,7 @@ async fn no_session_has_more_paths_than_the_server_can_log() {
     let mut grants = Vec::new();
     for number in 0..LOCK_COUNT {
         let fence = format!("f{number}").parse().unwrap();
-        grants.push(locks.acquire_grant(&fence, once(LONG_TTL)).await.unwrap());
+        grants.push(locks.acquire_grant(&fence, once(LONG_TTL * 50)).await.unwrap());
     }
     assert_spread().await;
 
