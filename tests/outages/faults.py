@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 from testbed.checks import TIMEOUT
 from testbed.cluster import Cluster
+from testbed.relay import CUT, NORMAL, SLOW
 
 # The seconds until the primary is restarted or replaced.
 PRIMARY_DOWNTIME = 5
@@ -63,19 +64,19 @@ def slow(cluster: Cluster, part: str) -> Iterator[None]:
 @contextmanager
 def cut_off(cluster: Cluster, setting: str) -> Iterator[None]:
     relay = cluster.relays[setting][0]
-    relay.connected.clear()
+    relay.send_signal(CUT)
     yield
-    relay.connected.set()
+    relay.send_signal(NORMAL)
 
 
 @contextmanager
 def slow_lock_service(cluster: Cluster) -> Iterator[None]:
     """Each response of each member takes 1.2 seconds."""
     for relay in cluster.relays["locks"]:
-        relay.delay = 0.6
+        relay.send_signal(SLOW)
     yield
     for relay in cluster.relays["locks"]:
-        relay.delay = 0
+        relay.send_signal(NORMAL)
 
 
 @contextmanager

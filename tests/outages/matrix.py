@@ -88,7 +88,10 @@ def run_faults(service: str, faults: list[str], is_quick: bool) -> list[str]:
         servers.callback(save_logs, servers, f"{service}-{faults[0]}")
         cluster = Cluster(servers, service)
         for fault in faults:
-            routes = workload.run(cluster, fault, QUICK_DURATION if is_quick else FULL_DURATION)
+            urls = workload.routes(cluster, fault)
+            if is_quick and "nginx" in urls:
+                urls = {"nginx": urls["nginx"]}
+            routes = workload.run(cluster, fault, urls, QUICK_DURATION if is_quick else FULL_DURATION)
             for route, calls in routes.items():
                 print_row(service, fault, route, *costs(calls))
                 found = [*false_answers(cluster, calls), *missed_targets(fault, route, calls, not is_quick)]
@@ -100,7 +103,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("cases", nargs="*", help=f"SERVICE, FAULT or SERVICE:FAULT. Faults: {list(FAULTS)}")
     parser.add_argument("--clusters", type=int, default=1, help="how many run side by side for each service")
-    parser.add_argument("--quick", action="store_true", help="for a busy machine: allow slow writes")
+    parser.add_argument("--quick", action="store_true", help="for a busy machine: only nginx, at any speed")
     options = parser.parse_args()
     names = {(one, fault): {one, fault, f"{one}:{fault}"} for one in SERVICES for fault in FAULTS}
     wanted = set(options.cases or SERVICES)

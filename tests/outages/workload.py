@@ -42,9 +42,8 @@ def read_calls(cluster: Cluster, fault: str) -> list[Call]:
     return [Call(*json.loads(line)) for line in lines if line.startswith('["') and line.endswith("]")]
 
 
-def run(cluster: Cluster, fault: str, seconds: float) -> dict[str, list[Call]]:
+def run(cluster: Cluster, fault: str, urls: dict[str, str], seconds: float) -> dict[str, list[Call]]:
     """Returns the calls on each route. Their times count from the start of the fault."""
-    urls = routes(cluster, fault)
     stop = cluster.folder / "stop"
     stop.unlink(missing_ok=True)
     variables = cluster.variables | {"PYTHONPATH": str(ROOT / "clients/python")}

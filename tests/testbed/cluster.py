@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+import sys
 from pathlib import Path
+from subprocess import Popen
 
+from . import relay
 from .checks import query, wait_until
 from .production import Production
-from .relay import Relay
-from .servers import ROOT, Servers, addresses, answers
+from .servers import ROOT, Servers, accepts_connections, addresses, answers
 
 LEADER_PROBES = {
     "etcd": (b"GET /metrics HTTP/1.0\r\n\r\n", b"\netcd_server_is_leader 1"),
@@ -26,7 +28,7 @@ class Cluster(Production):
         # The port for each data folder, the primary's first.
         self.databases: dict[Path, int] = {}
         # For `store` and `locks`, the relay of each gateway.
-        self.relays: dict[str, list[Relay]] = {"store": [], "locks": []}
+        self.relays: dict[str, list[Popen[bytes]]] = {"store": [], "locks": []}
         self.nginx = self.start(service, has_test_tables=False)["GATEWAY_URL"]
         self.haproxy = self.start_haproxy(*self.gateway_ports)
 
@@ -56,10 +58,14 @@ class Cluster(Production):
         super().start_gateway(port, *map(self._relayed, self.relays), *flags)
 
     def _relayed(self, setting: str) -> str:
-        relay = Relay(self.servers)
-        self.relays[setting].append(relay)
+        """Starts a relay, and returns the flag with its addresses."""
         url = (self.folder / f"{setting}.url").read_text()
-        return f"--{setting}={PORT.sub(lambda port: str(relay.forward(int(port[0]))), url)}"
+        ports = {target: self.servers.free_port() for target in PORT.findall(url)}
+        name = f"relay-{setting}-{len(self.relays[setting])}"
+        command = [sys.executable, relay.__file__, *(f"{port}:{target}" for target, port in ports.items())]
+        self.servers.start(name, command, lambda: all(map(accepts_connections, ports.values())))
+        self.relays[setting].append(self.servers.processes[name])
+        return f"--{setting}={PORT.sub(lambda target: str(ports[target[0]]), url)}"
 
     def query(self, sql: str, data: Path | None = None) -> str:
         """Runs a statement as the administrator, by default on the primary."""

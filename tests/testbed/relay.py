@@ -1,67 +1,79 @@
-"""A network link that can be slow or cut."""
+"""A network link that can be slow or cut: relay.py PORT:TARGET ..., with ports on loopback.
+
+It is a process of its own, like the servers, so that a busy test does not slow it down.
+A signal sets its state.
+"""
 
 from __future__ import annotations
 
-import socket
+import asyncio
+import signal
+import sys
 import time
-from contextlib import suppress
-from queue import SimpleQueue
-from threading import Event, Thread
+from asyncio import StreamReader, StreamWriter
+from contextlib import closing, suppress
+from functools import partial
 
-from .servers import Servers
+NORMAL = signal.SIGHUP
+# Data takes `DELAY` seconds in each direction.
+SLOW = signal.SIGUSR1
+# No byte and no close passes.
+CUT = signal.SIGUSR2
+DELAY = 0.6
 
 
 class Relay:
-    """Forwards TCP connections to ports on loopback."""
+    def __init__(self) -> None:
+        self.connected = asyncio.Event()
+        self.set_state(NORMAL)
 
-    def __init__(self, servers: Servers) -> None:
-        self.servers = servers
-        # The seconds that data takes in each direction.
-        self.delay = 0.0
-        # While this is clear, no byte and no close passes.
-        self.connected = Event()
-        self.connected.set()
+    def set_state(self, state: signal.Signals) -> None:
+        self.delay = DELAY if state == SLOW else 0
+        if state == CUT:
+            self.connected.clear()
+        else:
+            self.connected.set()
 
-    def forward(self, target: int) -> int:
-        """Returns a new port that leads to this one."""
-        port = self.servers.free_port()
-        listener = self.servers.enter_context(socket.create_server(("127.0.0.1", port)))
-        Thread(target=self._accept, args=[listener, target], daemon=True).start()
-        return port
+    async def serve(self, target: int, requests: StreamReader, client: StreamWriter) -> None:
+        with suppress(OSError), closing(client):
+            if not self.connected.is_set():
+                # Otherwise the server would get all attempts of the whole outage at once.
+                await self.connected.wait()
+                return
+            responses, server = await asyncio.open_connection("127.0.0.1", target)
+            await asyncio.gather(self.copy(requests, server), self.copy(responses, client))
 
-    def _accept(self, listener: socket.socket, target: int) -> None:
-        with suppress(OSError):
-            while True:
-                Thread(target=self._serve, args=[listener.accept()[0], target], daemon=True).start()
-
-    def _serve(self, client: socket.socket, target: int) -> None:
-        if not self.connected.is_set():
-            # Otherwise the server would get all attempts of the whole outage at once.
-            self.connected.wait()
-            client.close()
-            return
-        with suppress(OSError), client, socket.create_connection(("127.0.0.1", target)) as server:
-            responses = Thread(target=self._copy, args=[server, client], daemon=True)
-            responses.start()
-            self._copy(client, server)
-            responses.join()
-
-    def _copy(self, source: socket.socket, sink: socket.socket) -> None:
+    async def copy(self, source: StreamReader, sink: StreamWriter) -> None:
         # The queue keeps the delays of consecutive chunks from adding up.
-        chunks: SimpleQueue[tuple[float, bytes] | None] = SimpleQueue()
+        chunks: asyncio.Queue[tuple[float, bytes] | None] = asyncio.Queue()
 
-        def receive() -> None:
+        async def receive() -> None:
             with suppress(OSError):
-                while data := source.recv(65536):
-                    chunks.put((time.monotonic() + self.delay, data))
-            chunks.put(None)
+                while data := await source.read(65536):
+                    chunks.put_nowait((time.monotonic() + self.delay, data))
+            chunks.put_nowait(None)
 
-        Thread(target=receive, daemon=True).start()
-        with suppress(OSError):
-            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            for due, data in iter(chunks.get, None):
-                time.sleep(max(0, due - time.monotonic()))
-                self.connected.wait()
-                sink.sendall(data)
-            self.connected.wait()
-            sink.shutdown(socket.SHUT_RDWR)
+        async def send() -> None:
+            while chunk := await chunks.get():
+                due, data = chunk
+                await asyncio.sleep(due - time.monotonic())
+                await self.connected.wait()
+                sink.write(data)
+            await self.connected.wait()
+            sink.close()
+
+        await asyncio.gather(receive(), send())
+
+
+async def main() -> None:
+    relay = Relay()
+    for state in (NORMAL, SLOW, CUT):
+        asyncio.get_running_loop().add_signal_handler(state, relay.set_state, state)
+    for pair in sys.argv[1:]:
+        port, target = map(int, pair.split(":"))
+        await asyncio.start_server(partial(relay.serve, target), "127.0.0.1", port)
+    await asyncio.Event().wait()
+
+
+if __name__ == "__main__":
+    asyncio.run(main())
