@@ -196,7 +196,7 @@ pub(super) async fn acquire(
     }
     let config = &gateway.config;
     let defaults = AcquireOptions::default();
-    let options = AcquireOptions {
+    let mut options = AcquireOptions {
         ttl: request.ttl.map_or(defaults.ttl, |ttl| ttl.0),
         wait: request.wait.map_or(defaults.wait, |wait| wait.0),
         label: request.label.unwrap_or_default(),
@@ -206,9 +206,15 @@ pub(super) async fn acquire(
         let longest = humantime::format_duration(config.max_wait);
         return Err(malformed_body(format!("wait must be at most {longest}")));
     }
+    // Over HTTP/1, a waiter occupies its whole connection. If few are left, it gets only a free fence.
+    let cannot_wait =
+        !options.wait.is_zero() && version < Version::HTTP_2 && gateway.connections.is_nearly_reached();
+    if cannot_wait {
+        options.wait = Duration::ZERO;
+    }
     let waiter = match options.wait {
         Duration::ZERO => None,
-        _ => Some(admit_waiter(&gateway, version)?),
+        _ => Some(admit_waiter(&gateway)?),
     };
     let timeout = options.wait + config.lease_timeout;
     let (started, label) = (Instant::now(), options.label.clone());
@@ -218,7 +224,7 @@ pub(super) async fn acquire(
         () = gateway.closing.cancelled(), if waiter.is_some() => return Err(draining()),
         acquired = tokio::time::timeout(timeout, gateway.limit_lock_requests(acquisition)) => acquired,
     };
-    match acquired {
+    let result = match acquired {
         Ok(Ok(Err(skip))) => {
             let (fence, holder) = (fence.clone(), None);
             gateway
@@ -241,16 +247,21 @@ pub(super) async fn acquire(
             let detail = "the lock service or the database did not answer in time: try again later, with the same nonce if there was one";
             Err(ApiError::new(LOCK_SERVICE_UNAVAILABLE, detail))
         }
+    };
+    let is_held = |error: &ApiError| error.problem().name == LOCK_HELD.name && error.problem().is_retryable;
+    match result {
+        Err(error) if cannot_wait && is_held(&error) => Err(no_connection_to_wait_on()),
+        result => result,
     }
 }
 
-fn admit_waiter(gateway: &Gateway, version: Version) -> Result<SemaphorePermit<'_>, ApiError> {
-    // Over HTTP/1, a waiter occupies its whole connection.
-    if version < Version::HTTP_2 && gateway.connections.is_nearly_reached() {
-        let detail = "the gateway keeps its last connections for renewals and writes: try again later, or \
-            raise --max-connections";
-        return Err(ApiError::new(TOO_MANY_WAITING, detail));
-    }
+fn no_connection_to_wait_on() -> ApiError {
+    let detail = "the fence is held, and the gateway keeps its last connections for renewals and writes: try \
+        again later, or raise --max-connections";
+    ApiError::new(TOO_MANY_WAITING, detail)
+}
+
+fn admit_waiter(gateway: &Gateway) -> Result<SemaphorePermit<'_>, ApiError> {
     gateway.lease_waiters.try_acquire().map_err(|_| {
         let waiting = gateway.config.max_waiting;
         let detail = format!("{waiting} lease requests are already waiting: try again later");
