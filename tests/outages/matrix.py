@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 
 import workload
-from faults import FAULTS
+from faults import FAULTS, PRIMARY_DOWNTIME
 from workload import WORKERS, Call
 
 from testbed.cluster import Cluster
@@ -49,7 +49,8 @@ def slow_writes(calls: list[Call]) -> list[Call]:
 def missed_targets(fault: str, route: str, calls: list[Call], is_timed: bool) -> Iterator[str]:
     if sum(call.kind in ("hold", "wait") for call in calls) != 2 * len(WORKERS):
         yield "a holder or a waiter has not reported"
-    late = [call for call in calls if call.began > RECOVERY_LIMIT]
+    limit = RECOVERY_LIMIT + (PRIMARY_DOWNTIME if fault.startswith("primary-") else 0)
+    late = [call for call in calls if call.began > limit]
     must_succeed = [call for call in late if call.kind == "task"] if fault == "primary-replaced" else calls
     yield from (f"failed: {call}" for call in must_succeed if call.error)
     # nginx counts a 503 against a gateway only if it resends the request, which it must not do with a write.
