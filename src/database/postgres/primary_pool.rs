@@ -479,7 +479,9 @@ impl PrimaryPool {
                     Err(error) if self.has_newer_login(&error, &options) => {}
                     Err(error) if !has_fallen_back && self.may_fall_back(&error) => {
                         has_fallen_back = true;
-                        self.try_connection().await?;
+                        if let Err(error) = self.try_connection().await {
+                            break error;
+                        }
                     }
                     Err(error) => break error,
                 }
