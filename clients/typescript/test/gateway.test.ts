@@ -91,6 +91,14 @@ for (const service of ['etcd', 'zookeeper']) {
       assert.equal(await locks.lock(fence(), { signal: AbortSignal.timeout(25_000) }, () => 7), 7)
     })
 
+    test('a gateway whose TLS handshake is only slow grants a lease', async (t) => {
+      const proxy = await startProxy(t, servers.GATEWAY_URL)
+      proxy.delay(5500)
+      const lease = await new Client(pool, options(proxy.url)).lock(fence(), { ttl: 120_000 })
+      proxy.delay(0)
+      assert.equal(await lease.release(), true)
+    })
+
     test('a gateway that takes a third of the ttl for each request grants a lease', async (t) => {
       const proxy = await startProxy(t, servers.GATEWAY_URL)
       // Once for the handshake, and once for the response.

@@ -103,6 +103,8 @@ export class Gateways {
   readonly #tls: GatewayOptions['tls']
   readonly #agents = new Map<string, http.Agent>()
   readonly #renewals = new Semaphore(MAX_RENEWALS)
+  /** The gateways whose last handshake took too long. They may only be slow, so the next one may finish. */
+  readonly #slowOrigins = new Set<string>()
   /** The gateway that is asked until it fails. */
   #current = 0
   #hasAnswered = false
@@ -258,9 +260,19 @@ export class Gateways {
           sentAt = now()
           hasConnected = !socket.connecting
           const connected = url.protocol === 'https:' ? 'secureConnect' : 'connect'
-          if (!hasConnected) socket.prependOnceListener(connected, () => (hasConnected = true))
           timers.push(setTimeout(giveUp, timeout))
-          timers.push(setTimeout(() => hasConnected || giveUp(), CONNECT_TIMEOUT))
+          if (hasConnected) return
+          const wasSlow = this.#slowOrigins.has(url.origin)
+          const connectTimer = setTimeout(() => {
+            this.#slowOrigins.add(url.origin)
+            if (socket.connecting || !wasSlow) giveUp()
+          }, CONNECT_TIMEOUT)
+          timers.push(connectTimer)
+          socket.prependOnceListener(connected, () => {
+            hasConnected = true
+            clearTimeout(connectTimer)
+            if (now() - sentAt < CONNECT_TIMEOUT) this.#slowOrigins.delete(url.origin)
+          })
         })
         sendBody(outgoing, typeof body === 'object' ? JSON.stringify(body) : body)
       })
