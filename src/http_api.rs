@@ -277,6 +277,27 @@ pub struct OperationRequest {
     pub if_none_match: Option<String>,
 }
 
+/// The operation of a transaction that calls a function.
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = CallOperation))]
+#[serde(deny_unknown_fields)]
+pub struct CallOperationRequest {
+    #[cfg_attr(feature = "gateway", schema(inline))]
+    pub op: CallOperationKind,
+    pub fence: String,
+    pub function: String,
+    /// Arguments by their names.
+    #[cfg_attr(feature = "gateway", schema(value_type = Option<Object>))]
+    pub arguments: Option<Box<RawValue>>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(feature = "gateway", derive(ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum CallOperationKind {
+    Call,
+}
+
 /// The operation of a transaction that stores the success of a scheduled run.
 #[derive(Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = CompleteOperation))]
@@ -330,14 +351,31 @@ pub struct OperationResult {
     /// The table, if it wrote a row.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
-    /// The key of its record, or that of its row as in a path. Empty for `complete`.
+    /// The key of its record, or that of its row as in a path. Empty for `call` and `complete`.
     pub key: String,
     /// The version afterwards; null after a delete.
     #[cfg_attr(feature = "gateway", schema(value_type = Option<String>))]
     pub version: Option<Version>,
     /// Whether there was a record or row before.
     pub existed: bool,
+    /// The result of a call, unless the function returns `void`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "gateway", schema(value_type = Option<serde_json::Value>))]
+    pub(crate) result: Option<JsonText>,
 }
+
+/// JSON that is kept and compared as text. A `serde_json::Value` would round its numbers.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct JsonText(pub(crate) Box<RawValue>);
+
+impl PartialEq for JsonText {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.get() == other.0.get()
+    }
+}
+
+impl Eq for JsonText {}
 
 /// Refused writes under one token of one fence, within about a second.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -557,21 +595,23 @@ impl From<Holding> for HistoryEntry {
     }
 }
 
-impl From<&(Operation, WriteResult)> for OperationResult {
-    fn from((operation, written): &(Operation, WriteResult)) -> Self {
-        let (table, key) = match operation {
+impl From<(Operation, WriteResult)> for OperationResult {
+    fn from((operation, written): (Operation, WriteResult)) -> Self {
+        let (table, key) = match &operation {
             Operation::Record(record) => (None, record.key.to_string()),
-            Operation::Row(row) => (Some(row.table.name.clone()), row.written_key(written)),
-            Operation::Complete(_) => (None, String::new()),
-            // These are no operations of a transaction.
-            Operation::Bulk(_) | Operation::Call(_) => (None, String::new()),
+            Operation::Row(row) => (Some(row.table.name.clone()), row.written_key(&written)),
+            Operation::Bulk(_) | Operation::Call(_) | Operation::Complete(_) => (None, String::new()),
         };
+        let result = written
+            .body
+            .map(|json| RawValue::from_string(json).expect("Postgres returns JSON"));
         Self {
             fence: operation.fence().to_string(),
             table,
             key,
             version: written.version,
             existed: written.existed,
+            result: result.map(JsonText),
         }
     }
 }

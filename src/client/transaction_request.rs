@@ -4,14 +4,14 @@ use std::{collections::BTreeMap, fmt};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use reqwest::Method;
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::value::to_raw_value;
 
 use super::{Client, ClientError, OperationResult};
 use crate::{
     http_api::{
-        CompleteOperationKind, CompleteOperationRequest, OperationKind, OperationRequest, RowOperationKind,
-        RowOperationRequest, TransactionResult,
+        CallOperationKind, CallOperationRequest, CompleteOperationKind, CompleteOperationRequest,
+        OperationKind, OperationRequest, RowOperationKind, RowOperationRequest, TransactionResult,
     },
     name::{FenceName, RecordKey},
     store::{Condition, RowKey, Value},
@@ -44,6 +44,7 @@ pub struct TransactionRequest {
 enum RequestedOperation {
     Record(OperationRequest),
     Row(RowOperationRequest),
+    Call(CallOperationRequest),
     Complete(CompleteOperationRequest),
 }
 
@@ -139,6 +140,18 @@ impl TransactionRequest {
         )
     }
 
+    /// Adds the call of a function, as in [`Client::call`]. [`OperationResult::result`] returns its result.
+    pub fn call(mut self, fence: &FenceName, function: &str, arguments: &serde_json::Value) -> Self {
+        self.operations
+            .push(RequestedOperation::Call(CallOperationRequest {
+                op: CallOperationKind::Call,
+                fence: fence.to_string(),
+                function: function.to_owned(),
+                arguments: Some(to_raw_value(arguments).expect("a JSON value is JSON")),
+            }));
+        self
+    }
+
     /// Stores the success of the scheduled run that holds this fence, if the transaction commits: see
     /// [`Lease::complete`](crate::Lease::complete).
     pub fn complete(mut self, fence: &FenceName) -> Self {
@@ -201,6 +214,16 @@ fn condition_fields(condition: Condition) -> (Option<String>, Option<String>) {
         Condition::Absent => (None, Some("*".to_owned())),
         Condition::Present => (Some("*".to_owned()), None),
         Condition::Version(version) => (Some(version.to_string()), None),
+    }
+}
+
+impl OperationResult {
+    /// Returns the result of a call. It is `()` if the function returns `void`, and for any other operation.
+    ///
+    /// # Errors
+    /// If the result is not a `T`. The transaction has still committed.
+    pub fn result<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
+        serde_json::from_str(self.result.as_ref().map_or("null", |json| json.0.get()))
     }
 }
 

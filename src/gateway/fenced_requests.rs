@@ -83,7 +83,9 @@ impl WriteRequest {
                 table.into_iter().chain(key.map(String::as_str)).collect()
             }
             [Operation::Bulk(bulk)] => vec!["tables", bulk.fence.as_str(), &bulk.table.name],
-            [Operation::Call(call)] => vec!["functions", call.fence.as_str(), &call.function.name],
+            [Operation::Call(call)] if !self.is_transaction => {
+                vec!["functions", call.fence.as_str(), &call.function.name]
+            }
             _ => vec!["transactions"],
         }
     }
@@ -214,6 +216,7 @@ impl Gateway {
         let mut transaction = Transaction {
             operations: request.operations,
             returns_rows: request.returns_rows,
+            has_target_in_path: !request.is_transaction,
             result_memory: Some(self.body_memory.results.clone()),
             ..Transaction::default()
         };

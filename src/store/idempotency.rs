@@ -9,8 +9,8 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 
 use super::{
-    BulkOperation, Change, Condition, Operation, RecordOperation, Resolution, RowChange, RowOperation,
-    StoreError, Transaction, Version, WriteResult, rows::Members,
+    BulkOperation, Change, Condition, FunctionCall, Operation, RecordOperation, Resolution, RowChange,
+    RowOperation, StoreError, Transaction, Version, WriteResult, rows::Members,
 };
 use crate::database::DatabaseError;
 
@@ -62,9 +62,12 @@ impl Transaction {
                 Operation::Row(operation) => operation.add_to(&mut hash),
                 // The key's scope has the fence, the name and the kind of these two.
                 Operation::Bulk(operation) => operation.add_to(&mut hash),
-                Operation::Call(call) => call.arguments.members().add_to(&mut hash),
+                Operation::Call(call) if self.has_target_in_path => {
+                    call.arguments.members().add_to(&mut hash)
+                }
+                Operation::Call(call) => call.add_to(&mut hash),
                 Operation::Complete(fence) => {
-                    // No other operation begins with an empty part, because that is its fence.
+                    // No write of a record or a row begins with an empty part, because that is its fence.
                     for part in ["", "complete", fence.as_str()] {
                         add_part(&mut hash, part.as_bytes());
                     }
@@ -129,6 +132,15 @@ impl BulkOperation {
             add_part(hash, b"on conflict");
             add_part(hash, name.as_bytes());
         }
+    }
+}
+
+impl FunctionCall {
+    fn add_to(&self, hash: &mut Sha256) {
+        for part in ["", "call", self.fence.as_str(), &self.function.name] {
+            add_part(hash, part.as_bytes());
+        }
+        self.arguments.members().add_to(hash);
     }
 }
 

@@ -28,6 +28,8 @@ pub struct Transaction {
     pub operations: Vec<Operation>,
     /// Whether the only operation returns its rows as they are stored.
     pub returns_rows: bool,
+    /// Whether the request's path names the fence and the target of its only operation.
+    pub has_target_in_path: bool,
     /// The limits of its time and its result.
     pub limits: Limits,
     /// Where the caller counts the result.
@@ -43,7 +45,7 @@ pub enum Operation {
     Row(RowOperation),
     /// The write of many rows. It has to be the only operation.
     Bulk(BulkOperation),
-    /// The call of a function. It has to be the only operation.
+    /// The call of a function.
     Call(FunctionCall),
     /// Stores the success of the scheduled run that holds this fence.
     Complete(FenceName),
@@ -69,6 +71,11 @@ impl Operation {
             Self::Bulk(bulk) => Some(Served::Table(&bulk.table)),
             Self::Call(call) => Some(Served::Function(&call.function)),
         }
+    }
+
+    /// Returns whether it calls a function.
+    pub(crate) fn is_call(&self) -> bool {
+        matches!(self, Self::Call(_))
     }
 
     /// Replaces its condition.
@@ -144,7 +151,7 @@ impl Transaction {
 
     /// Returns whether the answer has values of the user's: rows, or the result of a function.
     pub(crate) fn has_result(&self) -> bool {
-        self.returns_rows || matches!(self.operations[..], [Operation::Call(_)])
+        self.returns_rows || self.operations.iter().any(Operation::is_call)
     }
 
     /// Fails if the result may be long, and there is no memory for it.

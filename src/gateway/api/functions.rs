@@ -11,14 +11,16 @@ use axum::{
 use super::rows::write_result;
 use crate::{
     gateway::{
-        Gateway,
+        Config, Gateway,
         auth::*,
         extract::*,
         fenced_requests::WriteRequest,
         openapi::*,
         problem::{ApiError, types::*},
     },
-    store::{Columns, FunctionCall, FunctionFence, Operation, Served},
+    http_api::CallOperationRequest,
+    name::FenceName,
+    store::{Columns, Function, FunctionCall, FunctionFence, Operation, Served},
 };
 
 /// Call a function
@@ -43,19 +45,7 @@ pub(super) async fn call(
     headers: HeaderMap,
     PlainBody(body): PlainBody,
 ) -> Result<Response, ApiError> {
-    let function = gateway
-        .config
-        .functions
-        .iter()
-        .find(|function| function.name == name);
-    let function = function.cloned().ok_or_else(|| {
-        let detail = "this function is not served: check its spelling against the gateway's --function";
-        ApiError::new(FUNCTION_NOT_FOUND, detail)
-    })?;
-    if matches!(&function.fence, FunctionFence::Fixed(own) if *own != fence) {
-        let detail = format!("fence {fence} does not guard this function: use the function's own fence");
-        return Err(ApiError::new(FENCE_MISMATCH, detail));
-    }
+    let function = served_function(&gateway.config, &name, &fence)?;
     refuse(
         &headers,
         &[header::IF_MATCH, header::IF_NONE_MATCH],
@@ -90,4 +80,39 @@ pub(super) async fn call(
         Some(json) => (replayed, write_result(&gateway, json)).into_response(),
         None => (StatusCode::NO_CONTENT, replayed, ()).into_response(),
     })
+}
+
+pub(super) fn parse_call_operation(
+    request: CallOperationRequest,
+    config: &Config,
+    client: &Principal,
+) -> Result<FunctionCall, ApiError> {
+    let fence = request.fence.parse()?;
+    // Before the function, whose name is only for clients with a right.
+    client.require(&[Right::Write], &fence)?;
+    let function = served_function(config, &request.function, &fence)?;
+    let arguments = request.arguments.as_deref().map_or("{}", |json| json.get());
+    if arguments.len() > config.max_value {
+        let detail = format!("the arguments must have at most {} bytes", config.max_value);
+        return Err(ApiError::new(BODY_TOO_LARGE, detail));
+    }
+    Ok(FunctionCall {
+        fence,
+        function,
+        arguments: parse_columns(arguments.as_bytes())?,
+    })
+}
+
+/// Returns the function with this name, if the holder of `fence` may call it.
+fn served_function(config: &Config, name: &str, fence: &FenceName) -> Result<Arc<Function>, ApiError> {
+    let function = config.functions.iter().find(|function| function.name == name);
+    let function = function.cloned().ok_or_else(|| {
+        let detail = "this function is not served: check its spelling against the gateway's --function";
+        ApiError::new(FUNCTION_NOT_FOUND, detail)
+    })?;
+    if matches!(&function.fence, FunctionFence::Fixed(own) if own != fence) {
+        let detail = format!("fence {fence} does not guard this function: use the function's own fence");
+        return Err(ApiError::new(FENCE_MISMATCH, detail));
+    }
+    Ok(function)
 }

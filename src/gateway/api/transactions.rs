@@ -12,7 +12,10 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use super::{fences::uncached, rows::parse_row_operation};
+use super::{
+    functions::parse_call_operation,
+    rows::{parse_row_operation, write_result},
+};
 use crate::{
     gateway::{
         Config, Gateway,
@@ -23,8 +26,8 @@ use crate::{
         problem::{ApiError, types::*},
     },
     http_api::{
-        CompleteOperationRequest, OperationKind, OperationRequest, OperationResult, RowOperationRequest,
-        TransactionResult,
+        CallOperationRequest, CompleteOperationRequest, OperationKind, OperationRequest, OperationResult,
+        RowOperationRequest, TransactionResult,
     },
     name::FenceName,
     store::{Change, Operation, RecordOperation, Value},
@@ -52,6 +55,7 @@ struct TransactionBody {
 enum AnyOperation {
     Record(OperationRequest),
     Row(RowOperationRequest),
+    Call(CallOperationRequest),
     Complete(CompleteOperationRequest),
 }
 
@@ -61,7 +65,7 @@ struct OperationTarget {
     op: Option<String>,
 }
 
-/// Write several records and rows under several fences: all or none
+/// Write records and rows, and call functions, under several fences: all or none
 #[utoipa::path(
     post, path = "/v1/transactions", operation_id = "transact", tag = "records",
     params(parameters::IdempotencyKey),
@@ -100,8 +104,9 @@ pub(super) async fn transact(
     preferences.ignored.check(&gateway, &request.operations).await?;
     let outcome = gateway.write(request).await?;
     let replayed = outcome.replayed_header();
-    let results = outcome.results.iter().map(OperationResult::from).collect();
-    Ok((replayed, uncached(TransactionResult { results })).into_response())
+    let results = outcome.results.into_iter().map(OperationResult::from).collect();
+    let json = serde_json::to_string(&TransactionResult { results }).expect("results are JSON");
+    Ok((replayed, write_result(&gateway, json)).into_response())
 }
 
 fn parse(
@@ -140,13 +145,14 @@ fn parse(
 
 fn parse_any_operation(json: &[u8], config: &Config, client: &Principal) -> Result<Operation, ApiError> {
     let target: OperationTarget = parse_json(json)?;
-    if target.op.is_some_and(|op| op == "complete") {
-        let request: CompleteOperationRequest = parse_json(json)?;
-        return Ok(Operation::Complete(request.fence.parse()?));
-    }
-    match target.table {
-        Some(_) => parse_row_operation(parse_json(json)?, config, client).map(Operation::Row),
-        None => parse_operation(parse_json(json)?, None, config.max_value).map(Operation::Record),
+    match (target.op.as_deref(), target.table) {
+        (Some("complete"), _) => {
+            let request: CompleteOperationRequest = parse_json(json)?;
+            Ok(Operation::Complete(request.fence.parse()?))
+        }
+        (Some("call"), _) => parse_call_operation(parse_json(json)?, config, client).map(Operation::Call),
+        (_, Some(_)) => parse_row_operation(parse_json(json)?, config, client).map(Operation::Row),
+        (_, None) => parse_operation(parse_json(json)?, None, config.max_value).map(Operation::Record),
     }
 }
 

@@ -23,15 +23,15 @@ pub struct IgnoredPreferences {
 impl IgnoredPreferences {
     /// Fails if these operations could have another result than the caller has asked for.
     pub async fn check(&self, gateway: &Gateway, operations: &[Operation]) -> Result<(), ApiError> {
-        let is_call = matches!(operations, [Operation::Call(_)]);
-        if self.is_single_object && is_call {
+        let has_call = operations.iter().any(Operation::is_call);
+        if self.is_single_object && has_call {
             return Err(unsupported(
                 "params=single-object",
                 "send an object with a member for each argument",
             ));
         }
         if let Some(max) = self.max_affected
-            && (is_call || operations.iter().map(row_count).sum::<usize>() > max)
+            && (has_call || operations.iter().map(row_count).sum::<usize>() > max)
         {
             let remedy = "this request could write more rows. Send fewer, or leave the preference out";
             return Err(unsupported(&format!("max-affected={max}"), remedy));

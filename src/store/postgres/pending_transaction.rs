@@ -1,7 +1,7 @@
 //! The writes of one request: all of them, or none.
 //!
-//! The claim of the idempotency key comes first, then the records, then the rows in the order of their
-//! operations. The first statement that writes also enters the fences.
+//! The claim of the idempotency key comes first, then the records, then the rows and calls in the order
+//! of their operations. The first statement that writes also enters the fences.
 
 use async_trait::async_trait;
 
@@ -23,7 +23,9 @@ use crate::{
     error::{Error, RefusalReason},
     fence::postgres::{refusal, refusal_query},
     name::FenceName,
-    store::{IdempotencyKey, Operation, RowError, Served, StoreError, Transaction, TransactionOutcome},
+    store::{
+        IdempotencyKey, Operation, RowError, Served, StoreError, Transaction, TransactionOutcome, WriteResult,
+    },
 };
 
 pub(super) struct PendingTransaction<'a> {
@@ -167,12 +169,26 @@ impl<'a> PendingTransaction<'a> {
                 Operation::Complete(fence) => Box::pin(rows.complete(fence)).await,
             };
             written.insert(index, result.map_err(|error| transaction.failed(index, error))?);
+            if operation.is_call() {
+                self.check_result_length(&written)
+                    .map_err(|error| transaction.failed(index, error))?;
+            }
         }
         rows.commit(key, &mut written).await?;
         Ok(TransactionOutcome {
             written,
             is_replayed: false,
         })
+    }
+
+    /// The results of all calls share the limit of one response.
+    fn check_result_length(&self, written: &[WriteResult]) -> Result<(), StoreError> {
+        let max_length = self.transaction.limits.max_length;
+        let bodies = written.iter().filter_map(|result| result.body.as_deref());
+        if bodies.map(str::len).sum::<usize>() > max_length {
+            return Err(RowError::TooLong(max_length).into());
+        }
+        Ok(())
     }
 
     /// Returns whether the request's statement can commit by itself, because it fails unless all is right.

@@ -21,6 +21,7 @@ mod served_tables;
 mod server_languages;
 mod store_connections;
 mod table_rules;
+mod transaction_calls;
 mod values;
 
 use std::sync::Arc;

@@ -45,6 +45,7 @@ const OPERATION_RIGHTS: &str = r#"
     write       POST    /v1/fences/{fence}/functions/{function}
     any         GET     /v1/served
     write       POST    /v1/transactions {"tokens":{},"operations":[{"op":"delete","fence":"{fence}","key":"k"}]}
+    write       POST    /v1/transactions {"tokens":{},"operations":[{"op":"call","fence":"{fence}","function":"f"}]}
     write       POST    /v1/transactions {"tokens":{"{fence}":"1-9f86d081884c7d659a2feaa0c55ad015"},"operations":[{}]}
     all         GET     /v1/rejections
     read        GET     /v1/rejections?fence={fence}

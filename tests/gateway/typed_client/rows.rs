@@ -160,6 +160,12 @@ async fn worker_lists_writes_many_rows_and_calls_a_function() {
         .await
         .unwrap();
     assert_eq!(total, 10);
+    let transaction = TransactionRequest::new()
+        .token(fence, token)
+        .insert_row(fence, "line", &json!(line("g", 5)))
+        .call(fence, "total", &json!({"of_invoice": 7}));
+    let results = client.transact(&transaction, None).await.unwrap();
+    assert_eq!(results[1].result::<i64>().unwrap(), 15);
     client
         .call::<()>(fence, token, "clear", &json!({}), always)
         .await

@@ -6,6 +6,8 @@
 //!
 //! The table's primary key lets only one request commit, even beside an older gateway that makes no claim.
 
+use std::borrow::Cow;
+
 use sqlx::Row;
 
 use super::{
@@ -13,7 +15,7 @@ use super::{
     statement::{Parameters, RequestRejection},
 };
 use crate::{
-    database::postgres as database,
+    database::{DatabaseError, postgres as database},
     store::{
         IdempotencyKey, StoreError, Transaction, TransactionOutcome, Version, WriteResult,
         idempotency::replay,
@@ -92,13 +94,13 @@ impl<'a> RequestKey<'a> {
         let existed: Vec<bool> = row.try_get("existed")?;
         let keys: Option<Vec<Option<String>>> = row.try_get("inserted_keys")?;
         let mut keys = keys.into_iter().flatten();
-        let mut body: Option<String> = row.try_get("body")?;
+        let mut bodies = split_bodies(row.try_get("body")?, versions.len())?.into_iter();
         let written = versions.into_iter().zip(existed);
         let written = written.map(|(version, existed)| WriteResult {
             version: version.map(Version),
             existed,
             inserted_key: keys.next().flatten().and_then(|key| key.parse().ok()),
-            body: body.take(),
+            body: bodies.next().flatten(),
         });
         let outcome = replay(self.transaction, row.try_get("fingerprint")?, written.collect())?;
         session.commit(&[]).await?;
@@ -118,6 +120,25 @@ impl<'a> RequestKey<'a> {
 
     fn answer_query(&self) -> database::PgQuery<'a> {
         sqlx::query("select * from fencegate.stored_answer($1)").bind(self.key.scope())
+    }
+}
+
+/// Returns the body to store: that of the only operation, or a JSON array with a string or null for each.
+pub(crate) fn join_bodies(written: &[WriteResult]) -> Option<Cow<'_, str>> {
+    let bodies: Vec<_> = written.iter().map(|result| result.body.as_deref()).collect();
+    match bodies[..] {
+        [only] => only.map(Cow::Borrowed),
+        _ if bodies.iter().all(Option::is_none) => None,
+        _ => Some(serde_json::to_string(&bodies).expect("strings are JSON").into()),
+    }
+}
+
+/// The inverse of [`join_bodies`].
+fn split_bodies(stored: Option<String>, operations: usize) -> Result<Vec<Option<String>>, DatabaseError> {
+    match stored {
+        Some(array) if operations > 1 => serde_json::from_str(&array)
+            .map_err(|_| DatabaseError::Corrupt("an answer with malformed results".into())),
+        body => Ok(vec![body; operations]),
     }
 }
 

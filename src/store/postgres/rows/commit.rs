@@ -9,7 +9,7 @@ use crate::{
     store::{
         RowKey, StoreError, Version, WriteResult,
         postgres::request::{
-            idempotency::{Answer, RequestKey, send_body},
+            idempotency::{Answer, RequestKey, join_bodies, send_body},
             statement::{Parameters, literal},
         },
     },
@@ -53,7 +53,7 @@ impl RowWriter<'_> {
         let Some(key) = key else {
             return Ok(Some(reread));
         };
-        let body = match written.first().and_then(|result| result.body.as_deref()) {
+        let body = match join_bodies(written).as_deref() {
             Some(body) if self.transaction.has_result() => Box::pin(send_body(self.session, body)).await?,
             counts => literal(counts),
         };

@@ -40,7 +40,7 @@ use crate::store::{RowKey, Transaction};
 /// Runs the checks and triggers that wait for the commit, so that later statements see what they do.
 const FIRE_DEFERRED_TRIGGERS: &str = "set constraints all immediate";
 
-/// Writes the rows of one transaction, or calls its function, and commits. After an error the caller rolls
+/// Writes the rows of one transaction, calls its functions, and commits. After an error the caller rolls
 /// back.
 pub(super) struct RowWriter<'a> {
     session: &'a mut RequestSession,

@@ -1,0 +1,120 @@
+//! Calls of functions in a transaction.
+
+use serde_json::json;
+
+use super::{INVOICES, ServedTables};
+
+const SCHEMA: &str = "
+    create table fee (tenant int, amount numeric);
+    select fencegate.protect('fee', fence_column => 'tenant');
+    create function charge(tenant int, amount numeric) returns numeric language plpgsql as $$ begin
+        insert into fee values (tenant, amount);
+        if amount < 0 then raise 'negative'; end if;
+        return amount;
+    end $$;
+    create function notes() returns setof text language sql as 'select note from invoice';
+    create function clear() returns void language sql as 'update invoice set note = null';
+    create function long() returns text return repeat('x', 2500000);";
+
+const CHARGE: &str = r#""op": "call", "function": "charge""#;
+const CALL: &str = r#""op": "call", "fence": "billing""#;
+const PATCH: &str =
+    r#"{"op":"patch", "fence":"billing", "table":"invoice", "key":7, "value":{"note":"new"}}"#;
+const COMPLETE: &str = r#"{"op": "complete", "fence": "billing"}"#;
+
+/// Sends requests as a run of the job `billing` that also holds the tenant's fence `7`.
+async fn as_job(triggers: &str, requests: &str) -> ServedTables {
+    let functions = [
+        "charge:fence-argument=tenant",
+        "notes:fence=billing",
+        "clear:fence=billing",
+        "long:fence=billing",
+    ];
+    let statements = [INVOICES, SCHEMA, triggers];
+    let served = ServedTables::with_functions(&statements, &["invoice:fence=billing"], &functions).await;
+    let acquire = r#"
+        POST billing/lease | {"ttl": "5m", "once_for": "2026-12", "exactly_once": true}
+        -> 201 | {"token": "<job>"}"#;
+    let job = &served.client.exchange([], acquire).await["job"];
+    let tokens = json!({"billing": job, "7": served.client.acquire("7").await}).to_string();
+    let variables = [
+        ("job", job.as_str()),
+        ("tokens", &tokens),
+        ("charge", CHARGE),
+        ("call", CALL),
+        ("patch", PATCH),
+        ("complete", COMPLETE),
+    ];
+    served.client.exchange(variables, requests).await;
+    served
+}
+
+super::on_both_paths!(calls_commit_once_with_rows_and_complete);
+
+async fn calls_commit_once_with_rows_and_complete(triggers: &str) {
+    let requests = r#"
+        POST /v1/transactions | idempotency-key: (k|k) | {"tokens": $tokens, "operations": [
+            {$charge, "fence": "7", "arguments": {"amount": 5}}, $patch, {$call, "function": "notes"},
+            {"fence": "7", "key": "record", "value": 1}, {$call, "function": "clear"}, $complete]}
+        -> 200 | {"results": [{"result": 5}, {"key": "7"}, {"result": ["new"]}, {"key": "record"}, {}, {}]}
+        POST /v1/transactions | {"tokens": $tokens, "operations": [
+            {$charge, "fence": "7", "arguments": {"amount": 6}}, $complete]} -> 409 already-completed
+        DELETE billing/lease?exit_code=0 | token: $job -> 204 | run-succeeded: true
+    "#;
+    let mut served = as_job(triggers, requests).await;
+    assert_eq!(served.rows("fee").await, "(7,5)");
+    assert_eq!(served.rows("invoice").await, "(7,f,)");
+}
+
+#[tokio::test]
+async fn idempotency_key_belongs_to_the_function_its_fence_and_its_arguments() {
+    let requests = r#"
+        POST /v1/transactions | idempotency-key: (a|a) | {"tokens": $tokens, "operations": [
+            {$call, "function": "notes"}]} -> 200 | {"results": [{"result": ["first"]}]}
+        POST /v1/transactions | idempotency-key: b | {"tokens": $tokens, "operations": [
+            {$charge, "fence": "7", "arguments": {"amount": 5}}]} -> 200
+        POST /v1/transactions | idempotency-key: a | {"tokens": $tokens, "operations": [
+            {$call, "function": "clear"}]}
+        POST /v1/transactions | idempotency-key: b | {"tokens": $tokens, "operations": [
+            {$charge, "fence": ("billing", "arguments": {"amount": 5}|"7", "arguments": {"amount": 6})}]}
+        -> 422 idempotency-key-reused
+    "#;
+    let mut served = as_job("", requests).await;
+    assert_eq!(served.rows("fee").await, "(7,5)");
+    assert_eq!(served.rows("invoice").await, "(7,f,first)");
+}
+
+#[tokio::test]
+async fn rejected_call_rolls_its_transaction_back() {
+    let requests = r#"
+        POST /v1/transactions | {"tokens": $tokens, "operations": [$patch, $complete,
+            {$charge, "fence": "7", "arguments": {"amount": -1}}]}
+        -> 409 row-refused | {"detail": "operation 2: *"}
+        POST /v1/transactions | {"tokens": $tokens, "operations": [$patch,
+            {$charge, "fence": "7", "arguments": ({}|{"amount": "x"})}]} -> 422 row-invalid
+        POST /v1/transactions | {"tokens": $tokens, "operations": [$patch,
+            {$charge, "fence": "7", "arguments": {"tenant": 8, "amount": 1}}]}
+        POST /v1/transactions | {"tokens": $tokens, "operations": [$patch,
+            {"op": "call", "fence": "7", "function": "clear"}]} -> 403 fence-mismatch
+        POST /v1/transactions | {"tokens": $tokens, "operations": [$patch,
+            {$charge, "fence": "8", "arguments": {"amount": 1}}]} -> 428 token-required
+        POST /v1/transactions | {"tokens": $tokens, "operations": [$patch,
+            {$call, "function": "now"}]} -> 404 function-not-found
+        POST /v1/transactions | {"tokens": $tokens, "operations": [
+            {$call, "function": "clear", ("arguments": []|"if_match": "*")}]} -> 400 body-malformed
+        POST /v1/transactions | {"tokens": $tokens, "operations": [
+            {$call, "function": "clear", "arguments": {"a": "$x1048576"}}]} -> 413 body-too-large
+        POST /v1/transactions | prefer: max-affected=9 | {"tokens": $tokens, "operations": [$patch,
+            {$call, "function": "clear"}]} -> 400 header-malformed
+        POST /v1/transactions | {"tokens": $tokens, "operations": [$patch,
+            {$call, "function": "long"}, {$call, "function": "long"}]}
+        -> 403 not-allowed | {"detail": "operation 2: *"}
+
+        DELETE billing/lease?exit_code=0 | token: $job -> 204 | run-succeeded: false
+        POST /v1/transactions | {"tokens": $tokens, "operations": [
+            {$charge, "fence": "7", "arguments": {"amount": 1}}]} -> 412 token-stale | {"fence": "billing"}
+    "#;
+    let mut served = as_job("", requests).await;
+    assert_eq!(served.rows("fee").await, "");
+    assert_eq!(served.rows("invoice").await, "(7,f,first)");
+}
