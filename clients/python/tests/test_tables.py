@@ -20,7 +20,7 @@ from conftest import URL, eventually
 from support import ROOT, Network, Sql, new_database
 
 import fencegate
-from fencegate import Client, Error, GatewayError, Lease, LeaseLost, OutcomeUnknown
+from fencegate import Client, Error, GatewayError, Lease, LeaseLost, OutcomeUnknown, PendingCall
 from fencegate._service import rows
 
 Variables = dict[str, str]
@@ -273,6 +273,103 @@ def test_second_complete_writes_nothing(locks: Client, fence: str, sql: Sql) -> 
     with pytest.raises(fencegate.AlreadyCompleted):
         locks.once_for(fence, "2026-01-02", job, exactly_once=True)
     assert sql("select array_agg(step) from progress") == [1]
+
+
+def pay_and_complete(transaction: fencegate.RowTransaction, invoice: object = 7) -> PendingCall:
+    transaction.insert("invoice", {"id": 7, "amount": Decimal("19.90")}, fence="billing")
+    paid = transaction.call("pay", {"id": invoice}, fence="billing")
+    transaction.complete()
+    return paid
+
+
+@pytest.mark.parametrize("owner", ["job", "tenant"])
+def test_job_completes_with_the_writes_of_another_lock(
+    locks: Client, fence: str, sql: Sql, owner: str
+) -> None:
+    def work(job: Lease, invoice: object) -> object:
+        with locks.lock("billing") as tenant, suppress(GatewayError):
+            with (job if owner == "job" else tenant).transaction() as transaction:
+                paid = pay_and_complete(transaction, invoice)
+                with pytest.raises(RuntimeError, match="has no result"):
+                    _ = paid.result
+            return str(paid.result), [written.key for written in transaction.results]
+
+    with pytest.raises(Error, match="did not commit"):
+        locks.once_for(fence, "2026-01", lambda job: work(job, "invalid"))
+    assert sql(COUNT) == 0
+    assert locks.once_for(fence, "2026-01", lambda job: work(job, 7), exactly_once=True).value == (
+        "19.90",
+        ["7"],
+    )
+    assert sql("select array_agg(paid) from invoice") == [True]
+
+
+def test_async_job_completes_with_the_writes_of_another_lock(locks: Client, fence: str, sql: Sql) -> None:
+    async def work() -> object:
+        async with locks.lock("billing") as tenant, tenant.transaction() as transaction:
+            paid = pay_and_complete(transaction)
+        return paid.result
+
+    assert asyncio.run(locks.once_for(fence, "2026-01", work, exactly_once=True)).value == Decimal("19.90")
+    assert sql("select array_agg(paid) from invoice") == [True]
+
+
+@pytest.mark.parametrize("stale", ["job", "tenant"])
+@pytest.mark.parametrize("owner", ["job", "tenant"])
+def test_stale_token_ends_only_its_own_lease(
+    locks: Client, fence: str, sql: Sql, owner: str, stale: str
+) -> None:
+    lost: list[str] = []
+
+    def work(job: Lease) -> None:
+        with locks.lock("billing") as tenant:
+            leases = {"job": job, "tenant": tenant}
+            sql(f"select fencegate.force_release('{leases[stale].name}')")
+            try:
+                with leases[owner].transaction() as transaction:
+                    pay_and_complete(transaction)
+            finally:
+                lost.extend(name for name, lease in leases.items() if lease.lost)
+
+    with pytest.raises(LeaseLost):
+        locks.once_for(fence, "2026-01", work)
+    assert (lost, sql(COUNT)) == ([stale], 0)
+    assert locks.once_for(fence, "2026-01", lambda: None).ran
+
+
+def test_transaction_does_not_need_an_unused_lock(locks: Client, fence: str, sql: Sql) -> None:
+    with pytest.raises(LeaseLost), locks.lock("billing"), locks.lock(fence) as inner:
+        sql(REVOKE)
+        with inner.transaction() as transaction:
+            transaction.insert("progress", {"step": 1})
+    assert sql("select array_agg(fence) from progress") == [fence]
+
+
+def test_transaction_uses_no_lock_of_another_client(servers: Variables, locks: Client, fence: str) -> None:
+    with (
+        Client(gateway=servers["plain"]).lock("billing"),
+        locks.lock(fence) as inner,
+        pytest.raises(ValueError, match="must name one of the locks"),
+        inner.transaction() as transaction,
+    ):
+        transaction.insert("invoice", {}, fence="billing")
+
+
+@pytest.mark.parametrize(("owner", "completed"), [("outer", "outer"), ("tenant", "inner")])
+def test_complete_prefers_its_own_job_to_the_innermost(
+    locks: Client, fence: str, owner: str, completed: str
+) -> None:
+    def run(name: str, work: Callable[..., object]) -> bool:
+        return locks.once_for(f"{fence}:{name}", "2026-01", work).ran
+
+    def work(outer: Lease) -> None:
+        with locks.lock("billing") as tenant, (outer if owner == "outer" else tenant).transaction() as last:
+            last.complete()
+        raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        run("outer", lambda outer: run("inner", lambda: work(outer)))
+    assert [name for name in ("outer", "inner") if not run(name, lambda: None)] == [completed]
 
 
 def test_stale_holder_reads_and_writes_nothing(lease: Lease, sql: Sql) -> None:

@@ -11,7 +11,15 @@ import { text } from 'node:stream/consumers'
 import { after, beforeEach, test, type TestContext } from 'node:test'
 import { inspect } from 'node:util'
 import { runInNewContext } from 'node:vm'
-import { Client, Decimal, GatewayError, LeaseLost, type Lease, type RowTransaction } from 'fencegate'
+import {
+  Client,
+  Decimal,
+  GatewayError,
+  LeaseLost,
+  type Lease,
+  type PendingCall,
+  type RowTransaction,
+} from 'fencegate'
 import pg from 'pg'
 import { startProxy } from './proxy.js'
 import { startServers } from './servers.js'
@@ -22,7 +30,8 @@ const locks = new Client(undefined, { gateway: servers.GATEWAY_URL })
 
 const sql = async (text: string) => (await pool.query<unknown[]>({ text, rowMode: 'array' })).rows[0]?.[0]
 const count = () => sql('select count(*)::int from invoice')
-const revoke = () => fetch(`${servers.GATEWAY_URL}/v1/fences/billing/lease?force=true`, { method: 'DELETE' })
+const revoke = (fence = 'billing') =>
+  fetch(`${servers.GATEWAY_URL}/v1/fences/${fence}/lease?force=true`, { method: 'DELETE' })
 const insert = (lease: Lease) => lease.table('invoice').insert({})
 
 beforeEach(() => Promise.all([sql('truncate invoice, entry, progress restart identity'), revoke()]))
@@ -259,6 +268,85 @@ test('a second complete writes nothing', async () => {
   await assert.rejects(run, { name: 'AlreadyCompleted' })
   assert.deepEqual(await sql('select array_agg(step) from progress'), [1])
 })
+
+async function payAndComplete(lease: Lease, id: unknown = 7) {
+  let paid: PendingCall | undefined
+  const written = await lease.transaction((transaction) => {
+    transaction.insert('invoice', { id: 7, amount: 52.5 }, { fence: 'billing' })
+    paid = transaction.call('pay', { id }, { fence: 'billing' })
+    assert.throws(() => paid?.result, /has no result/)
+    transaction.complete()
+  })
+  return [paid?.result, written.map(({ key }) => key)]
+}
+
+for (const owner of ['job', 'tenant'] as const) {
+  test(`the ${owner}'s transaction completes the job with the tenant's writes`, async () => {
+    const name = randomUUID()
+    const run = (id: unknown, exactlyOnce: boolean) =>
+      locks.onceFor(name, '2026-01', { exactlyOnce }, (job) =>
+        locks.lock('billing', (tenant) => payAndComplete({ job, tenant }[owner], id).catch(String)),
+      )
+    await assert.rejects(run('invalid', false), /did not commit/)
+    assert.equal(await count(), 0)
+    assert.deepEqual((await run(7, true)).value, [new Decimal('52.5'), ['7']])
+    assert.deepEqual(await sql('select array_agg(paid) from invoice'), [true])
+  })
+
+  for (const stale of ['job', 'tenant'] as const) {
+    test(`the ${stale}'s stale token in the ${owner}'s transaction ends only its own lease`, async () => {
+      const name = randomUUID()
+      let lost: boolean[] = []
+      const run = locks.onceFor(name, '2026-01', (job) =>
+        locks.lock('billing', async (tenant) => {
+          const leases = { job, tenant }
+          await revoke(leases[stale].name)
+          await payAndComplete(leases[owner]).finally(
+            () => (lost = [job.signal.aborted, tenant.signal.aborted]),
+          )
+        }),
+      )
+      await assert.rejects(run, LeaseLost)
+      assert.deepEqual([lost, await count()], [[stale === 'job', stale === 'tenant'], 0])
+      assert.ok((await locks.onceFor(name, '2026-01', { wait: 60_000 }, () => {})).ran)
+    })
+  }
+}
+
+test('a transaction does not need an unused lock', async () => {
+  const run = locks.lock('billing', async () => {
+    await revoke()
+    await locks.lock('inner', (inner) => inner.transaction((each) => each.insert('progress', {})))
+  })
+  await assert.rejects(run, LeaseLost)
+  assert.deepEqual(await sql('select array_agg(fence) from progress'), ['inner'])
+})
+
+test('a transaction uses no lock of another client', async () => {
+  const other = new Client(undefined, { gateway: servers.GATEWAY_URL })
+  const run = other.lock('billing', () => locks.lock('inner', (inner) => payAndComplete(inner)))
+  await assert.rejects(run, /must name one of the locks/)
+})
+
+for (const [owner, completed] of [
+  ['outer', 'outer'],
+  ['tenant', 'inner'],
+] as const) {
+  test(`the ${owner} lease's transaction completes the ${completed} job`, async () => {
+    const run = (job: string, work: (lease: Lease) => unknown) =>
+      locks.onceFor(`${owner}:${job}`, '2026-01', work)
+    const work = (outer: Lease) =>
+      locks.lock('billing', async (tenant) => {
+        await payAndComplete({ outer, tenant }[owner])
+        throw new Error('after the commit')
+      })
+    await assert.rejects(
+      run('outer', (outer) => run('inner', () => work(outer))),
+      /after the commit/,
+    )
+    for (const job of ['outer', 'inner']) assert.equal((await run(job, () => {})).ran, job !== completed)
+  })
+}
 
 test('a stale holder reads and writes nothing', async () => {
   await using lease = await locks.lock('billing')

@@ -47,12 +47,15 @@ class Lease:
         tokens: Mapping[str, str],
         grant: Grant,
         request_rows: Callable[[Lease, RowRequest], RowResponse] = without_gateway,
+        *,
+        is_job: bool = False,
     ) -> None:
         self.name = ", ".join(sorted(tokens))
         self.tokens = {fence: Token(token) for fence, token in tokens.items()}
         self.token = Token(" ".join(tokens.values()))
         self._grant = grant
         self._request_rows = request_rows
+        self._is_job = is_job
         self._process = os.getpid()
         self._was_seen_lost = False
         self._has_refused_write = False
@@ -115,11 +118,13 @@ class Lease:
 
     def transaction(self) -> RowTransaction:
         """For `with` and `async with`: writes to the gateway's tables that commit together, or not at all."""
-        return RowTransaction(self._send, self.tokens, self._choose_fence, self._note_complete)
+        # The leases of another client may be for another database.
+        return RowTransaction(self, [lease for lease in held() if lease._request_rows == self._request_rows])
 
     def _send(self, request: RowRequest) -> RowResponse:
         if request.method != "GET":
-            self._may_have_written = True
+            for lease in (self, *request.leases.values()):
+                lease._may_have_written = True
         return self._request_rows(self, request)
 
     def _call_request(self, function: str, arguments: Columns | None, fence: str | None) -> RowRequest:
@@ -132,6 +137,10 @@ class Lease:
         if fence is None or fence not in self.tokens:
             raise ValueError(f"`fence` must name one of the locks of this lease: {self.name}")
         return fence
+
+    def _may_be_job(self) -> bool:
+        """Only `fencegate run` knows whether a lease that it has passed on is that of a job."""
+        return self._is_job or not self._is_own()
 
     def _note_complete(self) -> None:
         self._has_called_complete = True

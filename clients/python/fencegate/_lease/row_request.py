@@ -7,11 +7,14 @@ import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from .._threads import PerProcess
 from .values import to_text
+
+if TYPE_CHECKING:
+    from .lease import Lease
 
 Result = TypeVar("Result")
 
@@ -28,6 +31,8 @@ class RowRequest:
     fence: str | None
     body: str | None = None
     headers: Mapping[str, str] = field(default_factory=dict)
+    # For a transaction: the lease of each fence whose token is in the body.
+    leases: Mapping[str, Lease] = field(default_factory=dict)
     # Set when the caller no longer waits for the result.
     abandoned: threading.Event = field(default_factory=threading.Event)
 

@@ -1,34 +1,53 @@
-"""Writes of several rows that a gateway commits together."""
+"""Writes of rows and calls of functions that a gateway commits together."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from .._drivers import Secret
 from .row_request import RowRequest, Send, without_blocking
 from .table import Columns, Written, key_values, parse_key
 from .values import to_json, to_text
 
+if TYPE_CHECKING:
+    from .lease import Lease
+
+
+class PendingCall:
+    """The call of a function in a transaction."""
+
+    def __init__(self) -> None:
+        self._response: Mapping[str, Any] | None = None
+
+    @property
+    def result(self) -> Any:
+        """What the function has returned. Read it after the transaction's block."""
+        if self._response is None:
+            raise RuntimeError("this call has no result: read it after its transaction has succeeded")
+        return self._response.get("result")
+
 
 class RowTransaction:
     """Collects writes, and sends them at the end of its `with` or `async with`. Made by `Lease.transaction`.
 
     If the block raises an error, nothing is sent. The arguments are those of `Table`, after the table's name.
+    `fence` may also name the lock of an enclosing block of the same client.
     """
 
-    def __init__(
-        self,
-        send: Send,
-        tokens: Mapping[str, str],
-        choose_fence: Callable[[str | None], str],
-        on_complete: Callable[[], None],
-    ) -> None:
-        self._send, self._tokens = send, tokens
-        self._choose_fence, self._on_complete = choose_fence, on_complete
+    def __init__(self, lease: Lease, enclosing: Sequence[Lease]) -> None:
+        self._lease = lease
+        # The innermost last.
+        self._leases = (*enclosing, lease)
+        self._available = {fence: each for each in self._leases for fence in each.tokens}
+        # The gateway checks every token that it gets. The loss of an unused lock must not fail the writes.
+        self._used: dict[str, Lease] = {}
+        # By the index of their operation.
+        self._calls: dict[int, PendingCall] = {}
         # As JSON, because the caller may change its values before the commit.
         self._operations: list[str] = []
         self._is_open = False
-        # After the commit, one for each write.
+        # After the commit, one for each write of a row.
         self.results: list[Written] = []
 
     def insert(self, table: str, columns: Columns, *, fence: str | None = None) -> None:
@@ -63,22 +82,36 @@ class RowTransaction:
     ) -> None:
         self._add("delete", fence, table=table, key=_texts(key), if_match=if_match)
 
+    def call(
+        self, function: str, arguments: Columns | None = None, *, fence: str | None = None
+    ) -> PendingCall:
+        """Calls a function that the gateway serves. It sees the writes before it."""
+        self._add("call", fence, function=function, arguments=arguments)
+        call = self._calls[len(self._operations) - 1] = PendingCall()
+        return call
+
     def complete(self) -> None:
-        """Stores the success of this run of `once_for` with the writes. Without their commit, it fails."""
-        self._add("complete", None)
-        self._on_complete()
+        """Stores the success of a run of `once_for` with the writes. Without their commit, the run fails.
+
+        The run is that of the transaction's lease, or else the innermost one around the transaction.
+        """
+        job = next((lease for lease in reversed(self._leases) if lease._may_be_job()), self._lease)
+        self._add("complete", job._choose_fence(None))
+        job._note_complete()
 
     def __enter__(self) -> RowTransaction:
         if self._is_open:
             raise RuntimeError("this transaction is in use: call `lease.transaction()` for each block")
         self._operations = []
+        self._calls = {}
+        self._used = dict.fromkeys(self._lease.tokens, self._lease)
         self._is_open = True
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._is_open = False
         if kind is None:
-            self._commit(self._send)
+            self._commit(self._lease._send)
 
     async def __aenter__(self) -> RowTransaction:
         return self.__enter__()
@@ -86,19 +119,30 @@ class RowTransaction:
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._is_open = False
         if kind is None:
-            await without_blocking(self._send, self._commit)
+            await without_blocking(self._lease._send, self._commit)
 
     def _add(self, op: str, fence: str | None, **members: object) -> None:
         if not self._is_open:
             raise RuntimeError("this write would never be sent: make it inside `with lease.transaction()`")
+        if fence is None:
+            fence = self._lease._choose_fence(None)
+        elif fence not in self._available:
+            raise ValueError(
+                "`fence` must name one of the locks of this lease, or of its client's enclosing blocks: "
+                + ", ".join(sorted(self._available))
+            )
         given = {name: value for name, value in members.items() if value is not None}
-        self._operations.append(to_json({"op": op, "fence": self._choose_fence(fence), **given}))
+        self._operations.append(to_json({"op": op, "fence": fence, **given}))
+        self._used[fence] = self._available[fence]
 
     def _commit(self, send: Send) -> None:
         if not self._operations:
             return
-        body = Secret(f'{{"tokens":{to_json(self._tokens)},"operations":[{",".join(self._operations)}]}}')
-        results = send(RowRequest("POST", "/v1/transactions", None, body)).value["results"]
+        tokens = {fence: lease.tokens[fence] for fence, lease in self._used.items()}
+        body = Secret(f'{{"tokens":{to_json(tokens)},"operations":[{",".join(self._operations)}]}}')
+        results = send(RowRequest("POST", "/v1/transactions", None, body, leases=self._used)).value["results"]
+        for index, call in self._calls.items():
+            call._response = results[index]
         self.results = [
             Written(parse_key(each["key"]), each["version"]) for each in results if "table" in each
         ]

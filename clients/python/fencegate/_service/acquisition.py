@@ -58,7 +58,7 @@ class Acquisition:
                 raise LockHeld(f'this thread or task already holds the lock "{lease.name}"')
         tokens, grant = self._acquire()
         grant.limit = clock() + self.options.max_hold
-        lease = Lease(tokens, grant, self._service.request_rows)
+        lease = Lease(tokens, grant, self._service.request_rows, is_job=self.options.is_job)
         with self._mutex:
             if not self.is_cancelled:
                 self._lease = lease

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import math
 import secrets
+from collections.abc import Mapping
+from typing import Any
 
 from .._connection.http import Answer, Transport
 from .._drivers import Secret
@@ -41,6 +43,7 @@ _NEEDS_RENEWAL = [reason.problem for reason in REASONS if not reason.is_final]
 class RowExchange:
     def __init__(self, transport: Transport, lease: Lease, request: RowRequest) -> None:
         self._transport, self._lease, self._request = transport, lease, request
+        self._leases = (lease, *request.leases.values())
         self._is_write = request.method != "GET"
         self._headers = dict(request.headers)
         if self._is_write:
@@ -50,8 +53,9 @@ class RowExchange:
         self._doubts: list[bool] = []
 
     def run(self) -> RowResponse:
-        if self._lease._was_given_back():
-            raise self._lease._loss()
+        for lease in self._leases:
+            if lease._was_given_back():
+                raise lease._loss()
         try:
             return self._retry()
         except (LeaseLost, AlreadyCompleted):
@@ -59,8 +63,9 @@ class RowExchange:
         except Error as error:
             if self._doubts:
                 raise self._outcome_unknown(error) from error
-            if isinstance(error, NoAnswer) and self._lease.lost:
-                raise self._lease._loss() from error
+            for lease in self._leases:
+                if isinstance(error, NoAnswer) and lease.lost:
+                    raise lease._loss() from error
             raise
 
     def _retry(self) -> RowResponse:
@@ -78,7 +83,7 @@ class RowExchange:
                 if self._request.abandoned.wait(wait):
                     raise
             pause = min(2 * pause, MAX_PAUSE)
-            if self._lease._is_lost():
+            if any(lease._is_lost() for lease in self._leases):
                 late_retries -= 1
 
     def _prepare_retry(self, error: Error) -> bool:
@@ -86,9 +91,10 @@ class RowExchange:
         if not isinstance(error, GatewayError) or error.problem is None:
             return isinstance(error, NoAnswer)
         if error.problem in _NEEDS_RENEWAL:
-            self._lease._renew_after_restart()
-            if self._lease._is_lost() and not self._doubts:
-                raise self._lease._note_refusal(str(error)) from error
+            lease = self._refused_lease(error.details)
+            lease._renew_after_restart()
+            if lease._is_lost() and not self._doubts:
+                raise lease._note_refusal(str(error)) from error
             return True
         return error.problem == "outcome-unknown" or error.details.get("retryable") is True
 
@@ -102,7 +108,7 @@ class RowExchange:
                 raise answer.error() from None
             return RowResponse(value, answer.headers)
         if answer.problem in LEASE_IS_OVER:
-            raise self._lease._note_refusal(str(answer.body.get("detail")))
+            raise self._refused_lease(answer.body)._note_refusal(str(answer.body.get("detail")))
         if answer.problem == "already-completed":  # Like a stale token, this rules out all attempts.
             raise AlreadyCompleted(answer.body.get("detail"))
         if answer.problem == "outcome-unknown":
@@ -110,6 +116,10 @@ class RowExchange:
         elif answer.problem == "idempotency-key-in-flight" or (answer.status >= 500 and not answer.problem):
             self._doubt()
         raise answer.error()
+
+    def _refused_lease(self, problem: Mapping[str, Any]) -> Lease:
+        """A refusal says nothing about the other leases of a transaction."""
+        return self._request.leases.get(problem.get("fence", ""), self._lease)
 
     def _send(self) -> Answer:
         # An idempotency key belongs to one client. A new credential may name another, and write again.

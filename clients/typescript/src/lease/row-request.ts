@@ -1,5 +1,6 @@
 /** What tables and transactions need of the service that talks to the gateways. */
 import type { IncomingHttpHeaders } from 'node:http'
+import type { Lease } from './lease.ts'
 import { toText, type KeyValue } from './values.ts'
 
 export interface RowRequest {
@@ -10,6 +11,10 @@ export interface RowRequest {
   token?: string
   body?: string
   headers?: Record<string, string>
+  /** For a transaction: the lease of each fence whose token is in the body. */
+  leases?: ReadonlyMap<string, Lease>
+  /** How many objects and arrays of the response surround a function's result. */
+  envelopeDepth?: number
 }
 
 export interface RowResponse {

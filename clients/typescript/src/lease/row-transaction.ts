@@ -1,4 +1,5 @@
-/** Writes of several rows that a gateway commits together. */
+/** Writes of rows and calls of functions that a gateway commits together. */
+import type { Lease } from './lease.ts'
 import type { Send } from './row-request.ts'
 import { keyValues, parseWritten, rejectOptions, type Key, type WriteOptions, type Written } from './table.ts'
 import { toJson } from './values.ts'
@@ -11,24 +12,41 @@ export interface FenceOption {
 type PutOptions = FenceOption & Omit<WriteOptions, 'returning'>
 type ChangeOptions = Omit<PutOptions, 'ifAbsent'>
 
-/** What a transaction needs of its lease. */
-interface Owner {
-  send: Send
-  tokens: Record<string, string>
-  chooseFence(name: string | undefined): string
-  onComplete(): void
+/** The call of a function in a transaction. */
+export interface PendingCall<Result = unknown> {
+  /** What the function has returned. Read it after you have awaited the transaction. */
+  readonly result: Result
 }
 
-/** Collects the writes of `lease.transaction`. The arguments are those of `Table`, after the table's name. */
+interface TransactionResponse {
+  results: { result?: unknown }[]
+}
+
+/** The depth of a `result` in that response. */
+const RESULT_DEPTH = 3
+
+/**
+ * Collects the writes of `lease.transaction`. The arguments are those of `Table`, after the table's name. The
+ * option `fence` may also name an enclosing lock of the same client.
+ */
 export class RowTransaction {
-  readonly #owner: Owner
+  readonly #send: Send
+  readonly #lease: Lease
+  /** Its own lease, and then the enclosing ones from the inside out. */
+  readonly #leases: readonly Lease[]
+  /** The gateway checks every token that it gets. The loss of an unused lock must not fail the writes. */
+  readonly #used: Map<string, Lease>
   /** As JSON, because the caller may change its values before the commit. */
   readonly #operations: string[] = []
   #isOpen = true
+  #response: TransactionResponse | undefined
 
   /** @internal */
-  constructor(owner: Owner) {
-    this.#owner = owner
+  constructor(send: Send, lease: Lease, enclosing: readonly Lease[]) {
+    this.#send = send
+    this.#lease = lease
+    this.#leases = [...enclosing, lease].reverse()
+    this.#used = new Map(lease.fences.map(({ name }) => [name, lease]))
   }
 
   insert(table: string, columns: object, options: FenceOption = {}): void {
@@ -47,10 +65,29 @@ export class RowTransaction {
     this.#add({ op: 'delete', table, key: keyValues(key) }, options)
   }
 
-  /** Stores the success of this run of `onceFor` with the writes. Without their commit, the run fails. */
+  /** Calls a function that the gateway serves. It sees the writes before it. */
+  call<Result = unknown>(name: string, values: object = {}, options: FenceOption = {}): PendingCall<Result> {
+    const index = this.#operations.length
+    this.#add({ op: 'call', function: name, arguments: values }, options)
+    const read = () => {
+      if (this.#response) return this.#response.results[index]?.result as Result
+      throw new TypeError('this call has no result: read it after its transaction has succeeded')
+    }
+    return {
+      get result() {
+        return read()
+      },
+    }
+  }
+
+  /**
+   * Stores the success of a run of `onceFor` with the writes. Without their commit, the run fails. The run is
+   * that of the transaction's lease, or else the innermost one around the transaction.
+   */
   complete(): void {
-    this.#add({ op: 'complete' }, {})
-    this.#owner.onComplete()
+    const job = this.#leases.find((lease) => lease.mayBeRun) ?? this.#lease
+    this.#add({ op: 'complete' }, { fence: job.chooseFence(undefined).name })
+    job.noteComplete()
   }
 
   /** @internal */
@@ -61,9 +98,16 @@ export class RowTransaction {
       this.#isOpen = false
     }
     if (this.#operations.length === 0) return []
-    const body = `{"tokens":${toJson(this.#owner.tokens)},"operations":[${this.#operations.join()}]}`
-    const { value } = await this.#owner.send({ method: 'POST', path: '/v1/transactions', body })
-    return (value as { results: object[] }).results.filter((result) => 'table' in result).map(parseWritten)
+    const tokens = Object.fromEntries([...this.#used].map(([name, lease]) => [name, lease.tokens[name]]))
+    const { value } = await this.#send({
+      method: 'POST',
+      path: '/v1/transactions',
+      body: `{"tokens":${toJson(tokens)},"operations":[${this.#operations.join()}]}`,
+      leases: this.#used,
+      envelopeDepth: RESULT_DEPTH,
+    })
+    this.#response = value as TransactionResponse
+    return this.#response.results.filter((result) => 'table' in result).map(parseWritten)
   }
 
   #add(operation: object, { fence, ifMatch, ifAbsent, ...unknown }: PutOptions): void {
@@ -74,6 +118,18 @@ export class RowTransaction {
     }
     rejectOptions(unknown)
     const conditions = { if_match: ifMatch, if_none_match: ifAbsent ? '*' : undefined }
-    this.#operations.push(toJson({ ...operation, fence: this.#owner.chooseFence(fence), ...conditions }))
+    const name = fence ?? this.#lease.chooseFence(undefined).name
+    const lease = this.#leaseOf(name)
+    this.#operations.push(toJson({ ...operation, fence: name, ...conditions }))
+    this.#used.set(name, lease)
+  }
+
+  #leaseOf(fence: string): Lease {
+    const lease = this.#leases.find(({ tokens }) => Object.hasOwn(tokens, fence))
+    if (lease) return lease
+    const names = [...new Set(this.#leases)].map(({ name }) => name).join(', ')
+    throw new RangeError(
+      `the option fence must name one of the locks of this lease, or of its client around it: ${names}`,
+    )
   }
 }

@@ -35,13 +35,14 @@ export type KeyValue = string | number | bigint | boolean | Decimal | Date | Uin
 /**
  * Parses a row, a list of rows, or a function's result. A column's fraction is always a `Decimal`. Inside a
  * column's value it is a `number` where that loses no digit, because a copy of a `Decimal` is no number.
- * `alwaysDecimal` turns that exception off.
+ * `alwaysDecimal` turns that exception off. `envelopeDepth` objects and arrays surround each such value.
  */
-export function parseJson(text: string, alwaysDecimal: boolean): unknown {
+export function parseJson(text: string, alwaysDecimal: boolean, envelopeDepth = 0): unknown {
   const prefix = randomUUID()
-  const columnDepth = text.startsWith('[') ? 2 : 1
+  let columnDepth = envelopeDepth
   let depth = 0
   const marked = text.replace(STRING_NUMBER_OR_BRACKET, (token) => {
+    if (depth === envelopeDepth) columnDepth = depth + (token === '[' ? 2 : 1)
     if (token === '[' || token === '{') depth++
     else if (token === ']' || token === '}') depth--
     else if (!token.startsWith('"')) {

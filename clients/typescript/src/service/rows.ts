@@ -26,23 +26,34 @@ const MAX_BACKOFF = 1000
 export class RowExchange {
   readonly #gateways: Gateways
   readonly #lease: Lease
+  /** The leases of a transaction, by fence. */
+  readonly #byFence: RowRequest['leases']
+  readonly #leases: readonly Lease[]
   readonly #request: Request
   readonly #isWrite: boolean
-  readonly #alwaysDecimal: boolean
+  readonly #parse: (text: string) => unknown
   /** The errors of the attempts that may have committed. */
   readonly #doubts: GatewayError[] = []
 
-  constructor(gateways: Gateways, lease: Lease, request: RowRequest, alwaysDecimal: boolean) {
+  constructor(
+    gateways: Gateways,
+    lease: Lease,
+    { leases, envelopeDepth, ...request }: RowRequest,
+    alwaysDecimal: boolean,
+  ) {
     this.#gateways = gateways
     this.#lease = lease
-    this.#alwaysDecimal = alwaysDecimal
+    this.#byFence = leases
+    this.#leases = [...new Set(leases?.values() ?? [lease])]
+    this.#parse = (text) => parseJson(text, alwaysDecimal, envelopeDepth)
     this.#isWrite = request.method !== 'GET'
     const headers = { ...request.headers, ...(this.#isWrite && { 'Idempotency-Key': randomUUID() }) }
     this.#request = { ...request, headers, lane: 'rows', timeout: ATTEMPT_TIMEOUT }
   }
 
   async run(): Promise<RowResponse> {
-    if (this.#lease.state === 'released' && this.#lease.isOver) throw this.#lease.lose()
+    const released = this.#leases.find((lease) => lease.state === 'released' && lease.isOver)
+    if (released) throw released.lose()
     let giveUp = Infinity
     // Once the lease may be lost, each gateway gets one more chance to tell the outcome.
     let lateRetries = this.#gateways.count
@@ -51,17 +62,19 @@ export class RowExchange {
         return await this.#attempt()
       } catch (error) {
         if (!(error instanceof GatewayError)) throw error
-        if (LEASE_IS_OVER.includes(error.problem ?? '')) throw this.#lease.lose(error)
+        // A refusal says nothing about the other leases of a transaction.
+        const refused = this.#byFence?.get(error.details['fence'] as string) ?? this.#lease
+        if (LEASE_IS_OVER.includes(error.problem ?? '')) throw refused.lose(error)
         // Like a stale token, this rules out all attempts.
-        if (error.problem === 'already-completed') throw new AlreadyCompleted(this.#lease.name, error)
+        if (error.problem === 'already-completed') throw new AlreadyCompleted(refused.name, error)
         if (this.#isWrite && error.mayHaveRun) this.#doubts.push(error)
         giveUp = Math.min(giveUp, now() + RETRY_TIMEOUT)
         const pause = Math.max(backoff, error.retryAfter)
         if (!isTransient(error) || lateRetries === 0 || now() + pause > giveUp) throw this.#giveUp(error)
-        if (LEASE_NEEDS_RENEWAL.includes(error.problem ?? '')) await this.#lease.renew()
+        if (LEASE_NEEDS_RENEWAL.includes(error.problem ?? '')) await refused.renew()
         await sleep(pause)
       }
-      if (this.#lease.mayBeLost) lateRetries--
+      if (this.#leases.some((lease) => lease.mayBeLost)) lateRetries--
     }
   }
 
@@ -69,17 +82,17 @@ export class RowExchange {
     // An idempotency key belongs to one client. A new credential may name another, which would write again.
     if (this.#doubts.length === 0) this.#request.credential = await this.#gateways.credential(ATTEMPT_TIMEOUT)
     const { text, headers } = await this.#gateways.send(this.#request)
-    this.#lease.interruptions.noteRecovery()
-    return { value: text ? parseJson(text, this.#alwaysDecimal) : undefined, headers }
+    for (const lease of this.#leases) lease.interruptions.noteRecovery()
+    return { value: text ? this.#parse(text) : undefined, headers }
   }
 
   /** Returns the error for the caller. */
   #giveUp(last: GatewayError): Error {
-    const lock = `the lock "${this.#lease.name}"`
+    const lost = this.#leases.find((lease) => lease.mayBeLost)
+    const lock = `the lock "${(lost ?? this.#lease).name}"`
     if (this.#doubts.length === 0 && !isTransient(last)) return last
-    this.#lease.interruptions.note(last)
-    if (this.#doubts.length === 0)
-      return this.#lease.mayBeLost ? new LeaseLost(`${lock} may be lost`, last) : last
+    for (const lease of this.#leases) lease.interruptions.note(last)
+    if (this.#doubts.length === 0) return lost ? new LeaseLost(`${lock} may be lost`, last) : last
     const mayStillCommit = this.#doubts.some(({ details }) => details['may_still_commit'] !== false)
     const remedy = mayStillCommit ? 'acquire the lock again, then read the data' : 'read the data'
     const message = `a write under ${lock} may have happened: ${remedy} to find out (${last.message})`
