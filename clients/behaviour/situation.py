@@ -83,8 +83,9 @@ class Situation:
         differing = dict(difference.split(": ") for difference in differences)
         if "GATEWAY_URL" in os.environ:
             expected = differing.get("gateway", expected)
-        expected = differing.get(self.client, expected)
-        expected = differing.get(self.via or "once_for", expected)
+        call = self.via or "once_for"
+        for key in (self.client, call, f"{self.client} {call}"):
+            expected = differing.get(key, expected)
         action, _, sql = action.partition(": ")
         words = re.split(r"[ ,]+", action)
         if self.via and words[1:] == ["state"]:

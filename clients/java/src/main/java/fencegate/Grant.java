@@ -40,6 +40,9 @@ final class Grant {
     /** Whether the work under this grant has begun it, and not the caller of that work. */
     boolean wasBegunUnder(Grant grant);
 
+    /** Whether this thread has got its connection from the data source. */
+    boolean isBorrowedByThisThread();
+
     /**
      * Whether it has written. Once it is aborted, only a write that the guard has seen counts. Only
      * its own thread may ask.
@@ -345,12 +348,9 @@ final class Grant {
         && transactions.keySet().stream().allMatch(open -> isOwn(open, condition));
   }
 
-  /**
-   * Whether the work has begun a transaction in this thread, has written, and has not committed.
-   */
-  boolean hasUncommittedWrite() {
-    return transactions.keySet().stream()
-        .anyMatch(open -> isOwn(open, own -> own.wasBegunUnder(this) && own.hasWritten()));
+  /** Whether such a transaction of this thread delays its release. */
+  boolean isKeptBy(Predicate<Transaction> condition) {
+    return transactions.keySet().stream().anyMatch(open -> isOwn(open, condition));
   }
 
   private boolean isOwn(Object open, Predicate<Transaction> condition) {

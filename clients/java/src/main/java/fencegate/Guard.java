@@ -129,6 +129,11 @@ final class Guard implements Grant.Transaction {
   }
 
   @Override
+  public boolean isBorrowedByThisThread() {
+    return siblings == BORROWED.get();
+  }
+
+  @Override
   public boolean hasWritten() {
     try {
       return connection.isInTransaction() ? connection.writerId() != null : writes.hasWritten();

@@ -131,9 +131,11 @@ final class Jobs {
         });
   }
 
-  /** As after any lock, the release waits for a transaction that is still open. */
+  /** The leader's thread ends here. Its caller may still commit on a connection of its own. */
   private static void requireCommitted(Grant grant) {
-    if (grant.dropAbortedTransactions() || grant.hasUncommittedWrite()) {
+    if (grant.dropAbortedTransactions()
+        || grant.isKeptBy(
+            own -> own.isBorrowedByThisThread() && own.wasBegunUnder(grant) && own.hasWritten())) {
       throw new FencegateException(
           "the leader of \"%s\" left a transaction open that had written: commit before it returns"
               .formatted(grant.token.fence()),

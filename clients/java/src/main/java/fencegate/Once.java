@@ -151,8 +151,12 @@ final class Once {
       grant.revoke();
     } else if (!grant.isKeptOnlyBy(transaction -> transaction.wasBegunUnder(grant))) {
       grant.repeatRelease();
+    } else if (terms.scheduledFor() == null) {
+      // It may be the caller's all the same: an ORM begins a transaction at its first statement.
+      Errors.LOG.log(
+          Level.WARNING, "job left a write open, and fails unless that commits: " + grant.token);
     } else {
-      if (grant.hasUncommittedWrite()) {
+      if (grant.isKeptBy(Grant.Transaction::hasWritten)) {
         // The server may roll it back before it gives the verdict, and would then see no writer.
         grant.outcome.markFailed();
       }
@@ -160,7 +164,7 @@ final class Once {
     }
   }
 
-  /** Ends the run beside its open transactions. If one of them has written, the run fails. */
+  /** Ends the run beside its open transactions. If one of them has written, onceFor fails. */
   private void unlessWritten(Grant grant, Runnable endRun) {
     try {
       endRun.run();
@@ -169,7 +173,6 @@ final class Once {
         throw e;
       }
       Errors.LOG.log(Level.WARNING, "job left a transaction open that had written: " + grant.token);
-      grant.outcome.markFailed();
       // A scheduled time is run again, so its writes must not commit later. A period is not.
       if (terms.scheduledFor() != null) {
         grant.revoke();

@@ -151,6 +151,22 @@ class JobsTest {
   }
 
   @Test
+  void leaderLeavesAWriteOnItsCallersConnectionToTheCaller() throws Exception {
+    String table = invoices();
+    try (var connection = LOCKS.guard(pool).getConnection()) {
+      LOCKS.lead(
+          fence,
+          lease -> {
+            connection.setAutoCommit(false);
+            pay(connection, table, 1);
+          });
+      connection.commit();
+    }
+    assertEquals(List.of(1), paid(table));
+    assertNotEquals(List.of("failed"), history(fence));
+  }
+
+  @Test
   void jobIsWarnedOnceOfThePoolOfAnotherClient() {
     try (var other = new Fencegate(URL)) {
       Runnable query = () -> new JdbcTemplate(other.guard(pool)).execute("select 1");

@@ -22,7 +22,11 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+import org.springframework.transaction.support.TransactionTemplate;
 
 /** What {@code onceFor} and {@code oncePer} do beyond the behaviour table. */
 class OnceTest {
@@ -351,20 +355,47 @@ class OnceTest {
     }
   }
 
-  @Test
-  void oncePerLeavesAnOpenWriteToItsCaller() throws Exception {
+  /** A lazy connection, like the session of an ORM, begins the caller's transaction in the job. */
+  @ParameterizedTest
+  @CsvSource({"true, true", "true, false", "false, true", "false, false"})
+  void oncePerLeavesAnOpenWriteToItsCaller(boolean isLazy, boolean commits) throws Exception {
     String table = invoices();
-    try (Connection connection = LOCKS.guard(new DriverManagerDataSource(URL)).getConnection()) {
+    var guarded = LOCKS.guard(new DriverManagerDataSource(URL));
+    var source = isLazy ? new LazyConnectionDataSourceProxy(guarded) : guarded;
+    try (Connection connection = source.getConnection()) {
+      connection.setAutoCommit(!isLazy);
       Job<SQLException> job =
           lease -> {
             connection.setAutoCommit(false);
             pay(connection, table, 1);
           };
-      assertEquals(RAN_AND_FAILED, LOCKS.oncePer(fence, PERIOD, job));
-      connection.commit();
+      assertEquals(RAN, LOCKS.oncePer(fence, PERIOD, job));
+      if (commits) {
+        connection.commit();
+      }
     }
-    assertEquals(List.of(1), paid(table));
-    assertEquals(List.of("failed"), history(fence));
+    assertEquals(commits ? List.of(1) : List.of(), paid(table));
+    assertEquals(List.of(commits ? "released" : "failed"), history(fence));
+    assertEquals(commits ? ALREADY_DONE : LAST_RUN_FAILED, LOCKS.oncePer(fence, PERIOD, NOTHING));
+  }
+
+  @ParameterizedTest
+  @CsvSource({"true, true", "true, false", "false, true", "false, false"})
+  void oncePerSharesTheFateOfSpringsTransaction(boolean isLazy, boolean commits) throws Exception {
+    String table = invoices();
+    var guarded = LOCKS.guard(new DriverManagerDataSource(URL));
+    var source = isLazy ? new LazyConnectionDataSourceProxy(guarded) : guarded;
+    Job<SQLException> job = lease -> pay(DataSourceUtils.getConnection(source), table, 1);
+    new TransactionTemplate(new DataSourceTransactionManager(source))
+        .executeWithoutResult(
+            status -> {
+              assertEquals(RAN, assertDoesNotThrow(() -> LOCKS.oncePer(fence, PERIOD, job)));
+              if (!commits) {
+                status.setRollbackOnly();
+              }
+            });
+    assertEquals(commits ? List.of(1) : List.of(), paid(table));
+    assertEquals(List.of(commits ? "released" : "failed"), history(fence));
   }
 
   @Test
