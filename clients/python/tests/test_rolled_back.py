@@ -17,8 +17,7 @@ from support import DRIVERS, Sql, make_engine, run_blocking
 from test_django import Invoice
 from test_django import connection as django_connection
 
-from fencegate import Client, Lease
-from fencegate._lease.errors import OpenTransaction
+from fencegate import Client, Lease, OpenTransaction
 from fencegate._service import uncommitted
 
 WRITE = "update invoice set paid = true where id = 1"
