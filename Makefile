@@ -3,15 +3,10 @@
 # Where rustup puts cargo, if the shell has not been told.
 export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin
 
-# Builds the program that tests start. They all have the same features, so that everything is compiled once.
-BUILD := cargo test --quiet --all-features --no-run --test program
-
-# The Python that runs the linters, the adapter of the behaviour table, the examples and the benchmarks.
-VENV := target/venv
-PYTHON := $(VENV)/bin/python
+include tools/prerequisites.mk .ci/steps.mk
 
 .DEFAULT_GOAL := help
-.PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' Makefile)
+.PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' $(MAKEFILE_LIST))
 
 COMMON := demo quick test test-others test-python test-node test-java test-go fmt lint bench check help-all
 # Prints the targets with a comment whose names match the argument of the call.
@@ -29,7 +24,7 @@ demo: ## Watch a paused lock holder wake up, write, and be refused (LOCKS=etcd o
 	@tools/install-dependencies build $(filter etcd zookeeper,$(LOCKS))
 	@# With an example, cargo gives all crates the features of the tests, so `make test` can reuse them.
 	@cargo build --bin fencegate --example stale_writer
-	@tools/demo target/debug/fencegate $(LOCKS)
+	@$(if $(LOCKS),tools/demo target/debug/fencegate $(LOCKS),target/debug/fencegate demo)
 
 demo-picture: ## Draw the README's picture anew, from a run of the demo
 	@tools/install-dependencies build
@@ -51,36 +46,6 @@ test-others: ## Run the other tests, on real servers (installs those that are mi
 	@tools/install-dependencies test
 	@tools/test others
 
-# Two parts of test-others: continuous integration runs the first beside other steps.
-test-others-light:
-	@TEST_FILTERSET='default()' tools/test others
-
-test-others-heavy:
-	@TEST_FILTERSET='not default()' tools/test others
-
-# 17.6 leaves more rows out of transition tables than the versions around it.
-POSTGRES_VERSIONS ?= 14 17.6 18
-test-postgres-versions: ## Run the generated writes and orders on other versions of Postgres (POSTGRES_VERSIONS="14 18")
-	@tools/install-dependencies core
-	@failed=0; for version in $(POSTGRES_VERSIONS); do \
-		echo "Postgres $$version"; \
-		tools/with-version postgresql=$$version tools/test only core generated_ waiters::notifications:: || failed=1; \
-		tools/with-version postgresql=$$version tools/test only gateway database_timeouts:: || failed=1; \
-	done; exit $$failed
-
-# Debian has earlier ones.
-SERVICE_VERSIONS ?= etcd=3.6.17 zookeeper=3.9.4 redis-server=8 valkey-server=9
-test-service-versions: ## Run the tests of the lock services on their current versions
-	@tools/install-dependencies test go java
-	@failed=0; for version in $(SERVICE_VERSIONS); do \
-		echo "$$version"; \
-		case $$version in *-server=*) services="redis redlock" ;; *) services=$${version%=*} ;; esac; \
-		for target in core lock_services; do \
-			TEST_FEATURES=--all-features tools/with-version $$version \
-				tools/test only $$target $$services || failed=1; \
-		done; \
-	done; exit $$failed
-
 test-interop: ## Run the tests with other programs that take the same locks (installs those that are missing)
 	@tools/install-dependencies test
 	cargo test --all-features --test lock_services interop::
@@ -93,10 +58,6 @@ test-failover: ## Fail over a Patroni cluster under load, and measure the outage
 test-outages: program node-client ## Break each part of the production setup under load, in ten minutes (OUTAGES=etcd:cut-locks)
 	@tools/install-dependencies gateways
 	@PYTHONPATH=tests python3 tests/outages/matrix.py --clusters 2 $(OUTAGES)
-
-test-outages-quick: program node-client
-	@PYTHONPATH=tests python3 tests/outages/matrix.py --quick \
-		etcd:cut-locks etcd:locks-slow zookeeper:gateway-silent
 
 # Debian 12 lacks these extensions, so they are not part of `make check`.
 EXTENSION_TEST := PYTHONPATH=clients:clients/behaviour $(PYTHON)
@@ -124,61 +85,10 @@ test-java: ## Run the tests, lints and the table of situations of the client for
 test-go: ## Run the tests, lints and the table of situations of the client for Go
 	@tools/test-go
 
-test-kubernetes: ## Pause a leader that client-go has elected on a real kube-apiserver
-	@tools/with-version kubernetes-server=1.34 tools/test-go kubernetes
-
-test-rust-libraries: ## Run the recipes for sqlx, tokio-postgres, diesel and SeaORM
-	@tools/install-dependencies libpq
-	@tools/test-rust-libraries
-
 test-behaviour: program clients ## Run one table of situations with the clients for Rust, Python and Node.js
 	@cargo build --quiet --all-features --example behaviour
 	@clients/servers.py $(PYTHON) clients/behaviour/run.py
 	@clients/servers.py $(PYTHON) clients/behaviour/reports.py
-
-test-counter: program clients ## Let paused workers of all clients increment one counter
-	@cargo build --quiet --all-features --example behaviour
-	@tools/test-java build
-	@tools/test-go build
-	@clients/servers.py $(PYTHON) clients/behaviour/counter.py
-
-# The clients have no code for a particular lock service, so one service for each client is enough.
-ETCD_CLIENTS ?= python
-ZOOKEEPER_CLIENTS ?= typescript
-test-gateway-clients: program clients ## Run that table in the production setup, on etcd and on ZooKeeper
-	@tools/install-dependencies gateways
-	clients/servers.py --locks etcd --production $(PYTHON) clients/behaviour/run.py $(ETCD_CLIENTS)
-	clients/servers.py --locks zookeeper --production $(PYTHON) clients/behaviour/run.py $(ZOOKEEPER_CLIENTS)
-
-# The oldest supported version, and the newest LTS. `test-node` has compiled the tests, and run them with the
-# version that is installed.
-NODE_VERSIONS ?= 20 24
-test-node-versions: ## After test-node: run its table of ways to write on other versions (NODE_VERSIONS=22)
-	@failed=0; for version in $(NODE_VERSIONS); do \
-		case $$(node --version) in "v$$version."*) continue ;; esac; \
-		echo "Node.js $$version"; \
-		tools/with-version nodejs=$$version \
-			clients/servers.py npm --prefix clients/typescript run --silent test:ways || failed=1; \
-	done; exit $$failed
-
-test-released-clients: clients ## Run the released clients on this schema and through its upgrade, and these on a released one
-	@tools/test-released-clients $(PYTHON)
-
-test-api: ## Ask a running gateway what its OpenAPI description allows, and what it does not (SEED=7 EXAMPLES=50)
-	@tools/install-dependencies api
-	@$(BUILD)
-	@tools/test-api
-
-test-generated-client: program $(VENV)/.ready ## Use rows through a client that is generated from the OpenAPI description
-	@PYTHONPATH=clients clients/servers.py $(PYTHON) tools/test-generated-client
-
-test-twin-tables: program $(VENV)/.ready ## Compare generated requests for rows with the same writes in SQL (SEEDS=100)
-	@tools/install-dependencies gateways
-	@PYTHONPATH=clients $(PYTHON) tests/twin_tables/compare.py
-
-test-deploy: ## Check the files for Kubernetes and systemd
-	@tools/install-dependencies deploy
-	@tools/test-deploy
 
 ifdef CLIENT
 test-http-client:
@@ -191,43 +101,6 @@ test-http-client: program clients ## Test clients of the HTTP API through a prox
 	clients/servers.py --locks etcd --production --tables $(MAKE) --no-print-directory -j3 $(HTTP_CLIENTS)
 	clients/servers.py --locks zookeeper --production --tables $(MAKE) --no-print-directory -j3 $(HTTP_CLIENTS)
 endif
-
-# A renewal times out after a third of the TTL, and dozens of clients share the machine with the gateways.
-http-%: export TTL := 6
-http-%: export TABLE := progress
-http-%: export FENCEGATE_API_KEY = $(GATEWAY_API_KEY)
-http-%: export FENCEGATE_CA = $(GATEWAY_CA)
-http-python:
-	PYTHONPATH=clients/python tools/test-http-client $(GATEWAY_URL) \
-		$(PYTHON) clients/python/tests/http_job.py
-
-http-node:
-	tools/test-http-client $(GATEWAY_URL) node clients/typescript/test/http-job.mjs
-
-http-rust:
-	tools/test-http-client $(GATEWAY_URL) target/debug/examples/http_job
-
-test-workers: program clients ## Run docker-compose.yml and docs/production.md, and restart the gateways of busy workers
-	@tools/install-dependencies gateways test
-	@PYTHONPATH=tests $(MAKE) --no-print-directory -j4 \
-		workers-etcd workers-zookeeper workers-compose workers-page workers-doctor workers-limits
-
-workers-compose:
-	tools/with-version docker-compose docker-compose config --format json | $(PYTHON) tests/deployment/compose.py
-
-workers-page:
-	$(PYTHON) tests/deployment/production_page.py etcd
-	$(PYTHON) tests/deployment/production_page.py zookeeper
-
-workers-doctor:
-	$(PYTHON) tests/deployment/doctor.py etcd
-	$(PYTHON) tests/deployment/doctor.py zookeeper
-
-workers-limits:
-	$(PYTHON) tests/deployment/shipped_limits.py
-
-workers-etcd workers-zookeeper:
-	$(PYTHON) tests/deployment/restarts.py $(@:workers-%=%)
 
 example-two-services: program clients examples/two_services/node_modules/.ready ## Watch a token travel from a Python worker to a Node.js service
 	@tools/install-dependencies gateways
@@ -243,10 +116,6 @@ test-dist: ## Install and try each package that `make dist` has built
 	@tools/install-dependencies core dist
 	@tools/test-dist
 
-test-release: ## Set the repository's address on a copy, and check the versions and the crate's files
-	@tools/install-dependencies build go
-	@tools/test-release
-
 lint: clients examples/two_services/node_modules/.ready ## Check the scripts in Python, JavaScript and shell, the workflows, and docker-compose.yml
 	@tools/lint $(VENV)
 
@@ -259,47 +128,6 @@ check: ## Run continuous integration with all versions and combinations, then th
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
 		.ci/run model each-feature test-dist-of-tests test-deploy \
 		test-rust-libraries test-service-versions test-kubernetes test-failover test-outages
-
-program:
-	@tools/install-dependencies build
-	@$(BUILD)
-
-# With a low priority, because tests with short leases run meanwhile.
-all-tests:
-	nice cargo test --all-features --no-run --lib --bins --test '*'
-	nice cargo build --all-features --example behaviour --example http_job
-
-clients: node-client $(VENV)/.ready
-
-node-client: clients/typescript/dist/schema.sql
-
-# The build writes this file last.
-clients/typescript/dist/schema.sql: clients/typescript/node_modules/.ready sql/schema.sql \
-		$(wildcard clients/typescript/*.json clients/typescript/*.mjs) $(shell find clients/typescript/src)
-	@npm --prefix clients/typescript run --silent build
-
-clients/typescript/node_modules/.ready: $(addprefix clients/typescript/,package-lock.json test/package-lock.json)
-	@tools/install-dependencies clients
-	@npm --prefix clients/typescript ci --silent --no-audit --no-fund
-	@npm --prefix clients/typescript/test ci --silent --no-audit --no-fund
-	@touch $@
-
-examples/two_services/node_modules/.ready: examples/two_services/package.json | node-client
-	@npm --prefix examples/two_services install --silent --no-audit --no-fund --ignore-scripts
-	@touch $@
-
-$(VENV)/.ready: .config/requirements.txt
-	@tools/install-dependencies clients
-	@python3 -m venv $(VENV)
-	@$(VENV)/bin/pip install --quiet --disable-pip-version-check --requirement $<
-	@touch $@
-
-# Packages of the program that the tests have compiled: a build for users takes minutes more.
-test-dist-of-tests:
-	@tools/install-dependencies core dist
-	@$(BUILD)
-	@tools/dist target/debug/fencegate
-	@tools/test-dist
 
 model: ## Explore the model of the fencing protocol: every state, and every defect
 	@tools/install-dependencies build
@@ -345,30 +173,3 @@ fmt: ## Format the code
 
 clean: ## Remove what was built
 	cargo clean
-
-format-check:
-	cargo fmt --all --check
-
-clippy:
-	cargo clippy --workspace --all-targets --test chaos --all-features -- -D warnings
-
-# The library with only Postgres.
-features:
-	cargo clippy --no-default-features --features postgres-base -- -D warnings
-
-# Each feature by itself, as somebody may take just that one, and none at all.
-FEATURES := etcd zookeeper zookeeper-tls redis postgres-base postgres sqlite-base sqlite axum gateway client-base client cli otel
-each-feature:
-	@set -e; for feature in "" $(FEATURES); do \
-		echo "cargo clippy --lib --bins --no-default-features --features '$$feature' -- -D warnings"; \
-		cargo clippy --quiet --lib --bins --no-default-features --features "$$feature" -- -D warnings; \
-		RUSTDOCFLAGS=-Dwarnings cargo doc --quiet --lib --no-deps --no-default-features --features "$$feature"; \
-	done
-	@# What `make test` compiles. Continuous integration runs it with all features.
-	cargo check --profile test --lib --bins --test core --test program
-
-doc:
-	RUSTDOCFLAGS=-Dwarnings cargo doc --no-deps --all-features
-
-doctest:
-	cargo test --doc --all-features

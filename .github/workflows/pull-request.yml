@@ -40,7 +40,7 @@ jobs:
             ~/.m2/repository
             ~/.npm
             ~/go/pkg/mod
-          key: packages-${{ hashFiles('Makefile', 'clients/**/go.sum', 'clients/*/pom.xml', 'clients/*/pyproject.toml', 'clients/**/package-lock.json') }}
+          key: packages-${{ hashFiles('Makefile', '.ci/steps.mk', 'clients/**/go.sum', 'clients/*/pom.xml', 'clients/*/pyproject.toml', 'clients/**/package-lock.json') }}
           restore-keys: packages-
       - run: .ci/run
 
