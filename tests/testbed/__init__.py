@@ -1,4 +1,4 @@
-"""The servers of all tests and benchmarks in Python. Each module uses only those above it.
+"""The servers of tools/demo, and of all tests and benchmarks in Python. A module uses only those above it.
 
 servers      single servers, and the members of a lock service
 checks       queries, and waiting for a condition

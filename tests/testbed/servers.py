@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import glob
 import os
+import platform
+import pwd
 import re
 import secrets
 import shlex
@@ -18,6 +20,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -33,11 +36,11 @@ Variables = dict[str, str]
 
 
 def program(name: str) -> str:
-    """Path of an installed program. Debian keeps those of servers out of PATH."""
+    """Path of an installed program. Debian and Red Hat keep those of servers out of PATH."""
     folders = [
         os.environ.get("FENCEGATE_TEST_POSTGRES"),
         os.environ.get("PATH", os.defpath),
-        *sorted(glob.glob("/usr/lib/postgresql/*/bin"), reverse=True),
+        *sorted(glob.glob("/usr/lib/postgresql/*/bin") + glob.glob("/usr/pgsql-*/bin"), reverse=True),
         "/usr/sbin",
         "/usr/local/sbin",
     ]
@@ -86,15 +89,39 @@ def memory_folder() -> str | None:
 class Servers(ExitStack):
     """Starts servers in one folder, and stops them in reverse order. Each method returns its variables."""
 
-    def __init__(self, *, on_disk: bool = False) -> None:
+    def __init__(self, *, on_disk: bool = False, is_isolated: bool = False) -> None:
+        """Isolated servers are for a user's machine: see `_isolate`."""
         super().__init__()
         parent = None if on_disk else memory_folder()
         folder = tempfile.TemporaryDirectory(prefix="fencegate-", dir=parent, ignore_cleanup_errors=True)
         self.folder = Path(self.enter_context(folder))
-        self.folder.chmod(0o777)
+        self._process_options: dict[str, Any] = {"cwd": self.folder}
+        if is_isolated:
+            self._isolate()
+        else:
+            self.folder.chmod(0o777)
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         # For each process, the function that starts it again after it has exited.
         self.starters: dict[str, Callable[[], None]] = {}
+
+    def _isolate(self) -> None:
+        """Runs all commands without the user's settings, out of reach of Ctrl-C, and never as root."""
+        environment = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
+        if platform.machine() == "aarch64":
+            environment["ETCD_UNSUPPORTED_ARCH"] = "arm64"
+        self._process_options.update(env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
+        if os.geteuid() == 0:
+            nobody = pwd.getpwnam("nobody")
+            self._process_options.update(user=nobody.pw_uid, group=nobody.pw_gid, extra_groups=[])
+        self._give_to_servers(self.folder)
+
+    def _give_to_servers(self, *paths: Path) -> None:
+        if "user" in self._process_options:
+            for path in paths:
+                os.lchown(path, self._process_options["user"], self._process_options["group"])
+
+    def _without_root(self, command: list[str]) -> list[str]:
+        return command if "user" in self._process_options else as_user(command)
 
     def free_port(self) -> int:
         """Reserves a TCP port by the UDP port of the same number, as the tests in Rust do.
@@ -109,10 +136,10 @@ class Servers(ExitStack):
                 return port
 
     def run(self, command: list[str]) -> str:
-        result = subprocess.run(command, cwd=self.folder, capture_output=True, text=True)
+        result = subprocess.run(command, capture_output=True, text=True, **self._process_options)
         if result.returncode != 0:
             sys.exit(f"{shlex.join(command)} failed:\n{result.stdout}{result.stderr}")
-        return result.stdout
+        return str(result.stdout)
 
     def psql(self, url: str, *arguments: str) -> None:
         self.run([program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", *arguments, url])
@@ -122,15 +149,10 @@ class Servers(ExitStack):
         # The settings of the user's own servers must not reach these.
         foreign = ("FENCEGATE_", "ETCD_", "DATABASE_URL")
         environment = {key: value for key, value in os.environ.items() if not key.startswith(foreign)}
+        options: dict[str, Any] = {"env": environment, "start_new_session": True, **self._process_options}
+        options["env"] = options["env"] | variables
         with log.open("ab") as file:
-            server = subprocess.Popen(
-                command,
-                cwd=self.folder,
-                env=environment | variables,
-                stdout=file,
-                stderr=file,
-                start_new_session=True,
-            )
+            server = subprocess.Popen(command, stdout=file, stderr=file, **options)
         self.callback(stop, server)
         self.starters[name] = partial(self.start, name, command, is_ready, **variables)
         self.processes[name] = server
@@ -155,10 +177,15 @@ class Servers(ExitStack):
             self.await_ready(name, partial(is_ready, port))
         return {"LOCKS_URL": f"{service}://{addresses(commands)}"}
 
-    def create_postgres(self, data: Path, port: int, *settings: str) -> list[str]:
+    def create_postgres(self, data: Path, port: int, *settings: str, password: str = "") -> list[str]:
         """Returns the command of `control_postgres`."""
-        initdb = [program("initdb"), "-D", str(data), "-A", "trust", "-U", "postgres", "--no-sync"]
-        self.run(as_user([*initdb, "-E", "UTF8", "--no-locale"]))
+        initdb = [program("initdb"), "-D", str(data), "-U", "postgres", "--no-sync"]
+        authentication = ["--auth=trust"]
+        if password:
+            (self.folder / "password").write_text(password)
+            self._give_to_servers(self.folder / "password")
+            authentication = ["--auth=scram-sha-256", "--pwfile=password"]
+        self.run(self._without_root([*initdb, *authentication, "-E", "UTF8", "--no-locale"]))
         address = [f"port = {port}", "listen_addresses = '127.0.0.1'", "unix_socket_directories = ''"]
         with (data / "postgresql.conf").open("a") as file:
             print(*address, *settings, sep="\n", file=file)
@@ -166,10 +193,11 @@ class Servers(ExitStack):
 
     def control_postgres(self, data: Path) -> list[str]:
         """Returns the command that takes `start`, `stop` or `restart`. The last two crash the server."""
-        control = as_user(
+        control = self._without_root(
             [program("pg_ctl"), "-D", str(data), "-s", "-w", "-m", "immediate", "-l", f"{data}.log"]
         )
-        self.callback(subprocess.run, [*control, "stop"], cwd=self.folder, capture_output=True)
+        stop_postgres = [*control, "stop"]
+        self.callback(lambda: subprocess.run(stop_postgres, capture_output=True, **self._process_options))
         return control
 
     def postgres(self, schema: Path, connections: int = 300) -> Variables:
@@ -185,7 +213,7 @@ class Servers(ExitStack):
         """Starts a streaming standby of the server with this URL, and returns its port."""
         port, data = self.free_port(), self.folder / name
         backup = [program("pg_basebackup"), "--write-recovery-conf", "--checkpoint=fast", "--no-sync"]
-        self.run(as_user([*backup, "-d", primary, "-D", str(data)]))
+        self.run(self._without_root([*backup, "-d", primary, "-D", str(data)]))
         with (data / "postgresql.conf").open("a") as file:
             print(f"port = {port}", "wal_receiver_create_temp_slot = on", sep="\n", file=file)
         self.run([*self.control_postgres(data), "start"])
@@ -200,7 +228,7 @@ class Servers(ExitStack):
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
             "auth_type = trust\nauth_file = users\npool_mode = transaction\ndefault_pool_size = 3\n"
         )
-        command = as_user([program("pgbouncer"), "pgbouncer.ini"])
+        command = self._without_root([program("pgbouncer"), "pgbouncer.ini"])
         self.start("pgbouncer", command, lambda: accepts_connections(port))
         return {"PGBOUNCER_URL": url.replace(f":{server.port}/", f":{port}/")}
 
@@ -245,6 +273,7 @@ class Servers(ExitStack):
             settings += ["initLimit=10", "syncLimit=5"]
             settings += [f"server.{n}=127.0.0.1:{self.free_port()}:{self.free_port()}" for n in ports]
         java = [program("java"), "-Xmx128m", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
+        java += ["-Dzookeeper.jmx.log4j.disable=true"]
         java += ["-cp", os.pathsep.join(ZOOKEEPER_JARS), "org.apache.zookeeper.server.quorum.QuorumPeerMain"]
         commands = {}
         for number, port in ports.items():
@@ -252,6 +281,7 @@ class Servers(ExitStack):
             data.mkdir()
             (data / "myid").write_text(str(number))
             (data / "zoo.cfg").write_text("\n".join([*settings, f"clientPort={port}", f"dataDir={data}"]))
+            self._give_to_servers(data, *data.iterdir())
             commands[port] = [*java, str(data / "zoo.cfg")]
         return self.start_members("zookeeper", commands, lambda port: answers(port, b"srvr", b"\nMode: "))
 

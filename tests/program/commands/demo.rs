@@ -106,12 +106,13 @@ async fn stale_writer_is_refused_with_every_server() {
 /// as root, `is_ordinary_user` starts it as nobody.
 fn start_with_private_servers(terminal: &Terminal, arguments: &str, is_ordinary_user: bool) -> Process {
     // Copies, since another user may not reach the repository.
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/demo");
+    let root = env!("CARGO_MANIFEST_DIR");
     terminal.run(&format!(
-        "cp {script} $(command -v fencegate) . && mkdir -m 1777 tmp"
+        "mkdir -p tools tests/testbed && cp {root}/tools/demo tools && \
+         cp {root}/tests/testbed/*.py tests/testbed && cp $(command -v fencegate) . && mkdir -m 1777 tmp"
     ));
     std::fs::set_permissions(terminal.file("."), PermissionsExt::from_mode(0o755)).unwrap();
-    let mut command = terminal.command(&format!("exec ./demo ./fencegate {arguments}"));
+    let mut command = terminal.command(&format!("exec tools/demo ./fencegate {arguments}"));
     command.env("TMPDIR", terminal.file("tmp"));
     if is_ordinary_user && geteuid().is_root() {
         command.uid(65534).gid(65534);
