@@ -7,19 +7,18 @@ prints a row of a Markdown table. It fails if an acknowledged write is lost in s
 
     failover.py FENCEGATE [CASE ...]      runs the program at the path FENCEGATE; names of cases, such as `switchover`
 """
-import collections, http.client, json, os, pathlib, shutil, signal, socket, subprocess, sys, tempfile, threading, time, urllib.request
+import collections, http.client, json, os, pathlib, shutil, signal, sys, tempfile, threading, time, urllib.request
 
 import psutil, psycopg
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
+
+from testbed.cluster import LEADER_PROBES, PORT
+from testbed.servers import Servers, answers, as_user, program
 
 CLIENTS = 6
 RECOVERY_TIMEOUT = 120  # seconds after a fault
 NODES = ("a", "b", "c")
-
-
-def free_port():
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return listener.getsockname()[1]
 
 
 def eventually(condition, limit=RECOVERY_TIMEOUT):
@@ -37,17 +36,15 @@ def eventually(condition, limit=RECOVERY_TIMEOUT):
 
 
 class Server:
-    """A process with a log, and with the Postgres server that it may have started."""
+    """A process of the testbed, with the Postgres server that it may have started."""
 
-    def __init__(self, name, command, data=None, user=None):
-        self.name, self.command, self.data, self.user = name, command, data, user
-        SERVERS.append(self)
-        self.start()
+    def __init__(self, servers, name, data=None):
+        self.servers, self.name, self.data = servers, name, data
+        self.start = servers.starters[name]
 
-    def start(self):
-        log = open(FOLDER / f"{self.name}.log", "a")
-        as_user = {"user": self.user, "group": self.user, "extra_groups": []} if self.user and os.geteuid() == 0 else {}
-        self.process = subprocess.Popen(self.command, stdout=log, stderr=log, cwd=FOLDER, start_new_session=True, **as_user)
+    @property
+    def process(self):
+        return self.servers.processes[self.name]
 
     def signal(self, number):
         """Sends a signal to all processes, as if the machine had the fault."""
@@ -72,22 +69,15 @@ class Cluster:
 
     is_synchronous = True
 
-    def __init__(self, program):
-        binaries = max(pathlib.Path("/usr/lib/postgresql").iterdir(), key=lambda folder: int(folder.name)) / "bin"
-        peers, clients = [free_port() for _ in NODES], [free_port() for _ in NODES]
-        self.etcd_ports = clients
-        members = ",".join(f"{node}=http://127.0.0.1:{port}" for node, port in zip(NODES, peers))
-        self.etcd = {
-            node: Server(f"etcd-{node}", ["etcd", "--name", node, "--data-dir", FOLDER / f"etcd-{node}", "--initial-cluster", members,
-                "--listen-peer-urls", f"http://127.0.0.1:{peer}", "--initial-advertise-peer-urls", f"http://127.0.0.1:{peer}",
-                "--listen-client-urls", f"http://127.0.0.1:{port}", "--advertise-client-urls", f"http://127.0.0.1:{port}"])
-            for node, peer, port in zip(NODES, peers, clients)
-        }
-        self.ports = {node: free_port() for node in NODES}
-        self.rest = {node: free_port() for node in NODES}
+    def __init__(self, servers, fencegate):
+        binaries = pathlib.Path(program("pg_controldata")).resolve().parent
+        clients = [int(port) for port in PORT.findall(servers.etcd(is_quick=False, members=3)["LOCKS_URL"])]
+        self.etcd = {port: Server(servers, f"etcd-{port}") for port in clients}
+        self.ports = {node: servers.free_port() for node in NODES}
+        self.rest = {node: servers.free_port() for node in NODES}
         self.nodes = {}
         for node in NODES:
-            folder = FOLDER / f"postgres-{node}"
+            folder = servers.folder / f"postgres-{node}"
             folder.mkdir()
             shutil.chown(folder, *["postgres"] * 2) if os.geteuid() == 0 else None
             login = {"username": "postgres", "password": "postgres"}
@@ -105,25 +95,28 @@ class Cluster:
                     "parameters": {"unix_socket_directories": str(folder)},
                     "authentication": {"superuser": login, "replication": login}}}
             (folder / "patroni.yml").write_text(json.dumps(settings))
-            self.nodes[node] = Server(f"patroni-{node}", ["patroni", folder / "patroni.yml"], folder / "data", "postgres")
+            command = as_user([program("patroni"), str(folder / "patroni.yml")])
+            servers.start(f"patroni-{node}", command, lambda: True)
+            self.nodes[node] = Server(servers, f"patroni-{node}", folder / "data")
+            servers.callback(self.nodes[node].kill)  # Postgres leaves the process group of Patroni.
         hosts = ",".join(f"127.0.0.1:{port}" for port in self.ports.values())
         self.url = f"postgres://postgres@{hosts}/postgres?target_session_attrs=read-write"
         self.until_healthy()
-        subprocess.run([program, "migrate", "--store", self.url], check=True, stdout=subprocess.DEVNULL)
-        ports = [free_port(), free_port()]
-        self.gateways = [
-            Server(f"gateway-{port}", [program, "serve", "--store", self.url, "--listen", f"127.0.0.1:{port}", "--drain-notice", "3s"])
-            for port in ports
-        ]
-        self.port = free_port()
+        servers.run([fencegate, "migrate", "--store", self.url])
+        ports = [servers.free_port(), servers.free_port()]
+        serve = [fencegate, "serve", "--store", self.url, "--drain-notice", "3s"]
+        for port in ports:
+            servers.start(f"gateway-{port}", [*serve, "--listen", f"127.0.0.1:{port}"], lambda: True)
+        self.gateways = [Server(servers, f"gateway-{port}") for port in ports]
+        self.port = servers.free_port()
         # Without a database no gateway is ready. Requests then wait in any of them, and not for the next check.
         gateways = "\n".join(f"  server {check}-{port} 127.0.0.1:{port} {check}" for check in ("check", "backup") for port in ports)
-        (FOLDER / "haproxy.cfg").write_text(
+        (servers.folder / "haproxy.cfg").write_text(
             "defaults\n  mode http\n  timeout connect 1s\n  timeout client 60s\n  timeout server 60s\n"
             f"frontend port\n  bind 127.0.0.1:{self.port}\n  default_backend gateways\n"
             "backend gateways\n  option httpchk GET /readyz\n  option redispatch\n  default-server inter 1s fall 2 rise 1\n"
             f"{gateways}\n")
-        self.haproxy = Server("haproxy", ["haproxy", "-f", FOLDER / "haproxy.cfg"])
+        servers.start("haproxy", [program("haproxy"), "-f", "haproxy.cfg"], lambda: True)
         eventually(lambda: request(self.port, "GET", "/readyz")[0] == 200)
 
     def ask(self, node, method, path, body=None):
@@ -277,14 +270,9 @@ def frozen_primary(cluster):
 
 def dead_etcd_leader(cluster):
     """dead etcd leader"""
-    def is_leader(port):
-        status = urllib.request.Request(f"http://127.0.0.1:{port}/v3/maintenance/status", method="POST", data=b"{}")
-        with urllib.request.urlopen(status, timeout=5) as answer:
-            status = json.load(answer)
-        return status["leader"] == status["header"]["member_id"]
-    node = next(node for node, port in zip(NODES, cluster.etcd_ports) if is_leader(port))
-    cluster.etcd[node].kill()
-    return cluster.etcd[node].start
+    leader = next(member for port, member in cluster.etcd.items() if answers(port, *LEADER_PROBES["etcd"]))
+    leader.kill()
+    return leader.start
 
 
 def killed_gateway(cluster):
@@ -360,22 +348,18 @@ if __name__ == "__main__":
     if len(sys.argv) < 2 or len(cases) < len(names):
         sys.exit(f"{__doc__}\ncases: {' '.join(case.__name__ for case in CASES)}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    FOLDER = pathlib.Path(tempfile.mkdtemp(prefix="failover-"))
-    FOLDER.chmod(0o755)
-    SERVERS, is_right = [], True
-    try:
-        cluster = Cluster(str(pathlib.Path(sys.argv[1]).resolve()))
+    is_right = True
+    with Servers(on_disk=True) as servers:
+        cluster = Cluster(servers, str(pathlib.Path(sys.argv[1]).resolve()))
         print("| fault | seconds without writes: a client of fencegate | the plain client | errors | acknowledged writes lost | steps by hand |")
         print("| --- | --- | --- | --- | --- | --- |", flush=True)
         for case in cases:
             row, is_case_right = run(cluster, case)
             print(row, flush=True)
             is_right &= is_case_right
-    finally:
-        for server in reversed(SERVERS):
-            server.kill()
-        if is_right:
-            shutil.rmtree(FOLDER)
-        else:
-            print(f"logs: {FOLDER}", file=sys.stderr)
+        if not is_right:
+            logs = tempfile.mkdtemp(prefix="failover-")
+            for log in servers.folder.glob("*.log"):
+                shutil.copy(log, logs)
+            print(f"logs: {logs}", file=sys.stderr)
     sys.exit(not is_right)
