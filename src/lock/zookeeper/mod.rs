@@ -170,7 +170,11 @@ impl ZookeeperLocks {
             let predecessor = &format!("{queue}/{}", names[place - 1]);
             let wait =
                 |via: Session| async move { via.wait_until_deleted(predecessor, give_up.remaining()).await };
-            session.with_failover(wait).await?;
+            // A watch in a stand-in outlasts this session, and so the waiter's own znode.
+            tokio::select! {
+                waited = session.with_failover(wait) => waited?,
+                () = session.ended() => return Err(ZkError::SessionExpired),
+            }
             sent = Moment::now();
             let list =
                 |via: Session| async move { via.queue(queue).await.map(|names| (names, via.is(session))) };

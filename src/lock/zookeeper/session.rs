@@ -213,6 +213,14 @@ impl Session {
         self.client.state().is_terminated() || self.runtime_probe.is_finished()
     }
 
+    /// Waits until the session has expired, or was closed.
+    pub(super) async fn ended(&self) {
+        let mut states = self.client.state_watcher();
+        while !states.state().is_terminated() {
+            states.changed().await;
+        }
+    }
+
     /// Returns a clone that may create one znode in this queue, or `None` if the session is full. The znode
     /// counts until that clone and its own clones are dropped.
     pub(super) fn reserve_znode(&self, queue: &str) -> Option<Self> {

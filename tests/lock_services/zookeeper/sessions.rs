@@ -109,6 +109,35 @@ async fn waiter_whose_session_ends_queues_up_again() {
 }
 
 #[tokio::test]
+async fn waiter_whose_session_ends_beside_its_stand_in_queues_up_again() {
+    /// A connect request has the protocol's version at byte 4, and the id of the session at byte 20.
+    fn resumes_session(request: &[u8]) -> bool {
+        request.len() > 28 && request[4..8] == [0; 4] && request[20..28] != [0; 8]
+    }
+
+    let ensemble = Ensemble::start().await;
+    let proxy = Proxy::start(ensemble.server.endpoint()).await;
+    let holder = ensemble.process().await;
+    let session = ensemble.session().await;
+    let held = acquire(&holder, once(LONG_TTL)).await.unwrap();
+    let waiter = spawn_acquire(
+        &ensemble.process_at(proxy.addr()).await,
+        waiting(Duration::from_secs(5)),
+    );
+    queue_has(&session, 2).await;
+    let first_queue = session.list_children(QUEUE_PATH).await.unwrap();
+    proxy.pause_at_request(resumes_session);
+    proxy.forget_open_connections();
+    eventually(CONDITION_TIMEOUT, async || {
+        let queue = session.list_children(QUEUE_PATH).await.unwrap();
+        queue.iter().any(|name| !first_queue.contains(name))
+    })
+    .await;
+    release(&holder, &held).await;
+    waiter.await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn short_disconnect_loses_neither_lease_nor_place() {
     let ensemble = Ensemble::start().await;
     let mut proxy = Proxy::start(ensemble.server.endpoint()).await;
