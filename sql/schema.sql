@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 53;
+    revision constant int := 54;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -189,7 +189,7 @@ as $$
         ('prepare_handover', ''),
         ('present_protections', ''),
         ('printable', 'content'),
-        ('protect', 'target,fence,fence_column,mode,operations'),
+        ('protect', 'target,fence,fence_column,mode,operations,fence_prefix'),
         ('protect_schema', 'target,fence'),
         ('protected_schema', null),
         ('protected_table', null),
@@ -238,6 +238,7 @@ as $$
         ('reserved_until', 't'),
         ('reset_for_tests', ''),
         ('revision', ''),
+        ('row_fence', 'prefix,value'),
         ('row_json', 'value'),
         ('row_version', 'row_json'),
         ('run_state', 'fence,scheduled_for,backfill'),
@@ -254,6 +255,7 @@ as $$
         ('status_report', 'fence,max_fences'),
         ('store_success', 'run'),
         ('stored_answer', 'key'),
+        ('stored_fence', 'fence,fence_column'),
         ('take', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('take_as_owner', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('takeover_lock', 'holder'),
@@ -1013,6 +1015,17 @@ begin
 end;
 $$;
 $file$)
+,(20270101000000, 'retire protect',
+  '03a97b4b2372064e986cb56ae608aaa108b467260b3aaa68360f05f725ffb63afea058ef879b60ea7ae4943c67c2d021', $file$
+-- fencegate.protect gets an argument for a prefix. The migration retire_lease_functions says why it is renamed.
+do $$
+begin
+    if to_regprocedure('fencegate.protect(regclass, text, name, text, text)') is not null then
+        alter function fencegate.protect(regclass, text, name, text, text) rename to protect_v1;
+    end if;
+end;
+$$;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1038,7 +1051,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 53$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 54$$;
 
 
 -- sql/fences/clock.sql
@@ -4331,7 +4344,7 @@ begin
         return query values ('PROTECTED TABLES'), ('not shown: only operators may see them'), ('');
     else
         cells := array(
-            select array[t.name, coalesce(p.fence, '(in column ' || p.fence_column || ')'),
+            select array[t.name, concat(rtrim(p.fence, '/'), '(in column ' || p.fence_column || ')'),
                          case when t.name in (select b.protected_table from fencegate.broken_protections() b)
                               then 'NOT PROTECTED' else p.mode end]
               from fencegate.protected_table p, format('%I.%I', p.schema_name, p.table_name) t (name)
@@ -4947,15 +4960,18 @@ begin
         execute format('select concat(($1).%1$I), concat(($2).%1$I)', tg_argv[1])
            into before, after using old, new;
         -- The holder of a fence may put a row that has none under it.
-        if after <> before and fencegate.is_fence_name(before) then
-            is_done := fencegate.check_write(before, tg_relid, is_report) is null;
+        if after <> before then
+            before := fencegate.row_fence(tg_argv[3], before);
+            if fencegate.is_fence_name(before) then
+                is_done := fencegate.check_write(before, tg_relid, is_report) is null;
+            end if;
         end if;
     elsif tg_op = 'INSERT' then
         execute format('select concat(($1).%I)', tg_argv[1]) into after using new;
     else
         execute format('select concat(($1).%I)', tg_argv[1]) into after using old;
     end if;
-    is_done := fencegate.check_write(nullif(after, ''), tg_relid, is_report) is null;
+    is_done := fencegate.check_write(fencegate.row_fence(tg_argv[3], after), tg_relid, is_report) is null;
     return new;
 end;
 $$;
@@ -5011,19 +5027,20 @@ begin
         is_pair := found;
     end if;
     if row_count = 1 and is_pair then
-        query := case tg_op when 'INSERT' then 'select array[%1$I::text] from new_rows'
-                            when 'DELETE' then 'select array[%1$I::text] from old_rows'
-                            else 'select array[n.%1$I::text, o.%1$I::text] from new_rows n, old_rows o' end;
+        query := case tg_op when 'INSERT' then 'select array[%1$s] from new_rows'
+                            when 'DELETE' then 'select array[%1$s] from old_rows'
+                            else 'select array[(select %1$s from new_rows), %1$s] from old_rows' end;
     else
         -- In a collation of the column, two names may count as one.
         query := 'select array_agg(f.fence) filter (where f.remains or fencegate.is_fence_name(f.fence))
                     from (select f.fence collate "C", bool_or(f.remains) from ('
-                 || case tg_op when 'INSERT' then 'select %1$I::text, true from new_rows'
-                               when 'DELETE' then 'select %1$I::text, true from old_rows'
-                               else 'select %1$I::text, true from new_rows union all select %1$I::text, false from old_rows' end
+                 || case tg_op when 'INSERT' then 'select %1$s, true from new_rows'
+                               when 'DELETE' then 'select %1$s, true from old_rows'
+                               else 'select %1$s, true from new_rows union all select %1$s, false from old_rows' end
                  || ') f (fence, remains) group by 1 order by 1) f (fence, remains)';
     end if;
-    execute format(query, tg_argv[1]) into fences;
+    execute format(query, format('fencegate.row_fence($1, %I::text collate "C")', tg_argv[1]))
+       into fences using tg_argv[3];
     if fences[2] is distinct from fences[1] and row_count = 1 and is_pair and tg_op = 'UPDATE' and not fencegate.is_fence_name(fences[2]) then
         fences := fences[1:1];
     end if;
@@ -5037,7 +5054,8 @@ $file$;
 
 -- sql/tables/check_statement.sql
 execute $file$
--- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode.
+-- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode,
+-- and the prefix of a fence column if it has one.
 create or replace function fencegate.check_statement() returns trigger
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$
@@ -5076,11 +5094,12 @@ $file$;
 execute $file$
 -- Lists the tables that have fencegate's triggers, without their partitions, and the arguments of these.
 -- It reads the triggers, because fencegate.protected_table does not know detached partitions.
+-- Beside a `fence_column`, `fence` is that column's prefix.
 create or replace function fencegate.present_protections()
     returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
     language sql stable set search_path = pg_catalog, pg_temp
 begin atomic
-    select s.tgrelid::regclass, case a.arguments[1] when 'fence' then a.arguments[2] end,
+    select s.tgrelid::regclass, case a.arguments[1] when 'fence' then a.arguments[2] else a.arguments[4] end,
            case a.arguments[1] when 'fence_column' then a.arguments[2]::name end, a.arguments[3],
            -- The bits of pg_trigger.tgtype. fencegate_partition had one more.
            array(select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
@@ -5105,6 +5124,8 @@ execute $file$
 -- Returns the triggers that protect a table and its present partitions, given the arguments of
 -- fencegate.protect. `definition` is the statement that creates one.
 --
+-- Here and in the other internal functions, a `fence` beside a `fence_column` is that column's prefix.
+--
 --   fencegate_row_*         see every written row, whichever table the statement names. A partition inherits
 --                           those of the tables above it, which have their level as a suffix. It has its own,
 --                           too, because Postgres drops the inherited ones when it detaches the partition.
@@ -5118,8 +5139,11 @@ create or replace function fencegate.wanted_triggers(
     language plpgsql stable set search_path = pg_catalog, pg_temp
 as $$
 declare
-    arguments text := case when fence is null then format('%L, %L, %L', 'fence_column', fence_column, mode)
-                           else format('%L, %L, %L', 'fence', fence, mode) end;
+    by_column boolean := fence_column is not null;
+    arguments text := case
+        when by_column then concat(format('%L, %L, %L', 'fence_column', fence_column, mode),
+                                   ', ' || quote_literal(fence))
+        else format('%L, %L, %L', 'fence', fence, mode) end;
     template constant text := 'create or replace trigger %I %s on %s %s execute function fencegate.%s(%s)';
     -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
     -- may count as one.
@@ -5128,7 +5152,7 @@ declare
         select from pg_partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
          where a.attname = fence_column and a.attgenerated <> '');
     -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
-    has_transition_tables boolean := fence is null and not is_generated and not exists (
+    has_transition_tables boolean := by_column and not is_generated and not exists (
         select from pg_partition_tree(target) p join pg_class c on c.oid = p.relid where c.relkind = 'f');
     part record;
     event text;
@@ -5149,10 +5173,10 @@ begin
             name := 'fencegate_row_' || event;
             name := name || case when part.relkind = 'p' then '_' || part.level else '' end;
             key := 'fencegate.statement_seed()';
-            if fence is null and event <> 'delete' then
+            if by_column and event <> 'delete' then
                 key := format(hash, 'new', fence_column, key);
             end if;
-            if fence is null and event <> 'insert' then
+            if by_column and event <> 'insert' then
                 key := format(hash, 'old', fence_column, key);
             end if;
             condition := concat(
@@ -5167,7 +5191,7 @@ begin
         end loop;
 
         -- Before a row is written, it has no generated value yet.
-        if part.relkind = 'p' and fence is null and not is_generated
+        if part.relkind = 'p' and by_column and not is_generated
            and 'update' = any (operations) and 'insert' <> all (operations) then
             name := 'fencegate_move' || case when part.level > 0 then '_' || part.level else '' end;
             condition := format('old.%1$I::text collate "C" is distinct from new.%1$I::text', fence_column);
@@ -5186,7 +5210,7 @@ begin
             return next;
         end loop;
 
-        events := case when fence is not null then operations end;
+        events := case when not by_column then operations end;
         -- Before PostgreSQL 16, foreign tables have no triggers for truncate.
         if part.relkind <> 'f' or current_setting('server_version_num')::int >= 160000 then
             events := events || array['truncate'];
@@ -5214,7 +5238,7 @@ begin atomic
                         where t.tgname like 'fencegate\_row\_%')
         -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers locks the
         -- partitions, so it comes last.
-        or case when p.fence is null and 'insert' <> all (p.operations) and exists (
+        or case when p.fence_column is not null and 'insert' <> all (p.operations) and exists (
                     select from pg_trigger t
                      where t.tgname ~ '^fencegate_row_update_[1-9]' and t.tgparentid = 0
                        and p.relation in (select a.relid from pg_partition_ancestors(t.tgrelid) a)
@@ -5365,9 +5389,11 @@ begin atomic
       join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
      cross join lateral (
           -- As in pg_trigger.tgargs and tgtype.
-          select convert_to(case when p.fence is null then 'fence_column' else 'fence' end, 'UTF8') || '\x00'
-                     || convert_to(coalesce(p.fence, p.fence_column), current_setting('server_encoding'))
-                     || '\x00' || convert_to(p.mode, 'UTF8') || '\x00',
+          select (select string_agg(convert_to(a.argument, current_setting('server_encoding')) || '\x00', ''
+                                    order by a.n)
+                    from unnest(case when p.fence_column is null then array['fence', p.fence, p.mode]
+                                     else array['fence_column', p.fence_column::text, p.mode,
+                                                rtrim(p.fence, '/')] end) with ordinality a (argument, n)),
                  4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
                      + 16 * ('update' = any (p.operations))::int
       ) as expected (arguments, events)
@@ -5378,7 +5404,7 @@ begin atomic
                      select from fencegate.own_triggers(c.oid) t
                       where t.tgname = w.name and t.tgargs = expected.arguments
                         and (t.tgname <> 'fencegate_statement'
-                             or t.tgtype = 2 + 32 + case when p.fence is null then 0 else expected.events end)))
+                             or t.tgtype = 2 + 32 + expected.events * (p.fence_column is null)::int)))
             or exists (
                 select from (select c.oid union select part.relid from pg_partition_tree(c.oid) part) part (id)
                   join pg_trigger t on t.tgrelid = part.id
@@ -5455,7 +5481,7 @@ create or replace function fencegate.copied_protections()
     language sql stable security definer set search_path = pg_catalog, pg_temp
 begin atomic
     -- The stored arguments come first: a trigger that another role has replaced looks the same.
-    select p.relation, case when s.mode is null then p.fence else s.fence end,
+    select p.relation, case when s.mode is null then p.fence else rtrim(s.fence, '/') end,
            case when s.mode is null then p.fence_column else s.fence_column end,
            coalesce(s.mode, p.mode), coalesce(s.operations, p.operations)
       from fencegate.present_protections() p
@@ -5668,19 +5694,21 @@ execute $file$
 -- Protects a table: nothing writes to it without the current token of its fence. The fence is one for the whole table, or the one that a
 -- column names in each row. Call it again to change any of this, or to reach tables that inherit from the table since. For its owner.
 --
+--   fence_prefix => 'tenant:'  puts the row whose fence column is 7 under the fence tenant:7
 --   mode => 'report'           lets every write pass, and stores those that it would have refused: fencegate.rejection
 --   operations => 'update, delete'   leaves inserts free: any client may add a job, and only its current worker may finish it
 --
 -- It locks the table against writers for a moment: set lock_timeout first on a busy one.
 create or replace function fencegate.protect(
     target regclass, fence text default null, fence_column name default null, mode text default 'enforce',
-    operations text default 'insert, update, delete'
+    operations text default 'insert, update, delete', fence_prefix text default null
 ) returns void
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
     relation pg_class;
     guarded text[] := regexp_split_to_array(lower(btrim(operations)), '\s*,\s*');
+    fence_or_prefix text := coalesce(fence, nullif(fence_prefix, ''));
     child regclass;
     role record;
 begin
@@ -5707,6 +5735,13 @@ begin
     elsif num_nulls(fence, fence_column) <> 1 then
         raise exception 'a table must be protected by either one fence or one column'
             using errcode = 'invalid_parameter_value', hint = 'Give either fence => or fence_column =>.';
+    elsif fence_prefix <> '' and fence_column is null then
+        raise exception 'a fence prefix needs a fence column'
+            using errcode = 'invalid_parameter_value', hint = 'Give fence_column => in place of fence =>.';
+    elsif not fencegate.is_fence_name(concat(fence_prefix, '0')) then
+        raise exception 'no fence name can begin with this fence prefix'
+            using errcode = 'invalid_parameter_value',
+                  hint = 'The prefix must be shorter than 200 bytes, without slashes and control characters.';
     elsif relation.relkind = 'p' and 'update' = any (guarded) and 'delete' <> all (guarded) then
         raise exception '% is partitioned, so its updates must be protected together with its deletes', target
             using errcode = 'invalid_parameter_value',
@@ -5718,17 +5753,17 @@ begin
         perform fencegate.require_fence_name(fence);
     end if;
 
-    perform fencegate.create_triggers(target, fence, fence_column, mode, guarded);
+    perform fencegate.create_triggers(target, fence_or_prefix, fence_column, mode, guarded);
     if relation.relkind = 'p' then
         -- A partition may have been protected before it became one.
         perform fencegate.remember_protection(p.relid, null, null, null, null)
            from pg_partition_tree(target) p where p.level > 0;
     else
         for child in select i.inhrelid from pg_inherits i where i.inhparent = target loop
-            perform fencegate.protect(child, fence, fence_column, mode, operations);
+            perform fencegate.protect(child, fence, fence_column, mode, operations, fence_prefix);
         end loop;
     end if;
-    perform fencegate.remember_protection(target, fence, fence_column, mode, guarded);
+    perform fencegate.remember_protection(target, fence_or_prefix, fence_column, mode, guarded);
 
     for child in
         select p.relid from pg_partition_tree(target) p join pg_class c on c.oid = p.relid
@@ -5799,7 +5834,8 @@ begin
                select from pg_class c join pg_namespace n on n.oid = c.relnamespace where (n.nspname, c.relname) = (p.schema_name, p.table_name));
     if mode is not null then
         insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
-        values (schema, relation.relname, target, fence, fence_column, mode, operations);
+        values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,
+                mode, operations);
     end if;
 end;
 $$;
@@ -5856,6 +5892,15 @@ end;
 $$;
 $file$;
 
+-- sql/tables/row_fence.sql
+execute $file$
+-- Returns the fence of a row, given the protection's prefix, if any, and the text of the row's fence column.
+-- A row with null or an empty text has no fence. The gateway's `FenceField::text_of` is the inverse.
+create or replace function fencegate.row_fence(prefix text, value text) returns text
+    language sql immutable parallel safe
+    return coalesce(prefix, '') || nullif(value, '');
+$file$;
+
 -- sql/tables/statement_seed.sql
 execute $file$
 -- Returns a random number for fencegate.is_first_row. It is declared immutable, although it is not, so that
@@ -5868,6 +5913,16 @@ begin
     return pg_catalog.uuid_hash_extended(pg_catalog.gen_random_uuid(), 0);
 end;
 $$;
+$file$;
+
+-- sql/tables/stored_fence.sql
+execute $file$
+-- Returns the value of fencegate.protected_table.fence. A prefix is stored with a slash behind it, which no
+-- fence name has. Gateways before 0.1.7 therefore refuse to serve the table. They would otherwise ignore the
+-- prefix, and in report mode write its rows under the wrong fence.
+create or replace function fencegate.stored_fence(fence text, fence_column name) returns text
+    language sql immutable parallel safe
+    return case when fence_column is null then fence else fence || '/' end;
 $file$;
 
 -- sql/tables/unprotect.sql
@@ -6762,7 +6817,8 @@ begin
         select p.oid from pg_proc p
          where p.pronamespace = 'fencegate'::regnamespace
            and p.proname in ('take_v1', 'acquire_many_v1', 'release_v1', 'acquire_once_for_v1',
-                             'begin_run_v1', 'skip_reason_v1', 'acquire_once_for_v2', 'begin_run_v2')
+                             'begin_run_v1', 'skip_reason_v1', 'acquire_once_for_v2', 'begin_run_v2',
+                             'protect_v1')
     loop
         execute format('grant execute on function %s to public', kept);
     end loop;
@@ -6822,7 +6878,7 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.protect(regclass, text, name, text, text),
+    fencegate.protect(regclass, text, name, text, text, text),
     fencegate.unprotect(regclass),
     fencegate.lift_protection(regclass, text),
     fencegate.remember_protection(regclass, text, name, text, text[]),
@@ -6929,7 +6985,7 @@ execute $file$
 -- A dump without data has the triggers, but not the rows that list the protected tables and schemas.
 insert into fencegate.protected_table
        (schema_name, table_name, relation, fence, fence_column, mode, operations)
-select n.nspname, c.relname, c.oid, p.fence, p.fence_column, p.mode,
+select n.nspname, c.relname, c.oid, fencegate.stored_fence(p.fence, p.fence_column), p.fence_column, p.mode,
        -- Where deletes are free, their trigger is only for rows that move: see fencegate.wanted_triggers.
        case when exists (select from fencegate.own_triggers(c.oid) t
                           where pg_get_triggerdef(t.oid) ~ ' WHEN \(+pg_partition_root\(')

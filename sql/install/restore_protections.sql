@@ -1,7 +1,7 @@
 -- A dump without data has the triggers, but not the rows that list the protected tables and schemas.
 insert into fencegate.protected_table
        (schema_name, table_name, relation, fence, fence_column, mode, operations)
-select n.nspname, c.relname, c.oid, p.fence, p.fence_column, p.mode,
+select n.nspname, c.relname, c.oid, fencegate.stored_fence(p.fence, p.fence_column), p.fence_column, p.mode,
        -- Where deletes are free, their trigger is only for rows that move: see fencegate.wanted_triggers.
        case when exists (select from fencegate.own_triggers(c.oid) t
                           where pg_get_triggerdef(t.oid) ~ ' WHEN \(+pg_partition_root\(')

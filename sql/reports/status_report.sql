@@ -39,7 +39,7 @@ begin
         return query values ('PROTECTED TABLES'), ('not shown: only operators may see them'), ('');
     else
         cells := array(
-            select array[t.name, coalesce(p.fence, '(in column ' || p.fence_column || ')'),
+            select array[t.name, concat(rtrim(p.fence, '/'), '(in column ' || p.fence_column || ')'),
                          case when t.name in (select b.protected_table from fencegate.broken_protections() b)
                               then 'NOT PROTECTED' else p.mode end]
               from fencegate.protected_table p, format('%I.%I', p.schema_name, p.table_name) t (name)

@@ -35,9 +35,11 @@ begin atomic
       join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
      cross join lateral (
           -- As in pg_trigger.tgargs and tgtype.
-          select convert_to(case when p.fence is null then 'fence_column' else 'fence' end, 'UTF8') || '\x00'
-                     || convert_to(coalesce(p.fence, p.fence_column), current_setting('server_encoding'))
-                     || '\x00' || convert_to(p.mode, 'UTF8') || '\x00',
+          select (select string_agg(convert_to(a.argument, current_setting('server_encoding')) || '\x00', ''
+                                    order by a.n)
+                    from unnest(case when p.fence_column is null then array['fence', p.fence, p.mode]
+                                     else array['fence_column', p.fence_column::text, p.mode,
+                                                rtrim(p.fence, '/')] end) with ordinality a (argument, n)),
                  4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
                      + 16 * ('update' = any (p.operations))::int
       ) as expected (arguments, events)
@@ -48,7 +50,7 @@ begin atomic
                      select from fencegate.own_triggers(c.oid) t
                       where t.tgname = w.name and t.tgargs = expected.arguments
                         and (t.tgname <> 'fencegate_statement'
-                             or t.tgtype = 2 + 32 + case when p.fence is null then 0 else expected.events end)))
+                             or t.tgtype = 2 + 32 + expected.events * (p.fence_column is null)::int)))
             or exists (
                 select from (select c.oid union select part.relid from pg_partition_tree(c.oid) part) part (id)
                   join pg_trigger t on t.tgrelid = part.id

@@ -34,15 +34,18 @@ begin
         execute format('select concat(($1).%1$I), concat(($2).%1$I)', tg_argv[1])
            into before, after using old, new;
         -- The holder of a fence may put a row that has none under it.
-        if after <> before and fencegate.is_fence_name(before) then
-            is_done := fencegate.check_write(before, tg_relid, is_report) is null;
+        if after <> before then
+            before := fencegate.row_fence(tg_argv[3], before);
+            if fencegate.is_fence_name(before) then
+                is_done := fencegate.check_write(before, tg_relid, is_report) is null;
+            end if;
         end if;
     elsif tg_op = 'INSERT' then
         execute format('select concat(($1).%I)', tg_argv[1]) into after using new;
     else
         execute format('select concat(($1).%I)', tg_argv[1]) into after using old;
     end if;
-    is_done := fencegate.check_write(nullif(after, ''), tg_relid, is_report) is null;
+    is_done := fencegate.check_write(fencegate.row_fence(tg_argv[3], after), tg_relid, is_report) is null;
     return new;
 end;
 $$;

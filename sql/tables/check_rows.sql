@@ -46,19 +46,20 @@ begin
         is_pair := found;
     end if;
     if row_count = 1 and is_pair then
-        query := case tg_op when 'INSERT' then 'select array[%1$I::text] from new_rows'
-                            when 'DELETE' then 'select array[%1$I::text] from old_rows'
-                            else 'select array[n.%1$I::text, o.%1$I::text] from new_rows n, old_rows o' end;
+        query := case tg_op when 'INSERT' then 'select array[%1$s] from new_rows'
+                            when 'DELETE' then 'select array[%1$s] from old_rows'
+                            else 'select array[(select %1$s from new_rows), %1$s] from old_rows' end;
     else
         -- In a collation of the column, two names may count as one.
         query := 'select array_agg(f.fence) filter (where f.remains or fencegate.is_fence_name(f.fence))
                     from (select f.fence collate "C", bool_or(f.remains) from ('
-                 || case tg_op when 'INSERT' then 'select %1$I::text, true from new_rows'
-                               when 'DELETE' then 'select %1$I::text, true from old_rows'
-                               else 'select %1$I::text, true from new_rows union all select %1$I::text, false from old_rows' end
+                 || case tg_op when 'INSERT' then 'select %1$s, true from new_rows'
+                               when 'DELETE' then 'select %1$s, true from old_rows'
+                               else 'select %1$s, true from new_rows union all select %1$s, false from old_rows' end
                  || ') f (fence, remains) group by 1 order by 1) f (fence, remains)';
     end if;
-    execute format(query, tg_argv[1]) into fences;
+    execute format(query, format('fencegate.row_fence($1, %I::text collate "C")', tg_argv[1]))
+       into fences using tg_argv[3];
     if fences[2] is distinct from fences[1] and row_count = 1 and is_pair and tg_op = 'UPDATE' and not fencegate.is_fence_name(fences[2]) then
         fences := fences[1:1];
     end if;

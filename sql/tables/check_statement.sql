@@ -1,4 +1,5 @@
--- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode.
+-- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode,
+-- and the prefix of a fence column if it has one.
 create or replace function fencegate.check_statement() returns trigger
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$

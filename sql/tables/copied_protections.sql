@@ -5,7 +5,7 @@ create or replace function fencegate.copied_protections()
     language sql stable security definer set search_path = pg_catalog, pg_temp
 begin atomic
     -- The stored arguments come first: a trigger that another role has replaced looks the same.
-    select p.relation, case when s.mode is null then p.fence else s.fence end,
+    select p.relation, case when s.mode is null then p.fence else rtrim(s.fence, '/') end,
            case when s.mode is null then p.fence_column else s.fence_column end,
            coalesce(s.mode, p.mode), coalesce(s.operations, p.operations)
       from fencegate.present_protections() p

@@ -1,6 +1,6 @@
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.protect(regclass, text, name, text, text),
+    fencegate.protect(regclass, text, name, text, text, text),
     fencegate.unprotect(regclass),
     fencegate.lift_protection(regclass, text),
     fencegate.remember_protection(regclass, text, name, text, text[]),

@@ -8,7 +8,7 @@ begin atomic
                         where t.tgname like 'fencegate\_row\_%')
         -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers locks the
         -- partitions, so it comes last.
-        or case when p.fence is null and 'insert' <> all (p.operations) and exists (
+        or case when p.fence_column is not null and 'insert' <> all (p.operations) and exists (
                     select from pg_trigger t
                      where t.tgname ~ '^fencegate_row_update_[1-9]' and t.tgparentid = 0
                        and p.relation in (select a.relid from pg_partition_ancestors(t.tgrelid) a)

@@ -1,19 +1,21 @@
 -- Protects a table: nothing writes to it without the current token of its fence. The fence is one for the whole table, or the one that a
 -- column names in each row. Call it again to change any of this, or to reach tables that inherit from the table since. For its owner.
 --
+--   fence_prefix => 'tenant:'  puts the row whose fence column is 7 under the fence tenant:7
 --   mode => 'report'           lets every write pass, and stores those that it would have refused: fencegate.rejection
 --   operations => 'update, delete'   leaves inserts free: any client may add a job, and only its current worker may finish it
 --
 -- It locks the table against writers for a moment: set lock_timeout first on a busy one.
 create or replace function fencegate.protect(
     target regclass, fence text default null, fence_column name default null, mode text default 'enforce',
-    operations text default 'insert, update, delete'
+    operations text default 'insert, update, delete', fence_prefix text default null
 ) returns void
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 declare
     relation pg_class;
     guarded text[] := regexp_split_to_array(lower(btrim(operations)), '\s*,\s*');
+    fence_or_prefix text := coalesce(fence, nullif(fence_prefix, ''));
     child regclass;
     role record;
 begin
@@ -40,6 +42,13 @@ begin
     elsif num_nulls(fence, fence_column) <> 1 then
         raise exception 'a table must be protected by either one fence or one column'
             using errcode = 'invalid_parameter_value', hint = 'Give either fence => or fence_column =>.';
+    elsif fence_prefix <> '' and fence_column is null then
+        raise exception 'a fence prefix needs a fence column'
+            using errcode = 'invalid_parameter_value', hint = 'Give fence_column => in place of fence =>.';
+    elsif not fencegate.is_fence_name(concat(fence_prefix, '0')) then
+        raise exception 'no fence name can begin with this fence prefix'
+            using errcode = 'invalid_parameter_value',
+                  hint = 'The prefix must be shorter than 200 bytes, without slashes and control characters.';
     elsif relation.relkind = 'p' and 'update' = any (guarded) and 'delete' <> all (guarded) then
         raise exception '% is partitioned, so its updates must be protected together with its deletes', target
             using errcode = 'invalid_parameter_value',
@@ -51,17 +60,17 @@ begin
         perform fencegate.require_fence_name(fence);
     end if;
 
-    perform fencegate.create_triggers(target, fence, fence_column, mode, guarded);
+    perform fencegate.create_triggers(target, fence_or_prefix, fence_column, mode, guarded);
     if relation.relkind = 'p' then
         -- A partition may have been protected before it became one.
         perform fencegate.remember_protection(p.relid, null, null, null, null)
            from pg_partition_tree(target) p where p.level > 0;
     else
         for child in select i.inhrelid from pg_inherits i where i.inhparent = target loop
-            perform fencegate.protect(child, fence, fence_column, mode, operations);
+            perform fencegate.protect(child, fence, fence_column, mode, operations, fence_prefix);
         end loop;
     end if;
-    perform fencegate.remember_protection(target, fence, fence_column, mode, guarded);
+    perform fencegate.remember_protection(target, fence_or_prefix, fence_column, mode, guarded);
 
     for child in
         select p.relid from pg_partition_tree(target) p join pg_class c on c.oid = p.relid

@@ -24,7 +24,8 @@ begin
                select from pg_class c join pg_namespace n on n.oid = c.relnamespace where (n.nspname, c.relname) = (p.schema_name, p.table_name));
     if mode is not null then
         insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
-        values (schema, relation.relname, target, fence, fence_column, mode, operations);
+        values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,
+                mode, operations);
     end if;
 end;
 $$;

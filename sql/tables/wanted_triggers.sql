@@ -1,6 +1,8 @@
 -- Returns the triggers that protect a table and its present partitions, given the arguments of
 -- fencegate.protect. `definition` is the statement that creates one.
 --
+-- Here and in the other internal functions, a `fence` beside a `fence_column` is that column's prefix.
+--
 --   fencegate_row_*         see every written row, whichever table the statement names. A partition inherits
 --                           those of the tables above it, which have their level as a suffix. It has its own,
 --                           too, because Postgres drops the inherited ones when it detaches the partition.
@@ -14,8 +16,11 @@ create or replace function fencegate.wanted_triggers(
     language plpgsql stable set search_path = pg_catalog, pg_temp
 as $$
 declare
-    arguments text := case when fence is null then format('%L, %L, %L', 'fence_column', fence_column, mode)
-                           else format('%L, %L, %L', 'fence', fence, mode) end;
+    by_column boolean := fence_column is not null;
+    arguments text := case
+        when by_column then concat(format('%L, %L, %L', 'fence_column', fence_column, mode),
+                                   ', ' || quote_literal(fence))
+        else format('%L, %L, %L', 'fence', fence, mode) end;
     template constant text := 'create or replace trigger %I %s on %s %s execute function fencegate.%s(%s)';
     -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
     -- may count as one.
@@ -24,7 +29,7 @@ declare
         select from pg_partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
          where a.attname = fence_column and a.attgenerated <> '');
     -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
-    has_transition_tables boolean := fence is null and not is_generated and not exists (
+    has_transition_tables boolean := by_column and not is_generated and not exists (
         select from pg_partition_tree(target) p join pg_class c on c.oid = p.relid where c.relkind = 'f');
     part record;
     event text;
@@ -45,10 +50,10 @@ begin
             name := 'fencegate_row_' || event;
             name := name || case when part.relkind = 'p' then '_' || part.level else '' end;
             key := 'fencegate.statement_seed()';
-            if fence is null and event <> 'delete' then
+            if by_column and event <> 'delete' then
                 key := format(hash, 'new', fence_column, key);
             end if;
-            if fence is null and event <> 'insert' then
+            if by_column and event <> 'insert' then
                 key := format(hash, 'old', fence_column, key);
             end if;
             condition := concat(
@@ -63,7 +68,7 @@ begin
         end loop;
 
         -- Before a row is written, it has no generated value yet.
-        if part.relkind = 'p' and fence is null and not is_generated
+        if part.relkind = 'p' and by_column and not is_generated
            and 'update' = any (operations) and 'insert' <> all (operations) then
             name := 'fencegate_move' || case when part.level > 0 then '_' || part.level else '' end;
             condition := format('old.%1$I::text collate "C" is distinct from new.%1$I::text', fence_column);
@@ -82,7 +87,7 @@ begin
             return next;
         end loop;
 
-        events := case when fence is not null then operations end;
+        events := case when not by_column then operations end;
         -- Before PostgreSQL 16, foreign tables have no triggers for truncate.
         if part.relkind <> 'f' or current_setting('server_version_num')::int >= 160000 then
             events := events || array['truncate'];

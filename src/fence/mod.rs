@@ -424,6 +424,9 @@ pub struct ProtectedTable {
     pub fence: Option<String>,
     /// The column that names the fence.
     pub column: Option<String>,
+    /// What precedes the column's text in the fence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fence_prefix: Option<String>,
     /// `enforce` or `report`, or `NOT PROTECTED` if its triggers were dropped or changed.
     pub mode: String,
 }

@@ -525,7 +525,9 @@ impl FenceAdmin for PostgresFences {
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {
         let rows = database::rows(&self.pool, || {
             sqlx::query(
-                r#"select format('%I.%I', p.schema_name, p.table_name) as "table", p.fence, p.fence_column as "column",
+                r#"select format('%I.%I', p.schema_name, p.table_name) as "table", p.fence_column as "column",
+                          case when p.fence_column is null then p.fence end as fence,
+                          case when p.fence_column is not null then rtrim(p.fence, '/') end as fence_prefix,
                           case when b.problem is null then p.mode else 'NOT PROTECTED' end as mode
                      from fencegate.protected_table p
                      left join fencegate.broken_protections() b on b.protected_table = format('%I.%I', p.schema_name, p.table_name)
@@ -538,6 +540,7 @@ impl FenceAdmin for PostgresFences {
                 table: row.try_get("table")?,
                 fence: row.try_get("fence")?,
                 column: row.try_get("column")?,
+                fence_prefix: row.try_get("fence_prefix")?,
                 mode: row.try_get("mode")?,
             })
         };

@@ -17,8 +17,8 @@ use std::fmt;
 pub use idempotency::{IdempotencyKey, TransactionOutcome};
 pub use merge_patch::{MergeError, MergePatch};
 pub use rows::{
-    BulkOperation, Columns, FindingEffect, Function, FunctionCall, FunctionFence, JsonRow, Limits,
-    Resolution, ResultMemory, RowBatch, RowChange, RowError, RowKey, RowOperation, RowPage, RowQuery,
+    BulkOperation, Columns, FenceSource, FindingEffect, Function, FunctionCall, FunctionFence, JsonRow,
+    Limits, Resolution, ResultMemory, RowBatch, RowChange, RowError, RowKey, RowOperation, RowPage, RowQuery,
     RowStore, Served, ServedFinding, ServedOutline, SessionSettings, Table, TableFence, Violation,
     WrittenRows,
 };

@@ -40,6 +40,8 @@ class Pair:
     is_protected: bool
     # The call that gives a table to Citus, or nothing.
     distribution: str
+    # The part of FENCE that the fence column lacks.
+    prefix: str
 
     sides = ("served", "twin")
 
@@ -60,6 +62,7 @@ class Pair:
             has_fence_column=random.random() < 0.5,
             is_protected=is_local and random.random() < 0.4,
             distribution=random.choice(distributions) if on_citus else "",
+            prefix=random.choice(["", FENCE[:4]]),
         )
 
     def name(self, side: str) -> str:
@@ -67,6 +70,8 @@ class Pair:
 
     def flag(self) -> str:
         fence = "fence-column=ledger" if self.has_fence_column else f"fence={FENCE}"
+        if self.has_fence_column and self.prefix and not self.is_protected:
+            fence += f":fence-prefix={self.prefix}"
         return f"--table={self.name('served')}:{fence}"
 
     def state(self, side: str) -> str:
@@ -77,9 +82,10 @@ class Pair:
 
     def create(self, side: str) -> list[str]:
         table = self.name(side)
+        ledger = FENCE.removeprefix(self.prefix)
         statements = [
             f"""create table {table} (
-                    id int primary key, ledger text default '{FENCE}', name text not null,
+                    id int primary key, ledger text default '{ledger}', name text not null,
                     price numeric(5, 2) not null default 1 check (price > 0), note {self.note_type},
                     due timestamptz, parent int {self.reference.format(table)}, level text
                 ) {"partition by range (id)" if self.is_partitioned else ""}""",
@@ -109,6 +115,7 @@ class Pair:
                 f"create policy polite on {table} using (true) with check (name is distinct from 'rude')",
             ]
         if self.is_protected and side == "served":
-            fence = "fence_column => 'ledger'" if self.has_fence_column else f"fence => '{FENCE}'"
+            by_column = f"fence_column => 'ledger', fence_prefix => '{self.prefix}'"
+            fence = by_column if self.has_fence_column else f"fence => '{FENCE}'"
             statements.append(f"select fencegate.protect('{table}', {fence})")
         return statements

@@ -64,7 +64,7 @@ pub(super) async fn list(
     let tables = gateway.config.tables.iter().filter_map(|table| {
         let (fence, fence_column) = match &table.fence {
             Some(TableFence::Fixed(fence)) => (Some(fence), None),
-            Some(TableFence::Column(name)) => (None, Some(name.clone())),
+            Some(TableFence::Column(source)) => (None, Some(source.name.clone())),
             None => (None, None),
         };
         may_see(fence).then(|| ServedTable {
@@ -77,7 +77,7 @@ pub(super) async fn list(
     let functions = gateway.config.functions.iter().filter_map(|function| {
         let (fence, fence_argument) = match &function.fence {
             FunctionFence::Fixed(fence) => (Some(fence), None),
-            FunctionFence::Argument(name) => (None, Some(name.clone())),
+            FunctionFence::Argument(source) => (None, Some(source.name.clone())),
         };
         may_see(fence).then(|| ServedFunction {
             name: function.name.clone(),

@@ -2,7 +2,7 @@
 
 use std::{str::FromStr, sync::Arc};
 
-use super::{Columns, RowError, table::split_name};
+use super::{Columns, FenceSource, RowError, table::split_name};
 use crate::name::FenceName;
 
 /// A function of the user's that the gateway calls.
@@ -21,8 +21,8 @@ pub struct Function {
 pub enum FunctionFence {
     /// One fence guards all calls.
     Fixed(FenceName),
-    /// The holder of any fence may call it, and this argument gets the name of that fence.
-    Argument(String),
+    /// The holder of any fence with the prefix may call it, and this argument gets the rest of the name.
+    Argument(FenceSource),
 }
 
 /// One call of a function.
@@ -50,14 +50,15 @@ impl FromStr for Function {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        const SYNTAX: &str = "write FUNCTION:fence=FENCE or FUNCTION:fence-argument=ARGUMENT";
+        const SYNTAX: &str = "write FUNCTION:fence=FENCE or FUNCTION:fence-argument=ARGUMENT, which \
+                              :fence-prefix=PREFIX may follow";
         let (sql_name, option) = split_name(text);
         let fence = match option.split_once('=') {
             Some((":fence", fence)) => {
                 FunctionFence::Fixed(fence.parse::<FenceName>().map_err(|error| error.to_string())?)
             }
             Some((":fence-argument" | ":fence_argument", argument)) if !argument.is_empty() => {
-                FunctionFence::Argument(argument.trim_matches('"').to_owned())
+                FunctionFence::Argument(argument.parse()?)
             }
             _ => return Err(SYNTAX.into()),
         };

@@ -2,6 +2,7 @@
 
 mod columns;
 mod error;
+mod fence_source;
 mod finding;
 mod function;
 mod key;
@@ -17,6 +18,7 @@ use serde_json::value::RawValue;
 pub use self::{
     columns::{Columns, Members, RowBatch},
     error::{RowError, Violation},
+    fence_source::FenceSource,
     finding::{FindingEffect, ServedFinding},
     function::{Function, FunctionCall, FunctionFence},
     key::RowKey,

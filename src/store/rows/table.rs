@@ -3,7 +3,7 @@
 
 use std::str::FromStr;
 
-use super::RowError;
+use super::{FenceSource, RowError};
 use crate::{name::FenceName, text};
 
 /// A table whose rows the gateway serves.
@@ -25,7 +25,7 @@ pub enum TableFence {
     /// One fence guards all rows.
     Fixed(FenceName),
     /// This column names the fence of each row.
-    Column(String),
+    Column(FenceSource),
 }
 
 impl Table {
@@ -47,8 +47,8 @@ impl FromStr for Table {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        const SYNTAX: &str =
-            "write TABLE, TABLE:fence=FENCE, TABLE:fence-column=COLUMN or VIEW:key=COLUMN:fence=FENCE";
+        const SYNTAX: &str = "write TABLE, TABLE:fence=FENCE, TABLE:fence-column=COLUMN, \
+                              TABLE:fence-column=COLUMN:fence-prefix=PREFIX or VIEW:key=COLUMN:fence=FENCE";
         let (sql_name, option) = split_name(text);
         // The key comes first, because the name of a fence may contain colons.
         let (key, option) = match option.strip_prefix(":key=") {
@@ -65,7 +65,7 @@ impl FromStr for Table {
                 fence.parse::<FenceName>().map_err(|error| error.to_string())?,
             )),
             Some((":fence-column" | ":fence_column", column)) if !column.is_empty() => {
-                Some(TableFence::Column(column.trim_matches('"').to_owned()))
+                Some(TableFence::Column(column.parse()?))
             }
             _ => return Err(SYNTAX.into()),
         };
@@ -100,7 +100,13 @@ mod tests {
     #[test]
     fn table_has_a_name_and_perhaps_a_fence() {
         let fixed = |fence: &str| Some(TableFence::Fixed(fence.parse().unwrap()));
-        let column = |column: &str| Some(TableFence::Column(column.into()));
+        let prefixed = |name: &str, prefix: &str| {
+            Some(TableFence::Column(FenceSource {
+                name: name.into(),
+                prefix: prefix.into(),
+            }))
+        };
+        let column = |name| prefixed(name, "");
         for (text, name, fence) in [
             (" invoice\n", "invoice", None),
             (
@@ -110,6 +116,11 @@ mod tests {
             ),
             (r#""a:b=c":fence-column="Ledger""#, "a:b=c", column("Ledger")),
             ("account:fence_column=ledger", "account", column("ledger")),
+            (
+                r#"a:fence-column="Id":fence-prefix=b:c=:"#,
+                "a",
+                prefixed("Id", "b:c=:"),
+            ),
             ("unpaid:key=a/b:fence=c:key=d", "unpaid", fixed("c:key=d")),
         ] {
             let table: Table = text.parse().unwrap();
@@ -122,6 +133,8 @@ mod tests {
             "a:fence=",
             "a:fence=b/c",
             "a:fence-column=",
+            "a:fence-prefix=b:",
+            "a:fence-column=b:fence-prefix=c/",
             ":fence=b",
         ] {
             assert!(text.parse::<Table>().is_err(), "{text}");

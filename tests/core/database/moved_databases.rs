@@ -30,6 +30,7 @@ const TABLES: &str = "
     create table old_name (n int); select fencegate.protect('old_name', fence => 'f'); alter table old_name rename to new_name;
     create table invoice (n int primary key); select fencegate.protect('invoice', fence => 'f');
     create table account (n int primary key, fence text); select fencegate.protect('account', fence_column => 'fence', operations => 'update, delete');
+    create table bill (n int primary key); select fencegate.protect('bill', null, 'n', fence_prefix => 'bill:');
     create table entry (n int primary key) partition by range (n); create table entry_1 partition of entry for values from (0) to (9);
     create table detached partition of entry for values from (9) to (99);
     select fencegate.protect('entry', fence => 'f'); alter table entry detach partition detached;
@@ -45,6 +46,7 @@ async fn is_protected(session: &mut Session) {
         for write in [
             "insert into invoice values (8)",
             "delete from account",
+            "insert into bill values (8)",
             "insert into entry values (8)",
             "insert into detached values (9)",
             "insert into orders values (8)",
@@ -153,7 +155,7 @@ async fn by_a_restore_without_triggers() {
         .await;
     assert_eq!(
         target.run("select from fencegate.broken_protections()").await,
-        Ok(6)
+        Ok(7)
     );
     migrate(&PgPool::connect(&new).await.unwrap()).await.unwrap();
     is_protected(&mut target).await;

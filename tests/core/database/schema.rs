@@ -176,11 +176,12 @@ async fn dump_without_data_keeps_all_protections() {
     psql(
         &original,
         "create table whole (n int); create table child () inherits (whole);
-         create table updated (n int); create table job (name text);
+         create table updated (n int); create table job (name text); create table bill (tenant int);
          create table tree (name text) partition by list (name); create table leaf partition of tree default;
          create schema old; create schema free;
          select fencegate.protect('whole', 'f'), fencegate.protect('updated', 'f', operations => 'update'),
                 fencegate.protect('job', null, 'name', 'report', 'insert, update'),
+                fencegate.protect('bill', null, 'tenant', fence_prefix => 'tenant:'),
                 fencegate.protect('tree', null, 'name', operations => 'update, delete'),
                 fencegate.protect_schema('old', 'it''s'), fencegate.protect_schema('free', 'f'),
                 fencegate.unprotect_schema('free');

@@ -7,7 +7,7 @@ defects! {
         "tables::connection_tokens::psql_writes_with_the_token_of_its_connection" fails "belongs to another fence";
     "trigger can be switched off" create_triggers: "enable always trigger" => "enable trigger",
         "tables::protected_tables::replica_role_does_not_pass" fails "insert into t values (2) left: Ok(0)";
-    "old fence of a row is not checked" wanted_triggers: "fence is null and event <> 'insert'" => "false",
+    "old fence of a row is not checked" wanted_triggers: "by_column and event <> 'insert'" => "false",
         "tables::rows_of_statements::single_row_of_another_fence_is_found" fails "set fence = 'f' left: Ok(())";
     "two names are one in the column's collation" wanted_triggers: ") collate \"C\", %s)" => "), %s)",
         "tables::rows_of_statements::names_are_compared_byte_by_byte" fails "(2, 'F') left: Ok(())";
@@ -24,11 +24,13 @@ defects! {
         "tables::rows_of_statements::column_that_has_taken_the_name_of_the_fence_column_lets_no_row_in"
         fails "left: Ok(0)";
     "detached partition lets rows move" wanted_triggers:
-        "'p' and fence is null" => "'p' and part.level = 0 and fence is null",
+        "'p' and by_column" => "'p' and part.level = 0 and by_column",
         "tables::rows_of_statements::row_that_moves_within_a_detached_partition_needs_both_tokens"
         fails "moved .. left: Ok(())";
-    "row can move to another fence" check_row: "if after <> before and" => "if false and",
+    "row can move to another fence" check_row: "if after <> before" => "if false",
         "tables::protected_tables::column_names_the_fence_of_each_row" fails "where id = 2 left: Ok(())";
+    "prefix is ignored" row_fence: "coalesce(prefix, '') ||" => "",
+        "tables::fence_prefixes::only_the_prefixed_fence_writes_a_row" fails "7: .. left: Ok(0)";
     "any role lifts a protection" lift_request: "with check option" => "",
         "tables::lifted_protections::other_role_cannot_forge_a_lift" fails "lift_protection('t') left: Ok(1)";
     "lift outlasts its transaction" is_lifted:

@@ -14,6 +14,7 @@ use crate::support::{
 };
 
 const FENCES: [&str; 3] = ["f", "g", "h"];
+const PREFIXES: [&str; 2] = ["", "tenant:"];
 const STATEMENTS_PER_TABLE: usize = 25;
 
 /// Tables whose names begin with `p` are protected. `PROTECT` stands for the call on the table `p`.
@@ -87,6 +88,8 @@ struct Table {
     /// `fence` is generated from `owner`, and has the same value.
     fence_column: Option<&'static str>,
     operations: &'static str,
+    /// What precedes `f`, `g` and `h` in the names of its fences.
+    prefix: &'static str,
 }
 
 impl Table {
@@ -106,14 +109,15 @@ impl Table {
             layout,
             fence_column: *random.pick(&[None, Some("owner"), Some("owner"), Some("fence")]),
             operations: *random.pick(&operations),
+            prefix: *random.pick(&PREFIXES),
         }
     }
 
     /// Returns the statements that create it in the schema `protected`, and its twin in `twin`.
     fn definition(&self) -> String {
         let by = match self.fence_column {
-            Some(column) => format!("fence_column => '{column}'"),
-            None => "fence => 'f'".into(),
+            Some(column) => format!("fence_column => '{column}', fence_prefix => '{}'", self.prefix),
+            None => format!("fence => '{}f'", self.prefix),
         };
         let protect = format!(
             "select fencegate.protect('p', {by}, operations => '{}')",
@@ -307,15 +311,22 @@ async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
     let backend = Backend::postgres().await;
     let mut session = backend.session().await;
     let version = session.text("show server_version_num").await;
-    let (mut stale, mut current) = (Vec::new(), Vec::new());
-    for fence in FENCES {
-        stale.push(session.take(fence).await.expose().to_owned());
-        current.push(session.take(fence).await.expose().to_owned());
+    let mut tokens_by_prefix = BTreeMap::new();
+    for prefix in PREFIXES {
+        let (mut stale, mut current) = (Vec::new(), Vec::new());
+        for fence in FENCES.map(|fence| format!("{prefix}{fence}")) {
+            stale.push(session.take(&fence).await.expose().to_owned());
+            current.push(session.take(&fence).await.expose().to_owned());
+        }
+        tokens_by_prefix.insert(prefix, (stale, current));
     }
     let (mut accepted, mut free, mut refused, mut faults) = (0, 0, 0, Vec::new());
     for seed in seeds("FENCEGATE_TABLES", 120) {
         let mut random = Random::new(seed);
         let table = Table::new(&mut random);
+        let (stale, current) = &tokens_by_prefix[table.prefix];
+        let other_prefix = PREFIXES.into_iter().find(|prefix| *prefix != table.prefix);
+        let (_, of_other_prefix) = &tokens_by_prefix[other_prefix.unwrap()];
         session.must(&table.definition()).await;
         // In a table with children, rows that are inserted into it stay in it.
         let has_children = table.layout.statements.contains("inherit");
@@ -343,9 +354,10 @@ async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
             let statement = statements.next();
             let (mut held, mut tokens) = (BTreeSet::new(), Vec::new());
             for (place, fence) in FENCES.into_iter().enumerate() {
-                match statements.random.below(4) {
+                match statements.random.below(6) {
                     0 => {}
                     1 => tokens.push(stale[place].as_str()),
+                    2 => tokens.push(&of_other_prefix[place]),
                     _ => {
                         tokens.push(&current[place]);
                         held.insert(fence.to_owned());

@@ -1,6 +1,7 @@
 //! Protected tables.
 
 mod connection_tokens;
+mod fence_prefixes;
 mod generated_writes;
 mod lifted_protections;
 mod protected_tables;

@@ -66,8 +66,8 @@ async fn fence_is_compared_as_text(triggers: &str) {
     let requests = r#"
         POST 07/lease | {"ttl": "5m"} -> 201 | {"token": "<alias>"}
         POST 7/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
-        (GET|PATCH) 07/tables/seat/(7|07)/1 | token: $alias | {"name": "x"}
         (GET|PATCH) 7/tables/seat/8/1 | token: $t | {"name": "x"} -> 404 row-not-found
+        (GET|PATCH) 07/tables/seat/(7|07)/1 | token: $alias | {"name": "x"}
         PUT 07/tables/seat/(7|07)/2 | token: $alias | {}
         POST 07/tables/seat | token: $alias | {"id": 2}
         PUT 7/tables/seat/8/2 | token: $t | {} -> 403 fence-mismatch

@@ -250,10 +250,11 @@ async fn fence_has_only_the_rows_that_spell_its_name() {
         GET a0000000-0000-0000-0000-000000000000/tables/by_uuid?select=id -> 200 | = [{"id": 1}]
         GET 7/tables/by_int?select=id&after=7/1 -> 200 | = [{"id": 2}]
         GET -7/tables/by_int?select=id -> 200 | = [{"id": 3}]
-        GET 7/tables/by_int?after=8/0
-        GET (07|+7|70000|billing)/tables/by_int
-        GET (A0000000-0000-0000-0000-000000000000|a0000000000000000000000000000000|billing)/tables/by_uuid
-        -> 200 | = []
+        GET 7/tables/by_int?after=8/0 -> 200 | = []
+        GET (07|+7)/tables/by_int
+        GET (A0000000-0000-0000-0000-000000000000|a0000000000000000000000000000000)/tables/by_uuid
+        -> 403 fence-mismatch
+        GET (70000|billing)/tables/(by_int|by_uuid) -> 422 row-invalid
     "#;
     served.client.exchange([], requests).await;
 }

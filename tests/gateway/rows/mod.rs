@@ -4,6 +4,7 @@ mod all_types;
 mod bulk_writes;
 mod concurrency;
 mod database_timeouts;
+mod fence_prefixes;
 mod fences;
 mod functions;
 mod idempotency;

@@ -48,6 +48,9 @@ pub struct ProtectCommand {
     /// The column that names the fence of each row
     #[arg(long, value_name = "COLUMN")]
     column: Option<String>,
+    /// What precedes the column's value in the fence: with tenant:, the value 7 has the fence tenant:7
+    #[arg(long, value_name = "PREFIX", conflicts_with = "fence")]
+    fence_prefix: Option<String>,
     /// What happens to writes without the current token
     #[arg(long, value_name = "MODE", default_value = "enforce")]
     mode: ProtectionMode,
@@ -91,30 +94,34 @@ impl ProtectCommand {
             None => name.clone(),
         };
         let column = self.column.as_ref().map(unquote);
+        let prefix = self.fence_prefix.as_deref().unwrap_or_default();
+        // The first one also works before `migrate`.
+        let call = match prefix {
+            "" => "select fencegate.protect($1::oid, $2, $3::name, $4, $5)",
+            _ => "select fencegate.protect($1::oid, $2, $3::name, $4, $5, $6)",
+        };
         let protect = |table| {
-            sqlx::query("select fencegate.protect($1::oid, $2, $3::name, $4, $5)")
+            sqlx::query(call)
                 .bind(table)
                 .bind(fence)
                 .bind(column.as_deref())
                 .bind(mode)
                 .bind(&self.operations)
+                .bind(prefix)
         };
         let (table, protected_by) = self.table.execute(protect).await?;
-        let is_other = |old: &String| ![fence, self.column.as_deref()].contains(&Some(old));
-        if let Some(old) = protected_by.filter(is_other) {
+        let source = describe_source(fence.or(self.column.as_deref()).unwrap_or_default(), prefix);
+        if let Some(old) = protected_by.filter(|old| *old != source) {
             note(&format!("until now, {table} was protected by {old}"));
         }
-        let protected = json!({
+        let mut protected = json!({
             "table": table, "fence": fence, "column": self.column, "mode": mode, "operations": self.operations,
         });
+        if !prefix.is_empty() {
+            protected["fence_prefix"] = prefix.into();
+        }
         self.table.output.print(&protected, || {
-            let fence = match (fence, &self.column) {
-                (Some(fence), _) => fence.to_owned(),
-                (None, column) => format!(
-                    "the fence in the column {}",
-                    column.as_deref().unwrap_or_default()
-                ),
-            };
+            let fence = fence.map_or_else(|| format!("the fence in the column {source}"), str::to_owned);
             let operations = match self.operations.as_str() {
                 ALL_OPERATIONS => "writes",
                 some => some,
@@ -129,6 +136,14 @@ impl ProtectCommand {
                 ),
             }
         })
+    }
+}
+
+/// Describes a fence, or a fence column with its prefix.
+fn describe_source(name: &str, prefix: &str) -> String {
+    match prefix {
+        "" => name.to_owned(),
+        _ => format!("{name} with the prefix {prefix:?}"),
     }
 }
 
@@ -152,9 +167,9 @@ impl UnprotectCommand {
 /// Finds a table by its name as SQL reads it, or else as it is written.
 const TABLE_QUERY: &str = r#"
     select c.oid, format('%I.%I', n.nspname, c.relname) as name,
-           -- The arguments are what names the fence, the fence and the mode, each with a zero byte behind it.
-           (select split_part(encode(t.tgargs, 'escape'), '\000', 2) from pg_trigger t
-             where t.tgrelid = c.oid and t.tgname = 'fencegate_statement') as protected_by
+           -- See fencegate.check_statement. Each argument has a zero byte behind it.
+           (select string_to_array(encode(t.tgargs, 'escape'), '\000') from pg_trigger t
+             where t.tgrelid = c.oid and t.tgname = 'fencegate_statement') as arguments
       from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where c.oid = coalesce(
                case when $1 ~ '^("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*)(\.("([^"]|"")+"|[[:alpha:]_][[:alnum:]_$]*))*$'
@@ -206,7 +221,11 @@ impl TableArgs {
             .await
             .map_err(explain)?;
         transaction.commit().await.map_err(explain)?;
-        Ok((row.try_get("name")?, row.try_get("protected_by")?))
+        let protected_by = match row.try_get::<Option<Vec<String>>, _>("arguments")?.as_deref() {
+            Some([_, source, _, prefix, ..]) => Some(describe_source(source, prefix)),
+            _ => None,
+        };
+        Ok((row.try_get("name")?, protected_by))
     }
 }
 

@@ -6,7 +6,6 @@ use serde_json::value::RawValue;
 
 use super::{
     catalog::{Column, TableDefinition},
-    fence_check::{FenceField, FenceType},
     types::{Shape, Type},
 };
 use crate::{
@@ -49,6 +48,8 @@ pub(super) const ROW_VERSION: &str = concat!("fencegate.row_version(", row_json!
 pub(super) struct Scope<'a> {
     pub(super) table: &'a TableDefinition,
     pub(super) fence: &'a FenceName,
+    /// The text that these rows have in the fence column: the fence without its prefix.
+    pub(super) fence_text: &'a str,
 }
 
 /// A value for a column, as its text in Postgres.
@@ -67,7 +68,15 @@ impl<'a> Scope<'a> {
             let text = format!("fence {fence} does not guard this table: use the table's own fence");
             return Err(RowError::OtherFence(Violation::new(text)));
         }
-        Ok(Self { table, fence })
+        let fence_text = match table.fence_field() {
+            Some(field) => field.text_of(fence)?,
+            None => fence.as_str(),
+        };
+        Ok(Self {
+            table,
+            fence,
+            fence_text,
+        })
     }
 
     pub(super) fn writable(table: &'a TableDefinition, fence: &'a FenceName) -> Result<Self, RowError> {
@@ -162,16 +171,12 @@ impl<'a> Scope<'a> {
 
     /// Checks that a text of the fence column names the fence, and returns the fence as that column's value.
     pub(super) fn own_fence(self, name: &'a str, text: Option<&str>) -> Result<ColumnValue<'a>, RowError> {
-        let column = &self.table.columns[name];
-        let field = FenceField {
-            noun: "column",
-            name,
-            fence_type: FenceType::of(&self.table.types, column.type_oid).unwrap_or(FenceType::Text),
-            modifier: column.modifier,
-        };
+        if let Some(field) = self.table.fence_field() {
+            field.check(text, self.fence_text)?;
+        }
         Ok(ColumnValue {
             name,
-            text: Some(field.check(text, self.fence)?.into()),
+            text: Some(self.fence_text.into()),
             is_ambiguous: false,
         })
     }
@@ -180,7 +185,7 @@ impl<'a> Scope<'a> {
     pub(super) fn fence_value(self) -> Result<Option<ColumnValue<'a>>, RowError> {
         let name = self.table.fence_column();
         let name = name.filter(|name| !self.table.columns[*name].is_generated);
-        name.map(|name| self.own_fence(name, Some(self.fence.as_str())))
+        name.map(|name| self.own_fence(name, Some(self.fence_text)))
             .transpose()
     }
 }
@@ -310,7 +315,7 @@ impl<'a> StatementBuilder<'a> {
 
     /// Returns the condition that a value names the fence. It compares bytes: `7` and `07` are two fences.
     pub(super) fn is_fence(&mut self, value: &str) -> String {
-        let fence = self.text(Some(self.scope.fence.as_str()));
+        let fence = self.text(Some(self.scope.fence_text));
         format!(r#"({value})::text collate "C" = {fence}"#)
     }
 

@@ -32,25 +32,31 @@ impl RowWriter<'_> {
             (Parameters::default(), Vec::new(), Vec::new());
         for argument in &function.arguments {
             let (name, oid) = (argument.name.as_str(), argument.type_oid);
-            let is_fence = matches!(&call.function.fence, FunctionFence::Argument(fence) if fence == name);
+            let fence = match &call.function.fence {
+                FunctionFence::Argument(source) if source.name == name => Some(FenceField {
+                    noun: "argument",
+                    source,
+                    fence_type: FenceType::of(&function.types, oid).unwrap_or(FenceType::Text),
+                    modifier: -1,
+                }),
+                _ => None,
+            };
             let mut text = match members.get(name) {
                 Some(json) => function
                     .types
                     .text(oid, json)
                     .map_err(|reason| invalid(name, &reason))?
                     .map(String::from),
-                None if is_fence => Some(call.fence.to_string()),
+                None if fence.is_some() => None,
                 None if argument.has_default => continue,
                 None => return Err(invalid(name, "is missing, and has no default").into()),
             };
-            if is_fence {
-                let field = FenceField {
-                    noun: "argument",
-                    name,
-                    fence_type: FenceType::of(&function.types, oid).unwrap_or(FenceType::Text),
-                    modifier: -1,
-                };
-                text = Some(field.check(text.as_deref(), &call.fence)?.to_owned());
+            if let Some(field) = fence {
+                let own_text = field.text_of(&call.fence)?;
+                if members.get(name).is_some() {
+                    field.check(text.as_deref(), own_text)?;
+                }
+                text = Some(own_text.to_owned());
             }
             let value = function.types.cast(oid, -1, &parameters.text(text.clone()));
             let variadic = if argument.is_variadic { "variadic " } else { "" };

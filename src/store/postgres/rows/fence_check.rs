@@ -2,15 +2,17 @@
 //! use it.
 //!
 //! It runs in the gateway, because Postgres may evaluate a constraint or an index expression while it plans a
-//! statement, before any condition of that statement. A value that passes is replaced by the fence's name, so
-//! the user's SQL never sees a caller's own text in a fence column or a fence argument.
+//! statement, before any condition of that statement. A value that passes is replaced by the fence's own text,
+//! so the user's SQL never sees a caller's own text in a fence column or a fence argument.
+
+use std::borrow::Cow;
 
 use uuid::Uuid;
 
 use super::types::{TypeOid, Types};
 use crate::{
     name::FenceName,
-    store::{RowError, Violation},
+    store::{FenceSource, RowError, Violation},
 };
 
 /// The bytes that `atttypmod` adds to the length of a `varchar`.
@@ -36,17 +38,17 @@ impl FenceType {
         }
     }
 
-    /// Returns whether Postgres prints a value as this name. The error is a sentence without its subject.
-    fn prints_as(self, text: &str, name: &str) -> Result<bool, &'static str> {
+    /// Returns how Postgres prints the value that it reads from a text, or else what the text must be.
+    fn print(self, text: &str) -> Result<Cow<'_, str>, &'static str> {
         match self {
-            Self::Text => Ok(text == name),
+            Self::Text => Ok(text.into()),
             Self::Integer { max } => match text.trim_ascii().parse::<i64>() {
-                Ok(number) if (-max - 1..=max).contains(&number) => Ok(number.to_string() == name),
-                _ => Err("names the fence, which must be an integer that fits its type"),
+                Ok(number) if (-max - 1..=max).contains(&number) => Ok(number.to_string().into()),
+                _ => Err("an integer that fits its type"),
             },
             Self::Uuid => match Uuid::try_parse(&text.replace(['-', '{', '}'], "")) {
-                Ok(uuid) => Ok(uuid.to_string() == name),
-                Err(_) => Err("names the fence, which must be a UUID"),
+                Ok(uuid) => Ok(uuid.to_string().into()),
+                Err(_) => Err("a UUID"),
             },
         }
     }
@@ -56,29 +58,75 @@ impl FenceType {
 pub(super) struct FenceField<'a> {
     /// `column` or `argument`.
     pub noun: &'static str,
-    pub name: &'a str,
+    pub source: &'a FenceSource,
     pub fence_type: FenceType,
     /// `atttypmod` of a column, or -1.
     pub modifier: i32,
 }
 
 impl FenceField<'_> {
-    /// Checks that a value names the request's fence, and returns the text to send in its place.
-    pub(super) fn check<'f>(&self, text: Option<&str>, fence: &'f FenceName) -> Result<&'f str, RowError> {
-        let violation = |reason| Violation::of_named(self.noun, self.name, reason);
-        let fence = fence.as_str();
-        let is_own = text.map_or(Ok(false), |text| self.fence_type.prints_as(text, fence));
-        if !is_own.map_err(|reason| RowError::Invalid(violation(reason)))? {
-            return Err(RowError::OtherFence(violation(
-                "must be the fence of the path, in the spelling of its type: leave it out, and check the \
-                 fence's name",
-            )));
+    /// Returns the text that the field has under a fence. It is the inverse of `fencegate.row_fence`.
+    ///
+    /// Fails if no value has this fence. Such a request would find no rows, and seem to succeed.
+    pub(super) fn text_of<'f>(&self, fence: &'f FenceName) -> Result<&'f str, RowError> {
+        let prefix = &self.source.prefix;
+        let Some(text) = fence
+            .as_str()
+            .strip_prefix(prefix)
+            .filter(|text| !text.is_empty())
+        else {
+            return Err(RowError::OtherFence(self.violation(&format!(
+                "cannot name the fence {fence:?}: use the prefix {prefix:?}, followed by the {}'s value",
+                self.noun
+            ))));
+        };
+        let printed = self.fence_type.print(text);
+        let printed = printed.map_err(|expected| self.wrong_type(text, expected))?;
+        if printed != text {
+            return Err(RowError::OtherFence(self.violation(&format!(
+                "cannot name the fence {fence:?}: spell it \"{prefix}{printed}\", as Postgres does"
+            ))));
         }
         // A `varchar` drops spaces that do not fit, and what remains is the name of another fence.
         let max_length = usize::try_from(self.modifier - LENGTH_HEADER);
-        if max_length.is_ok_and(|max_length| fence.chars().count() > max_length) {
-            return Err(RowError::Invalid(violation("is too short for the fence's name")));
+        if max_length.is_ok_and(|max_length| text.chars().count() > max_length) {
+            return Err(RowError::Invalid(
+                self.violation("is too short for the fence's name"),
+            ));
         }
-        Ok(fence)
+        Ok(text)
+    }
+
+    /// Checks that a caller's value is the one that [`Self::text_of`] has returned, in any spelling.
+    pub(super) fn check(&self, text: Option<&str>, own_text: &str) -> Result<(), RowError> {
+        match text.map(|text| self.fence_type.print(text)) {
+            Some(Ok(printed)) if printed == own_text => Ok(()),
+            Some(Err(expected)) => Err(RowError::Invalid(
+                self.violation(&format!("names the fence, which must be {expected}")),
+            )),
+            _ => Err(RowError::OtherFence(self.violation(&format!(
+                "must be {own_text:?} under the fence of the path: leave it out, and check the fence's name"
+            )))),
+        }
+    }
+
+    /// Returns the error for a fence that is no value of the type. It suggests the prefix that would fit.
+    fn wrong_type(&self, text: &str, expected: &str) -> RowError {
+        let prefix = &self.source.prefix;
+        let mut reason = format!("names the fence, which must be {expected}");
+        if !prefix.is_empty() {
+            reason += &format!(" after the prefix {prefix:?}");
+        }
+        let mut splits = text
+            .match_indices([':', '-', '_', '.'])
+            .map(|(index, _)| text.split_at(index + 1));
+        if let Some((head, value)) = splits.find(|(_, value)| self.fence_type.print(value).is_ok()) {
+            reason += &format!(": use the fence \"{prefix}{value}\", or set fence-prefix={prefix}{head}");
+        }
+        RowError::Invalid(self.violation(&reason))
+    }
+
+    fn violation(&self, reason: &str) -> Box<Violation> {
+        Violation::of_named(self.noun, &self.source.name, reason)
     }
 }

@@ -341,16 +341,9 @@ impl<'a> List<'a> {
 
 /// Returns a filter for the rows of the fence. Unlike the comparison of bytes, it can use an index.
 fn fence_filter(scope: Scope) -> Option<Filter> {
-    let column = scope.table.fence_column()?;
-    let fence = scope.fence.as_str();
-    // No row has the fence `07` in a column of numbers.
-    let predicate = match scope.own_fence(column, Some(fence)) {
-        Ok(_) => Predicate::Compare("=", fence.to_owned()),
-        Err(_) => Predicate::In(Vec::new()),
-    };
     Some(Filter {
-        column: column.to_owned(),
-        predicate,
+        column: scope.table.fence_column()?.to_owned(),
+        predicate: Predicate::Compare("=", scope.fence_text.to_owned()),
     })
 }
 

@@ -272,7 +272,7 @@ impl<'a> RowRequest<'a> {
     /// Returns what the path says about a column: the fence, or a value of the key.
     fn text_in_path(&self, name: &str) -> Option<&str> {
         match self.scope.table.fence_column() == Some(name) {
-            true => Some(self.scope.fence.as_str()),
+            true => Some(self.scope.fence_text),
             false => self.key.iter().find(|part| part.name == name)?.text.as_deref(),
         }
     }

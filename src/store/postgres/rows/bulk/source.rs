@@ -130,7 +130,7 @@ impl<'a> RowSource<'a> {
         for (&name, SourceColumn { number, .. }) in &self.columns {
             let mut text = format!("c{number}");
             if table.fence_column() == Some(name) {
-                text = sql.text(Some(self.scope.fence.as_str()));
+                text = sql.text(Some(self.scope.fence_text));
             } else {
                 fields.push(format!("{text} text"));
             }

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::internal_object;
 use crate::store::{
-    Function, FunctionFence, RowError, ServedOutline,
+    FenceSource, Function, FunctionFence, RowError, ServedOutline,
     postgres::rows::{
         fence_check::FenceType,
         types::{TypeOid, Types},
@@ -87,7 +87,7 @@ impl FunctionDefinition {
                 "it has an argument without a name. Name all arguments, because a request passes them by name",
             );
         }
-        if let FunctionFence::Argument(name) = &function.fence {
+        if let FunctionFence::Argument(FenceSource { name, .. }) = &function.fence {
             let argument = found.arguments.iter().find(|argument| argument.name == *name);
             if argument
                 .and_then(|argument| FenceType::of(&types, argument.type_oid))

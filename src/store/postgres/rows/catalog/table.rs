@@ -6,8 +6,11 @@ use serde::Deserialize;
 
 use super::internal_object;
 use crate::store::{
-    RowError, ServedOutline, Table, TableFence,
-    postgres::rows::types::{Shape, TypeOid, Types},
+    FenceSource, RowError, ServedOutline, Table, TableFence,
+    postgres::rows::{
+        fence_check::{FenceField, FenceType},
+        types::{Shape, TypeOid, Types},
+    },
 };
 
 /// A relation as `table.sql` describes it.
@@ -20,6 +23,7 @@ pub(super) struct RelationDescription {
     is_internal: bool,
     shares_rows_with: Option<String>,
     partition_root: Option<u32>,
+    /// The fence of its protection, or the prefix of `fence_column`.
     fence: Option<String>,
     fence_column: Option<String>,
     may_select: bool,
@@ -146,7 +150,7 @@ impl TableDefinition {
             ));
         }
         let fence = choose_fence(table, &relation)?;
-        if let TableFence::Column(name) = &fence
+        if let TableFence::Column(FenceSource { name, .. }) = &fence
             && !relation
                 .columns
                 .get(name)
@@ -179,8 +183,22 @@ impl TableDefinition {
     pub fn fence_column(&self) -> Option<&str> {
         match &self.fence {
             TableFence::Fixed(_) => None,
-            TableFence::Column(name) => Some(name),
+            TableFence::Column(source) => Some(&source.name),
         }
+    }
+
+    /// That column, for checks of fences and values.
+    pub fn fence_field(&self) -> Option<FenceField<'_>> {
+        let TableFence::Column(source) = &self.fence else {
+            return None;
+        };
+        let column = &self.columns[&source.name];
+        Some(FenceField {
+            noun: "column",
+            source,
+            fence_type: FenceType::of(&self.types, column.type_oid).unwrap_or(FenceType::Text),
+            modifier: column.modifier,
+        })
     }
 
     pub(super) fn outline(&self) -> ServedOutline {
@@ -207,20 +225,27 @@ impl TableDefinition {
     }
 }
 
-/// Returns the fence of the operator's flag or of the table's protection. If both have one, it is the same.
+/// Returns the fence of the operator's flag or of the table's protection. If both have one, it is the same,
+/// except that the flag may omit the prefix.
 fn choose_fence(table: &Table, relation: &RelationDescription) -> Result<TableFence, RowError> {
-    let fixed = relation
-        .fence
-        .as_ref()
-        .map(|fence| fence.parse().map(TableFence::Fixed));
-    let fixed = fixed
-        .transpose()
-        .map_err(|error| table.unusable(&format!("its protection is invalid: {error}")))?;
-    let protection = fixed.or_else(|| relation.fence_column.clone().map(TableFence::Column));
+    let invalid = |error| table.unusable(&format!("its protection is invalid: {error}"));
+    let protection = match (&relation.fence, &relation.fence_column) {
+        (prefix, Some(column)) => Some(TableFence::Column(FenceSource {
+            name: column.clone(),
+            prefix: prefix.clone().unwrap_or_default(),
+        })),
+        (Some(fence), None) => Some(TableFence::Fixed(fence.parse().map_err(invalid)?)),
+        (None, None) => None,
+    };
     let name = &table.sql_name;
     let reason = match (table.fence.clone(), protection) {
+        (Some(TableFence::Column(given)), Some(TableFence::Column(protected)))
+            if given.name == protected.name && given.prefix.is_empty() =>
+        {
+            return Ok(TableFence::Column(protected));
+        }
         (Some(given), Some(protection)) if given != protection => {
-            format!("it is protected with another fence or fence column. Write only --table {name}")
+            format!("it is protected with another fence, fence column or prefix. Write only --table {name}")
         }
         (Some(fence), _) | (_, Some(fence)) => return Ok(fence),
         (None, None) => format!(

@@ -77,7 +77,7 @@ with recursive named (name, is_other, oid) as (
         'is_internal', c.nspname in ('fencegate', 'pg_catalog'),
         'shares_rows_with', (select min(name) from named where is_other and oid in (table sharing_rows)),
         'partition_root', pg_partition_root(c.oid)::int8,
-        'fence', p.fence,
+        'fence', rtrim(p.fence, '/'),  -- See fencegate.stored_fence.
         'fence_column', p.fence_column,
         'may_select', has_any_column_privilege(c.oid, 'select'),
         'has_row_security', row_security_active(c.oid),
