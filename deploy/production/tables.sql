@@ -1,4 +1,4 @@
--- The table that the gateways of docs/production.md serve. Use it as the pattern for your own tables.
+-- A table of docs/production.md that only workers write. billing.sql has tables with other writers, too.
 -- The application's role runs this file, after `fencegate migrate`.
 create table payment (
     tenant    text not null,

@@ -28,6 +28,15 @@ MAIN_USER = """
     alter schema public owner to main"""
 # The backup of docs/operations.md.
 BACKUP = 'pg_dump "$ADMIN_URL" > backup.sql'
+# What psql prints for the web application's writes, after the billing job has run.
+WRITES_WITHOUT_A_LOCK = {
+    "delete from payment": "has no token",
+    "insert into invoice (tenant_id, period) values (7, '2027-01-01')": "has no token",
+    "insert into subscription (tenant_id, plan, price) values (7, 'extra', 1)": "INSERT 0 1",
+    "update subscription set price = 0 where billed_period = '2026-12-01'": "UPDATE 2",
+    "update invoice set memo = 'sent'": "UPDATE 1",
+    "delete from invoice": "DELETE 1",
+}
 
 
 def commands(service: str) -> str:
@@ -77,12 +86,14 @@ def follow_the_page(servers: Servers, service: str) -> str:
 
 def test(servers: Servers, service: str) -> None:
     printed = follow_the_page(servers, service)
-    [shown] = re.findall(r"```text\n(.*?)```", PAGE, flags=re.S)
-    assert " ".join(shown.split()) in " ".join(printed.split()), printed
+    payment, invoice = re.findall(r"```text\n(.*?)```", PAGE, flags=re.S)
+    for shown in (payment, invoice):
+        assert " ".join(shown.split()) in " ".join(printed.split()), printed
 
     application = (servers.folder / "fencegate-deploy/production/app.url").read_text().strip()
-    delete = subprocess.run([program("psql"), "-Xc", "delete from payment", application], capture_output=True)
-    assert b"token" in delete.stderr, f"the table's owner has written without a lock: {delete}"
+    for write, expected in WRITES_WITHOUT_A_LOCK.items():
+        result = subprocess.run([program("psql"), "-Xc", write, application], capture_output=True, text=True)
+        assert expected in result.stdout + result.stderr, result
 
 
 def compare_proxies() -> None:

@@ -1,7 +1,8 @@
 """The setup of docs/production.md, started from the files in deploy/production.
 
-Addresses are on loopback, and the worker's key is valid for fences of any name. Everything else is as
-shipped, and the servers have their default limits and timeouts.
+Addresses are on loopback, and the worker's key is valid for fences of any name. billing.sql is left out,
+because the tests have their own table `invoice`. Everything else is as shipped, and the servers have their
+default limits and timeouts.
 """
 
 from __future__ import annotations
@@ -28,6 +29,10 @@ SERVED_GRANTS = """
     select fencegate.protect('invoice', 'billing'), fencegate.protect('entry', fence_column => 'fence'),
            fencegate.protect('progress', fence_column => 'fence');
     grant select, insert, update, delete on invoice, entry, progress to fencegate_gateway"""
+BILLING_SETTINGS = (
+    ', "subscription:fence-column=tenant_id:fence-prefix=tenant:"',
+    'function = ["create_invoice:fence-argument=tenant:fence-prefix=tenant:"]',
+)
 
 
 def replace(text: str, replacements: dict[str, str]) -> str:
@@ -134,7 +139,8 @@ class Production:
         [keys] = re.findall("keys = .*", clients.read_text())
         shipped = (SHIPPED / "clients.toml").read_text()
         clients.write_text(replace(shipped, {"keys = []": keys, '"tenant:*"': '"*"'}))
-        shutil.copy(SHIPPED / "fencegate.toml", self.folder)
+        settings = replace((SHIPPED / "fencegate.toml").read_text(), dict.fromkeys(BILLING_SETTINGS, ""))
+        (self.folder / "fencegate.toml").write_text(settings)
         (self.folder / "store.url").write_text(self.store_url_of("fencegate_gateway_login"))
         (self.folder / "locks.url").write_text(self.variables["LOCKS_URL"])
 
