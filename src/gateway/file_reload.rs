@@ -1,5 +1,5 @@
-//! Reloads keys and certificates when their files change. Both are rotated regularly, and Kubernetes sends no
-//! signal when it updates a mounted file.
+//! Reloads clients, keys and certificates when their files change. They are rotated regularly, and Kubernetes
+//! sends no signal when it updates a mounted file.
 
 use std::{fmt::Display, path::PathBuf, time::Duration};
 

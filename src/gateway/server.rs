@@ -10,7 +10,9 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     Config, Gateway, GatewayUrl,
     accept_queue::AcceptQueue,
-    api, cleanup,
+    api,
+    auth::ClientsReload,
+    cleanup,
     connection_limit::{self, SlotAcceptor},
     file_reload, metrics, middleware,
 };
@@ -57,12 +59,14 @@ pub async fn serve(
     let queue = (!gateway.config.drain_notice.is_zero()).then(|| AcceptQueue::of(&listener));
     let drained = drain(gateway.clone(), handle.clone(), queue.transpose()?, shutdown);
     let drained = AbortOnDropHandle::new(tokio::spawn(drained));
+    let clients = gateway.config.authentication.clone().and_then(ClientsReload::new);
     let _tasks = [
         tokio::spawn(cleanup::delete_expired_keys(gateway.clone())),
         tokio::spawn(cleanup::delete_idle_fences(gateway.clone())),
         tokio::spawn(metrics::upkeep(metrics.clone())),
         tokio::spawn(metrics::jobs::monitor(gateway.clone())),
         tokio::spawn(api::monitor_health(gateway.clone())),
+        tokio::spawn(file_reload::watch(clients)),
         tokio::spawn(file_reload::watch(gateway.config.authentication.clone())),
         tokio::spawn(file_reload::watch(gateway.config.tls.clone())),
     ]

@@ -50,6 +50,7 @@ fn hashed_keys<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<HashedK
 /// The clients of a file, by credential.
 #[derive(Default)]
 pub struct ClientsFile {
+    pub(super) text: String,
     names: HashSet<String>,
     keys: HashMap<ApiKeyId, (HashedKey, Principal)>,
     certificates: HashMap<String, Principal>,
@@ -68,7 +69,10 @@ impl ClientsFile {
                 error.message().replace('\n', " ")
             )
         })?;
-        let mut clients = Self::default();
+        let mut clients = Self {
+            text: text.to_owned(),
+            ..Self::default()
+        };
         for (name, client) in file.clients {
             clients
                 .add(&name, client)
@@ -100,6 +104,10 @@ impl ClientsFile {
             insert_unique(&mut self.subjects, subject, principal.clone(), "a JWT subject")?;
         }
         Ok(())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.names.is_empty()
     }
 
     /// Returns whether the file has a client of this name.

@@ -23,14 +23,8 @@ impl Reloadable for Authentication {
         if jwt.read_key_files()? == verifier.files {
             return Ok(false);
         }
-        let loaded = LoadedCredentials::new(before.clients.clone(), Some(JwtVerifier::load(jwt)?));
-        let mut current = self.0.loaded.write();
-        // A signal may have loaded newer clients in the meantime.
-        if !Arc::ptr_eq(&current, &before) {
-            return Ok(false);
-        }
-        *current = Arc::new(loaded);
-        before.reloaded.cancel();
-        Ok(true)
+        let verifier = Arc::new(JwtVerifier::load(jwt)?);
+        let loaded = LoadedCredentials::new(before.clients.clone(), Some(verifier));
+        Ok(self.compare_and_swap(&before, loaded))
     }
 }

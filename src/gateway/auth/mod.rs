@@ -12,6 +12,7 @@ mod api_key;
 mod authenticated_client;
 mod certificate;
 mod clients_file;
+mod clients_reload;
 mod credential_cache;
 mod jwks;
 mod jwt;
@@ -41,6 +42,7 @@ use jwt::JwtVerifier;
 
 pub use api_key::{ApiKey, HashedKey};
 pub(super) use authenticated_client::AuthenticatedClient;
+pub(super) use clients_reload::ClientsReload;
 pub use jwt::{Jwt, JwtAlgorithm};
 pub use principal::{ClientNameError, check_name};
 pub(super) use principal::{LeasableFence, Principal, ReadableFence, WritableFence};
@@ -79,7 +81,7 @@ struct AuthenticationState {
 
 struct LoadedCredentials {
     clients: Arc<ClientsFile>,
-    jwt: Option<JwtVerifier>,
+    jwt: Option<Arc<JwtVerifier>>,
     cache: CredentialCache,
     /// Cancelled when newer credentials are loaded.
     reloaded: CancellationToken,
@@ -105,6 +107,17 @@ impl Authentication {
         let mut current = self.0.loaded.write();
         std::mem::replace(&mut *current, loaded).reloaded.cancel();
         Ok(())
+    }
+
+    /// Replaces the credentials, unless another reload has replaced `before` in the meantime.
+    fn compare_and_swap(&self, before: &Arc<LoadedCredentials>, loaded: LoadedCredentials) -> bool {
+        let mut current = self.0.loaded.write();
+        if !Arc::ptr_eq(&current, before) {
+            return false;
+        }
+        *current = Arc::new(loaded);
+        before.reloaded.cancel();
+        true
     }
 
     /// Verifies the credential of a request: its header `Authorization`, or else its certificate.
@@ -142,10 +155,10 @@ impl LoadedCredentials {
             }
         };
         let jwt = credentials.jwt.as_ref().map(JwtVerifier::load).transpose()?;
-        Ok(Self::new(Arc::new(clients), jwt))
+        Ok(Self::new(Arc::new(clients), jwt.map(Arc::new)))
     }
 
-    fn new(clients: Arc<ClientsFile>, jwt: Option<JwtVerifier>) -> Self {
+    fn new(clients: Arc<ClientsFile>, jwt: Option<Arc<JwtVerifier>>) -> Self {
         Self {
             clients,
             jwt,

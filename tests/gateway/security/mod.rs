@@ -4,6 +4,7 @@ mod api_key_hashes;
 mod authentication;
 mod certificate_names;
 mod clients_file;
+mod clients_reload;
 pub mod jwt;
 mod origin_check;
 mod rights;
