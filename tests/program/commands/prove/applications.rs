@@ -109,6 +109,11 @@ async fn safe_applications_pass_without_fencegate() {
 }
 
 #[tokio::test]
+async fn rows_that_both_copies_insert_do_not_pass() {
+    assert_verdicts(read_applications("duplicates.txt")).await;
+}
+
+#[tokio::test]
 async fn report_claims_only_what_was_seen() {
     assert_verdicts(read_applications("reports.txt")).await;
 }

@@ -8,6 +8,8 @@ insert into invoice select generate_series(1, 50);
 create table payment (id serial, invoice int) partition by list (invoice);
 create table payment_default partition of payment default;
 
+create table log (id uuid primary key, at timestamptz, message text);
+
 create view paid_twice as select invoice from payment group by 1 having count(*) > 1;
 
 -- Tells the runs apart, and counts them.

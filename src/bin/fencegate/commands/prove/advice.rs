@@ -42,13 +42,17 @@ Restore the data, and add it. In this example, {instruction}:
 
 pub fn suggest_protection(table: &str, command: &[OsString]) -> String {
     let fence = quote(&table.rsplit('.').next().unwrap_or(table).replace('"', ""));
+    let protect = format!("fencegate protect {} --fence {fence}", quote(table));
     format!(
         "\
-Postgres can refuse the late write, whatever happens to the lock:
+Postgres can refuse the late write, whatever happens to the lock. It then also refuses all writers without
+a token, such as a web application. So begin in report mode, which only lists them:
   fencegate migrate
-  fencegate protect {} --fence {fence}
-  fencegate run {fence} -- {}",
-        quote(table),
+  {protect} --mode report
+  fencegate run {fence} -- {}
+  fencegate rejections
+When every writer has run, and that list has no new entries, enforce the protection:
+  {protect}",
         quote_command(command)
     )
 }

@@ -49,6 +49,9 @@ const SIGN_OF_PRODUCTION_QUERY: &str = r#"
        and coalesce(backend_type, 'client backend') = 'client backend'"#;
 
 /// Tables, each with the statements that create its triggers. Partitions inherit only the row trigger.
+///
+/// Its second argument has the columns that differ even between duplicates: generated values, a surrogate
+/// key, and timestamps outside unique keys.
 const TABLES_QUERY: &str = "
     select c.oid, (
         select string_agg(format(
@@ -57,10 +60,21 @@ const TABLES_QUERY: &str = "
           from (select c.oid::regclass union select relid from pg_partition_tree(c.oid)) p (relid)
     ) || format(
         'create trigger fencegate_prove_report after insert or update or delete on %1$s
-             for each row execute function pg_temp.report_change(%2$L);',
+             for each row execute function pg_temp.report_change(%2$L, %3$L);',
         c.oid::regclass,
         array(select a.attname from pg_index i join pg_attribute a on a.attrelid = c.oid and a.attnum = any (i.indkey)
-               where i.indrelid = c.oid and i.indisprimary)) as triggers
+               where i.indrelid = c.oid and i.indisprimary),
+        array(select a.attname
+                from pg_attribute a left join pg_attrdef d on (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
+                     lateral (select array(select k.contype::text from pg_constraint k
+                                            where k.conrelid = c.oid and a.attnum = any (k.conkey))) k (keys)
+               where a.attrelid = c.oid and (
+                     a.attidentity <> '' or a.attgenerated <> ''
+                     or pg_get_expr(d.adbin, c.oid) ~ 'nextval|random|uuid'
+                     or (a.attname = 'id' or a.atttypid = 'uuid'::regtype)
+                        and keys && '{p}' and not keys && '{f}'
+                     or a.atttypid = any ('{timestamp,timestamptz}'::regtype[]) and not keys && '{p,u}'))
+    ) as triggers
       from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where c.relkind in ('r', 'p') and not c.relispartition and c.relpersistence <> 't'
        and n.nspname not in ('pg_catalog', 'information_schema', 'fencegate')

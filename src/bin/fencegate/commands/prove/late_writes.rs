@@ -32,6 +32,11 @@ pub struct CommittedRow {
     pub key: Vec<String>,
     /// Old and new values of the changed columns.
     pub columns: BTreeMap<String, [Option<String>; 2]>,
+    /// For an insert or a delete, a hash of the table and the row, without generated ids and timestamps.
+    #[serde(skip_serializing)]
+    pub fingerprint: Option<i64>,
+    #[serde(skip_serializing)]
+    pub session: i32,
     #[serde(skip_serializing)]
     old_version: Option<String>,
     #[serde(skip_serializing)]

@@ -6,6 +6,7 @@
 mod advice;
 mod assignment;
 mod database;
+mod duplicates;
 mod late_writes;
 mod report;
 mod statement;
@@ -24,7 +25,8 @@ use anyhow::ensure;
 use clap::Args;
 
 use self::{
-    database::TestDatabase,
+    database::{Commits, TestDatabase},
+    duplicates::find_duplicates,
     report::ProofReport,
     trial::Trial,
     verdict::{
@@ -131,6 +133,15 @@ impl ProveCommand {
                 return Ok(ProofVerdict::Undecided(
                     "not all writes were tested: add a longer --limit".into(),
                 ));
+            }
+        }
+        if self.check.is_none() {
+            // The last copy has found no new write to stop at, so it ran alone.
+            let mut solo = Commits::default();
+            database.receive(&mut solo).await?;
+            let duplicates = find_duplicates(trials, &solo.rows);
+            if !duplicates.is_empty() {
+                return Ok(ProofVerdict::Duplicates(duplicates));
             }
         }
         if self.tables.is_empty()

@@ -48,7 +48,8 @@ impl<'a> ProofReport<'a> {
     pub fn json(&self) -> Value {
         let (verdict, doubt, failed_check) = match self.verdict {
             ProofVerdict::Passed => ("passed", None, None),
-            ProofVerdict::Undecided(doubt) => ("undecided", Some(doubt), None),
+            ProofVerdict::Undecided(doubt) => ("undecided", Some(doubt.clone()), None),
+            ProofVerdict::Duplicates(rows) => ("undecided", Some(describe_duplicates(rows)), None),
             ProofVerdict::LateWrite => ("unsafe", None, None),
             ProofVerdict::CheckFailed(rows) => ("unsafe", None, Some(rows)),
         };
@@ -93,6 +94,9 @@ impl<'a> ProofReport<'a> {
 
     /// Returns a row for the example of `--check`, unless that option would tell the user nothing new.
     fn row_to_check(&self) -> Option<&CommittedRow> {
+        if let ProofVerdict::Duplicates(rows) = self.verdict {
+            return rows.first();
+        }
         let lacks_evidence = matches!(self.verdict, ProofVerdict::Undecided(_))
             && self.late_writes().next().is_none()
             && self.trials.iter().find_map(doubt_about_timing).is_none();
@@ -121,6 +125,7 @@ impl<'a> ProofReport<'a> {
             }
             ProofVerdict::Passed => "PASSED: no late write has committed.".into(),
             ProofVerdict::Undecided(doubt) => format!("UNDECIDED: {doubt}"),
+            ProofVerdict::Duplicates(rows) => format!("UNDECIDED: {}", describe_duplicates(rows)),
             ProofVerdict::CheckFailed(rows) => format!("CHECK FAILED. It returns:\n  {}", rows.join("\n  ")),
             ProofVerdict::LateWrite => match &self.lost_update {
                 Some(lost_update) => describe_loss(lost_update),
@@ -180,6 +185,14 @@ impl<'a> ProofReport<'a> {
         }
         lines.join("\n")
     }
+}
+
+fn describe_duplicates(rows: &[CommittedRow]) -> String {
+    format!(
+        "these rows were inserted twice, apart from generated ids and timestamps.\n\
+         Both copies may have done the same work. The lock must last from the read to the last commit.\n{}",
+        describe_rows(rows.iter(), describe_row)
+    )
 }
 
 fn describe_loss(LostUpdate { table, row, columns }: &LostUpdate) -> String {

@@ -37,6 +37,7 @@ pub struct Trial {
     pub holds_advisory_lock: bool,
     /// The advisory lock of the first copy that is known to keep other copies out.
     pub try_lock: Option<String>,
+    pub before_pause: Commits,
     pub during_pause: Commits,
     /// Whether the second copy had exited at the end of the pause.
     pub continued_alone: bool,
@@ -66,7 +67,7 @@ pub struct StoppedCopy {
     job: Job,
     since: Instant,
     initial_scans: i64,
-    has_committed_rows: bool,
+    before_pause: Commits,
     pub stopped: StoppedWrite,
     pub try_lock: Option<String>,
 }
@@ -81,13 +82,13 @@ impl StoppedCopy {
         job.suspend();
         let since = Instant::now();
         let stopped = database.stop(waiting).await?;
-        let mut earlier = Commits::default();
-        database.receive(&mut earlier).await?;
+        let mut before_pause = Commits::default();
+        database.receive(&mut before_pause).await?;
         Ok(Self {
             job,
             since,
             initial_scans,
-            has_committed_rows: !earlier.rows.is_empty(),
+            before_pause,
             stopped,
             try_lock: None,
         })
@@ -95,7 +96,7 @@ impl StoppedCopy {
 
     /// A copy that is cut off in the middle of its work could break the user's invariant.
     fn can_hand_over_lock(&self) -> bool {
-        !self.stopped.advisory_locks.is_empty() && !self.has_committed_rows
+        !self.stopped.advisory_locks.is_empty() && self.before_pause.rows.is_empty()
     }
 }
 
@@ -186,6 +187,7 @@ impl ProveCommand {
             holds_advisory_lock: !stopped.advisory_locks.is_empty(),
             try_lock: first.try_lock,
             continued_alone: second.child.try_wait()?.is_some(),
+            before_pause: first.before_pause,
             during_pause,
             before_write: database.stopped_session(&stopped.write).await?,
             // Postgres goes first, so that the copy cannot hide the result by cancelling the statement.

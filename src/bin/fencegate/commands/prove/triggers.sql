@@ -69,7 +69,8 @@ begin
 end;
 $$;
 
--- Reports a changed row.
+-- Reports a changed row. The arguments are the columns of the primary key, and those that the fingerprint
+-- leaves out.
 create function pg_temp.report_change() returns trigger
     language plpgsql set search_path = pg_catalog
 as $$
@@ -77,6 +78,8 @@ declare
     old_row jsonb := case when tg_op <> 'INSERT' then to_jsonb(old) end;
     new_row jsonb := case when tg_op <> 'DELETE' then to_jsonb(new) end;
     scans bigint := nullif(current_setting('fencegate_prove.scans', true), '');
+    root regclass := coalesce(pg_partition_root(tg_relid), tg_relid);
+    content jsonb := nullif(coalesce(new_row, old_row) - tg_argv[1]::text[], '{}');
     context text;
     statement text;
     change jsonb;
@@ -91,7 +94,9 @@ begin
         statement := coalesce(substring(context from 'SQL statement "(.*?)"\n'), current_query());
     end if;
     change := jsonb_build_object(
-        'table', coalesce(pg_partition_root(tg_relid), tg_relid)::regclass,
+        'table', root,
+        'session', pg_backend_pid(),
+        'fingerprint', case when tg_op <> 'UPDATE' then hashtextextended(content::text, root::bigint) end,
         'operation', lower(tg_op),
         'key', tg_argv[0]::text[],
         'row', (select string_agg(k.name || ' ' || left(coalesce(new_row, old_row) ->> k.name, 60), ', ')

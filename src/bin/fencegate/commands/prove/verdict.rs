@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use super::{
     assignment::{Effect, assignments},
     database::Blocker,
-    late_writes::TriggerOperation,
+    late_writes::{CommittedRow, TriggerOperation},
     trial::{Progress, Trial},
 };
 use crate::exit_status::ExitStatus;
@@ -14,6 +14,8 @@ pub enum ProofVerdict {
     Passed,
     /// With the cause and its remedy.
     Undecided(String),
+    /// With the rows that were inserted twice. Only the user knows whether that is intended.
+    Duplicates(Vec<CommittedRow>),
     /// The last trial has late writes that are not harmless.
     LateWrite,
     /// With the rows that `--check` has returned after the last trial.
@@ -24,7 +26,7 @@ impl ProofVerdict {
     pub fn exit_code(&self) -> ExitCode {
         match self {
             Self::Passed => ExitCode::SUCCESS,
-            Self::Undecided(_) => ExitStatus::Warnings.into(),
+            Self::Undecided(_) | Self::Duplicates(_) => ExitStatus::Warnings.into(),
             Self::LateWrite | Self::CheckFailed(_) => ExitStatus::Unsafe.into(),
         }
     }
