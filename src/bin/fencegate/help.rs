@@ -160,7 +160,7 @@ fn environment() -> String {
 
 /// Adds the variables of all verbs except for `serve` and `config`, whose settings are in docs/configuration.md.
 fn add_variables(command: &Command, rows: &mut Vec<[String; 2]>) {
-    for arg in command.get_arguments() {
+    for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
         if let (Some(variable), Some(flag)) = (arg.get_env(), arg.get_long()) {
             let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
             rows.push([

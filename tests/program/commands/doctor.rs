@@ -313,9 +313,9 @@ async fn all_served_tables_are_checked_in_one_run() {
     let tables = ["closed.invoice", "unreadable", "numbered", "computed", "secured"];
     let fixable = tables.map(|table| format!("--table {table}:fence=f")).join(" ");
     let problems = [
-        ("warning", "table missing cannot be served"),
-        ("warning", "table log cannot be served"),
-        ("warning", "may not use its schema"),
+        ("down", "table missing cannot be served"),
+        ("down", "table log cannot be served"),
+        ("down", "may not use its schema"),
         ("warning", "may not read the table unreadable"),
         ("warning", "may not use the sequence numbered_id_seq"),
         ("warning", "may not call next_id()"),
@@ -323,9 +323,10 @@ async fn all_served_tables_are_checked_in_one_run() {
         ("note", "may not delete or update rows of the table numbered"),
     ];
     let all = format!("--table missing:fence=f,log:fence=f {fixable}");
-    for finding in check(&terminal, &all, WARNINGS_STATUS, problems) {
+    for finding in check(&terminal, &all, DOWN_STATUS, problems) {
         let remedy = finding["remedy"].as_str().unwrap_or_default();
-        if finding["severity"] == "warning" && !remedy.contains("--table") {
+        let is_problem = finding["severity"] == "warning" || finding["severity"] == "down";
+        if is_problem && !remedy.contains("--table") {
             session.must(&remedy.replace("...", "true")).await;
         }
     }

@@ -2,6 +2,7 @@
 
 pub mod demo;
 mod doctor;
+mod doctor_and_serve;
 mod history;
 mod incidents;
 mod leases;

@@ -43,7 +43,7 @@ pub struct ServeCommand {
     /// Address to listen on; port 0 chooses a free one
     #[arg(long, value_name = "ADDRESS", env, default_value = "127.0.0.1:7411",
           value_parser = address)]
-    listen: SocketAddr,
+    pub listen: SocketAddr,
     #[arg(long, value_name = "URL", env, hide_short_help = true, help = Config::help("advertise"))]
     advertise: Option<String>,
     /// Create or upgrade fencegate's schema before starting
@@ -56,11 +56,15 @@ pub struct ServeCommand {
     ///
     /// A protected table needs only its name. For another one, add the fence that guards it, or the column
     /// that names the fence of each row: invoice:fence=billing, account:fence-column=ledger. A view is
-    /// served for reading, and needs its key: unpaid:key=id:fence=billing.
+    /// served for reading, and needs its key: unpaid:key=id:fence=billing. If the column has 7 for the fence
+    /// tenant:7, add the prefix: invoice:fence-column=tenant_id:fence-prefix=tenant:
     #[arg(long, value_name = "TABLE,...", env, value_delimiter = ',')]
     table: Vec<Table>,
     /// Let the holder of a fence call this function in Postgres: pay_invoice:fence=billing, or with a fence for
     /// each tenant, claim:fence-argument=tenant
+    ///
+    /// If the argument is 7 for the fence tenant:7, add the prefix:
+    /// claim:fence-argument=tenant_id:fence-prefix=tenant:
     #[arg(long, value_name = "FUNCTION,...", env, value_delimiter = ',')]
     function: Vec<Function>,
     /// Time zone of defaults, triggers and functions, such as Europe/Berlin
@@ -74,7 +78,7 @@ pub struct ServeCommand {
     #[arg(long, value_name = "STYLE", env, hide_short_help = true)]
     date_style: Option<String>,
     #[command(flatten)]
-    servers: ServerArgs,
+    pub servers: ServerArgs,
     /// Size of the pool of connections to Postgres, from 2 to 1000
     ///
     /// With more connections, more requests for rows run at the same time.
@@ -95,14 +99,14 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 
 impl ServeCommand {
     /// Returns the gateway's configuration, and loads the files that it names.
-    fn config(&self) -> anyhow::Result<Config> {
+    pub fn config(&self) -> anyhow::Result<Config> {
         let mut config = Config::default();
         self.authentication.apply(&mut config)?;
         self.limits.apply(&mut config);
         self.check_served_names()?;
         config.monitored_jobs.clone_from(&self.monitor_job);
-        config.tables = self.table.iter().cloned().map(Arc::new).collect();
-        config.functions = self.function.iter().cloned().map(Arc::new).collect();
+        config.tables = shared(&self.table);
+        config.functions = shared(&self.function);
         // An empty variable counts as unset. Parsed here, since clap's error would show the value, which may
         // contain a password.
         let url = self.advertise.as_deref().filter(|url| !url.is_empty());
@@ -143,6 +147,23 @@ impl ServeCommand {
         Ok(connect::check(&store, locks.as_deref()).await?)
     }
 
+    #[cfg(feature = "postgres")]
+    pub fn has_tables_or_functions(&self) -> bool {
+        !self.table.is_empty() || !self.function.is_empty()
+    }
+
+    /// Gives the store the settings of its sessions, and checks the tables and functions with them.
+    pub async fn prepare_store(&self, store: &dyn Store) -> Result<Vec<ServedFinding>, StoreError> {
+        // An empty variable counts as unset.
+        store.set_session_settings(SessionSettings {
+            time_zone: self.time_zone.clone().filter(|zone| !zone.is_empty()),
+            date_style: self.date_style.clone().filter(|style| !style.is_empty()),
+        });
+        store
+            .check_served(&shared(&self.table), &shared(&self.function))
+            .await
+    }
+
     pub async fn run(self) -> anyhow::Result<()> {
         let config = self.config()?;
         reload_on_sighup(&config)?;
@@ -158,12 +179,7 @@ impl ServeCommand {
             migrated.with_context(|| format!("migrating {}", store.describe()))?;
         }
         check_store(&*store).await?;
-        // An empty variable counts as unset.
-        store.set_session_settings(SessionSettings {
-            time_zone: self.time_zone.filter(|zone| !zone.is_empty()),
-            date_style: self.date_style.filter(|style| !style.is_empty()),
-        });
-        check_served(&*store, &config).await?;
+        check_served(self.prepare_store(&*store).await)?;
         let listener = listen(self.listen).with_context(|| {
             format!(
                 "cannot listen on {} (--listen chooses another address)",
@@ -181,6 +197,10 @@ impl ServeCommand {
         tracing::info!("stopped");
         Ok(())
     }
+}
+
+fn shared<T: Clone>(items: &[T]) -> Vec<Arc<T>> {
+    items.iter().cloned().map(Arc::new).collect()
 }
 
 fn warn_of_default_store(store: &dyn Store) {
@@ -202,13 +222,17 @@ fn unread_settings_hint() -> String {
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    bind(address)?.listen(LISTEN_BACKLOG)
+}
+
+pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(LISTEN_BACKLOG)
+    Ok(socket)
 }
 
 /// Allows as many open files as the system permits: the usual limit of 1024 is for programs that use
@@ -243,8 +267,8 @@ async fn check_store(store: &dyn Store) -> anyhow::Result<()> {
 
 /// Returns an error if a table or a function cannot be served. While the database cannot tell, the gateway
 /// starts all the same, and checks each one with its first request.
-async fn check_served(store: &dyn Store, config: &Config) -> anyhow::Result<()> {
-    match store.check_served(&config.tables, &config.functions).await {
+fn check_served(findings: Result<Vec<ServedFinding>, StoreError>) -> anyhow::Result<()> {
+    match findings {
         Ok(findings) => {
             let is_unusable = |finding: &&ServedFinding| finding.effect == FindingEffect::Unusable;
             let (unusable, others): (Vec<_>, Vec<_>) = findings.iter().partition(is_unusable);

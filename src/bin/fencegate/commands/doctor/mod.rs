@@ -16,6 +16,7 @@ mod publications;
 mod report;
 #[cfg(feature = "postgres")]
 mod roles;
+mod serve_settings;
 #[cfg(feature = "postgres")]
 mod served_tables;
 mod server_version;
@@ -23,31 +24,43 @@ mod sqlite;
 
 use std::process::ExitCode;
 
-use clap::Args;
-use fencegate::internal::{connect, store::Table};
+use clap::{Arg, Args, Command};
+use fencegate::internal::connect;
 
 use self::report::{Report, Severity};
-use crate::{
-    args::{GatewayArgs, ServerArgs},
-    exit_status::ExitStatus,
-    output::OutputArgs,
-};
+use super::serve::ServeCommand;
+use crate::{args::GatewayArgs, exit_status::ExitStatus, output::OutputArgs};
 
 #[derive(Args)]
 #[command(
-    after_help = "Exit status: 0 without problems, 3 with warnings, 4 if something is unsafe, 69 \
-        if a server does not answer."
+    after_help = "doctor also takes all flags and settings of `serve`, and checks that a gateway can start \
+        with them.\n\nExit status: 0 without problems, 3 with warnings, 4 if something is unsafe, 69 if a \
+        server does not answer or a gateway cannot start.",
+    mut_args = shorten_help()
 )]
 pub struct DoctorCommand {
-    /// Also check these tables, which a gateway serves: see `fencegate serve --help`
-    #[arg(long, value_name = "TABLE,...", env, value_delimiter = ',')]
-    table: Vec<Table>,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
-    servers: ServerArgs,
+    serve: Box<ServeCommand>,
     #[command(flatten)]
     gateway: GatewayArgs,
+}
+
+/// Leaves most flags of `serve` to its own help.
+fn shorten_help() -> impl Fn(Arg) -> Arg {
+    let serve = ServeCommand::augment_args(Command::new("serve"));
+    move |arg| match arg.get_id().as_str() {
+        "config" | "store" | "locks" => arg,
+        "table" => arg
+            .help("Also check these tables, which a gateway serves")
+            .long_help(None),
+        "function" => arg
+            .help("Also check these functions, which a gateway serves")
+            .long_help(None),
+        id if serve.get_arguments().any(|flag| flag.get_id() == id) => arg.hide(true),
+        _ => arg,
+    }
 }
 
 impl DoctorCommand {
@@ -57,8 +70,9 @@ impl DoctorCommand {
         for client in client.iter().flat_map(fencegate::client::Client::each_gateway) {
             gateway::check(&mut report, &client).await;
         }
-        if self.servers.are_given() || client.is_none() {
+        if self.serve.servers.are_given() || client.is_none() {
             self.check_servers(&mut report).await?;
+            serve_settings::check(&mut report, &self.serve);
         }
         self.output.print(&report, || report.to_string())?;
         Ok(match report.worst() {
@@ -70,16 +84,16 @@ impl DoctorCommand {
     }
 
     async fn check_servers(&self, report: &mut Report) -> anyhow::Result<()> {
-        let (store, locks) = self.servers.urls()?;
+        let (store, locks) = self.serve.servers.urls()?;
         connect::check(&store, locks.as_deref()).await?;
         match connect::sqlite_file(&store) {
-            Some(file) => sqlite::check(report, &file).await,
+            Some(file) => sqlite::check(report, &file, !self.serve.servers.are_given()).await,
             #[cfg(feature = "postgres")]
-            None => postgres::check(report, &store, &self.table).await?,
+            None => postgres::check(report, &store, &self.serve).await?,
             #[cfg(not(feature = "postgres"))]
             None => {}
         }
-        if !self.servers.are_given() {
+        if !self.serve.servers.are_given() {
             report
                 .add(Severity::Note, "no database was given, so this is your default SQLite file")
                 .why("all commands use it unless you set --store")

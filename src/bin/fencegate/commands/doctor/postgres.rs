@@ -4,12 +4,9 @@ use std::time::Instant;
 
 use fencegate::{
     DatabaseError,
-    internal::{
-        database::{
-            postgres::{PoolSize, PrimaryPool, begin_to_read, connect},
-            schema::{check_migrated, replaced_functions},
-        },
-        store::Table,
+    internal::database::{
+        postgres::{PoolSize, PrimaryPool, begin_to_read, connect},
+        schema::{check_migrated, replaced_functions},
     },
 };
 use sqlx::{
@@ -26,7 +23,10 @@ use super::{
     roles, served_tables,
     server_version::{KnownBug, check_version},
 };
-use crate::{commands::migrate::outdated_protections, error_messages::describe};
+use crate::{
+    commands::{migrate::outdated_protections, serve::ServeCommand},
+    error_messages::describe,
+};
 
 const POSTGRES_BUGS: &[KnownBug] = &[KnownBug {
     severity: Unsafe,
@@ -85,8 +85,8 @@ const TRIGGER_PRIVILEGES_QUERY: &str = "
      where t.tgname = 'fencegate_statement' and a.privilege_type = 'TRIGGER' and a.grantee <> c.relowner
      group by c.oid order by 1";
 
-/// `tables` are those of a gateway that connects with this URL.
-pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::Result<()> {
+/// `serve` has the settings of a gateway that connects with this URL.
+pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyhow::Result<()> {
     let size = PoolSize {
         connections: 1,
         ..PoolSize::default()
@@ -133,7 +133,7 @@ pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::
             .remedy("PgBouncer 1.21 or newer with max_prepared_statements");
     }
     check_connection_options(report, &options).await;
-    results.extend(check_schema(report, &pool, url, tables).await);
+    results.extend(check_schema(report, &pool, url, serve).await);
     for error in results.into_iter().filter_map(Result::err) {
         report
             .add(Down, format!("a check has failed: {}", describe(&error)))
@@ -149,7 +149,7 @@ async fn check_schema(
     report: &mut Report,
     pool: &PrimaryPool,
     url: &str,
-    tables: &[Table],
+    serve: &ServeCommand,
 ) -> Vec<anyhow::Result<()>> {
     let may_go_on = roles::check_lease_functions(report, pool).await;
     if !matches!(may_go_on, Ok(true)) {
@@ -159,10 +159,11 @@ async fn check_schema(
         Ok(()) => vec![
             check_protections(report, pool).await,
             misplaced_objects::check(report, pool).await,
-            served_tables::check(report, url, tables).await,
+            served_tables::check(report, url, serve).await,
         ],
         Err(DatabaseError::NotPermitted(error)) => {
-            let may_go_on = roles::check_limited_role(report, pool, &error, !tables.is_empty()).await;
+            let is_gateway = serve.has_tables_or_functions();
+            let may_go_on = roles::check_limited_role(report, pool, &error, is_gateway).await;
             if !matches!(may_go_on, Ok(true)) {
                 return vec![may_go_on.map(drop)];
             }

@@ -16,7 +16,7 @@ pub enum Severity {
     Note,
     /// Less availability, or less safety if something else fails.
     Warning,
-    /// A server does not answer or does not work.
+    /// A server does not answer or does not work, or a gateway cannot start.
     Down,
     /// A server can lose acknowledged writes, or stale writers are not refused.
     Unsafe,

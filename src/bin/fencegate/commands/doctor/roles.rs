@@ -63,8 +63,8 @@ pub async fn check_limited_role(
         report
             .add(Down, format!("the role {role} may not run a gateway: {error}"))
             .why(
-                "a gateway with this role cannot serve the tables in --table. To check an application's \
-                 role, leave that setting out",
+                "--table and --function need a gateway's role. To check an application's role, \
+                 leave those settings out",
             )
             .remedy(membership);
     } else if may_use {

@@ -1,30 +1,28 @@
-//! Checks of the tables that a gateway serves: the same ones as at the gateway's start.
+//! Checks of the tables and functions that a gateway serves: the same ones as at the gateway's start.
 
-use std::sync::Arc;
+use fencegate::internal::{connect, store::FindingEffect};
 
-use fencegate::internal::{
-    connect,
-    store::{FindingEffect, Table},
+use super::{
+    report::{
+        Report,
+        Severity::{Down, Note, Warning},
+    },
+    serve_settings::NO_START,
 };
+use crate::commands::serve::ServeCommand;
 
-use super::report::{
-    Report,
-    Severity::{Note, Warning},
-};
-
-pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::Result<()> {
-    if tables.is_empty() {
+pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyhow::Result<()> {
+    if !serve.has_tables_or_functions() {
         return Ok(());
     }
     let (_, store) = connect::open(url, None).await?;
-    let tables: Vec<_> = tables.iter().cloned().map(Arc::new).collect();
-    let findings = store.check_served(&tables, &[]).await?;
+    let findings = serve.prepare_store(&*store).await?;
     if findings.is_empty() {
-        report.ok("the served tables exist, and this role may use them. Their triggers are not checked");
+        report.ok("the tables and functions can be served. Triggers and function bodies are not checked");
     }
     for finding in findings {
         let (severity, reason) = match finding.effect {
-            FindingEffect::Unusable => (Warning, "a gateway with these settings does not start"),
+            FindingEffect::Unusable => (Down, NO_START),
             FindingEffect::FailingRequests => (Warning, "requests for this table fail, or miss rows"),
             FindingEffect::LimitedWrites => (Note, "such requests are rejected, which you may intend"),
             FindingEffect::OtherTimeZone => (
@@ -36,7 +34,7 @@ pub async fn check(report: &mut Report, url: &str, tables: &[Table]) -> anyhow::
         report
             .add(severity, finding.problem)
             .why(reason)
-            .remedy(remedy.unwrap_or("correct the table, or remove it from --table"));
+            .remedy(remedy.unwrap_or("correct it, or remove it from --table or --function"));
     }
     Ok(())
 }

@@ -1,17 +1,23 @@
 //! Checks of an SQLite file, which is neither created nor changed.
 
-use std::path::Path;
+use std::{fs::File, io, path::Path};
 
 use fencegate::internal::database::sqlite::migrations;
 use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::report::{
     Report,
-    Severity::{Note, Unsafe},
+    Severity::{Down, Note, Unsafe},
 };
 
-pub async fn check(report: &mut Report, file: &Path) {
+pub async fn check(report: &mut Report, file: &Path, is_default: bool) {
     report.server(format!("database: sqlite file {}", file.display()));
+    if let Err(error) = check_writable(file, is_default) {
+        report
+            .add(Down, format!("the file cannot be written: {error}"))
+            .why("no lease is granted, and no gateway starts")
+            .remedy("check that its folder exists, and that this user may write to both");
+    }
     if !file.exists() {
         let missing = report.add(Note, "the file does not exist yet");
         missing.why("the first lease creates it");
@@ -26,7 +32,11 @@ pub async fn check(report: &mut Report, file: &Path) {
                 .max()
                 .unwrap_or(0);
             match version {
-                Some(version) if version >= needed => {
+                Some(version) if version > needed => report
+                    .add(Down, "its tables are newer than this program")
+                    .why("this program does not open the file")
+                    .remedy("upgrade fencegate"),
+                Some(version) if version == needed => {
                     report.ok("its tables have the version of this program")
                 }
                 _ => {
@@ -53,6 +63,20 @@ pub async fn check(report: &mut Report, file: &Path) {
                 all others",
         )
         .remedy("for several machines: --store postgres://...");
+}
+
+/// SQLite also creates its write-ahead log in the file's folder. fencegate creates that folder only for the
+/// default file.
+fn check_writable(file: &Path, is_default: bool) -> io::Result<()> {
+    let file = file.canonicalize().or_else(|_| std::path::absolute(file))?;
+    if file.exists() {
+        File::options().append(true).open(&file)?;
+    }
+    let mut folders = file.ancestors().skip(1);
+    if let Some(folder) = folders.find(|folder| !is_default || folder.exists()) {
+        tempfile::tempfile_in(folder)?;
+    }
+    Ok(())
 }
 
 /// Returns the result of SQLite's own check, and the version of the tables.
