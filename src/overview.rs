@@ -2,7 +2,7 @@
 //!
 //! `GET /v1/troubles` returns it, and the dashboard and `fencegate status` show it.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 #[cfg(feature = "gateway")]
@@ -14,6 +14,11 @@ use crate::{
     http_api::{FenceInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339},
     lease::Locks,
 };
+
+/// How many of the longest held fences are searched for waiters.
+const MAX_SEARCHED_FENCES: u32 = 10_000;
+/// For how many of those the lock service is queried, which takes a request for each.
+const MAX_QUERIED_LOCKS: u32 = 1_000;
 
 /// The servers, jobs, holders and recent troubles.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -27,7 +32,10 @@ pub struct Overview {
     /// The number of jobs, including those beyond the limit.
     #[serde(default)]
     pub job_count: u64,
-    /// The held fences, the longest held first, and then the reserved ones.
+    /// How many of them are in each state. Absent without jobs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub jobs_by_state: BTreeMap<String, u64>,
+    /// The held fences, and then the reserved ones. Those with waiters come first, then the longest held.
     #[serde(default)]
     pub fences: Vec<FenceInfo>,
     /// The number of held fences, including those beyond the limit.
@@ -95,6 +103,10 @@ impl Overview {
         Ok(Self {
             servers,
             job_count: jobs.as_ref().map_or(0, |jobs| jobs.total),
+            jobs_by_state: jobs
+                .as_ref()
+                .map(|jobs| jobs.by_state.clone())
+                .unwrap_or_default(),
             jobs: jobs.map(|jobs| jobs.first.into_iter().map(JobInfo::from).collect()),
             held_count: holders.total,
             fences: holders.first.into_iter().map(FenceInfo::from).collect(),
@@ -106,15 +118,19 @@ impl Overview {
 /// Returns the fences in use, without those whose locks the lock service knows to have ended.
 async fn read_holders(locks: &Locks, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error> {
     let count_held = |fences: &[Fence]| fences.iter().filter(|fence| fence.is_held).count() as u64;
-    let Listing { mut first, total } = locks.fences().longest_held(filter, limit).await?;
-    let beyond_limit = total.saturating_sub(count_held(&first));
-    locks.update_locks(&mut first).await;
-    locks.add_local_waiters(&mut first);
-    first.retain(|fence| fence.is_held || fence.reserved_for.is_some());
-    Ok(Listing {
-        total: count_held(&first) + beyond_limit,
-        first,
-    })
+    let searched = limit.max(MAX_SEARCHED_FENCES);
+    let mut holders = locks.fences().longest_held(filter, searched).await?;
+    let fences = &mut holders.first;
+    let not_searched = holders.total.saturating_sub(count_held(fences));
+    let queried = fences.len().min(limit.max(MAX_QUERIED_LOCKS) as usize);
+    locks.update_locks(&mut fences[..queried]).await;
+    locks.add_local_waiters(fences);
+    holders.total = count_held(fences) + not_searched;
+
+    fences.retain(|fence| fence.is_held || fence.reserved_for.is_some());
+    fences.sort_by_key(|fence| (!fence.is_held, fence.waiting.unwrap_or(0) == 0));
+    fences.truncate(limit as usize);
+    Ok(holders)
 }
 
 /// Returns the problem of the lock service, if it is a server of its own and grants no lock in this time.

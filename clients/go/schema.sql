@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 54;
+    revision constant int := 55;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1051,7 +1051,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 54$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 55$$;
 
 
 -- sql/fences/clock.sql
@@ -4332,7 +4332,7 @@ begin
                      case when f.held then fencegate.format_time(f.scheduled_for) end]
           from fencegate.fences f
          where f.name = fence collate "C" or fence is null and (f.held or f.reserved_until > moment)
-         order by f.held desc, f.granted_at, f.name limit max_fences + 1::bigint);
+         order by f.held desc, f.waiting > 0 is true desc, f.granted_at, f.name limit max_fences + 1::bigint);
     return query select fencegate.format_section('HELD FENCES', t.titles, t.cells)
                    from fencegate.drop_empty_column(titles, cells[:max_fences], 7) t;
     if array_length(cells, 1) > max_fences then

@@ -27,7 +27,7 @@ begin
                      case when f.held then fencegate.format_time(f.scheduled_for) end]
           from fencegate.fences f
          where f.name = fence collate "C" or fence is null and (f.held or f.reserved_until > moment)
-         order by f.held desc, f.granted_at, f.name limit max_fences + 1::bigint);
+         order by f.held desc, f.waiting > 0 is true desc, f.granted_at, f.name limit max_fences + 1::bigint);
     return query select fencegate.format_section('HELD FENCES', t.titles, t.cells)
                    from fencegate.drop_empty_column(titles, cells[:max_fences], 7) t;
     if array_length(cells, 1) > max_fences then

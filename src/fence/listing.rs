@@ -1,6 +1,6 @@
 //! Lists of fences and jobs for operators.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use time::OffsetDateTime;
 
@@ -35,6 +35,8 @@ pub struct Listing<T> {
     pub first: Vec<T>,
     /// How many there are in all.
     pub total: u64,
+    /// The total for each state, if the entries are jobs.
+    pub by_state: BTreeMap<String, u64>,
 }
 
 /// The state of a job, as `sql/history/jobs.sql` decides it.

@@ -1,6 +1,9 @@
 //! Filtered lists of fences and jobs in Postgres.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
 
 use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 
@@ -98,10 +101,20 @@ pub(super) async fn jobs(
     filter: &NameFilter,
     limit: u32,
 ) -> Result<Listing<JobStatus>, Error> {
-    let query = "select *, extract(epoch from longest_gap)::float8 as gap_seconds, count(*) over () as total
-                   from fencegate.jobs($1, $2, $3) with ordinality order by ordinality limit $4";
+    let query = "
+        with job as (select * from fencegate.jobs($1, $2, $3) with ordinality)
+        select *, extract(epoch from longest_gap)::float8 as gap_seconds, count(*) over () as total
+          from job, (select array_agg(state) as states, array_agg(count) as counts
+                       from (select state, count(*) from job group by state) counted) by_state
+         order by ordinality limit $4";
     let rows = database::rows(pool, || filtered(query, filter, limit)).await?;
     let mut jobs = read_listing(&rows, read_job)?;
+    if let Some(row) = rows.first() {
+        let states: Vec<String> = row.try_get("states")?;
+        let counts: Vec<i64> = row.try_get("counts")?;
+        let counts = counts.into_iter().map(i64::unsigned_abs);
+        jobs.by_state = states.into_iter().zip(counts).collect();
+    }
     let names: Vec<_> = jobs.first.iter().map(|job| job.fence.to_string()).collect();
     let mut times = recent_times(pool, &names).await?;
     for job in &mut jobs.first {
@@ -137,6 +150,7 @@ fn read_listing<T>(rows: &[PgRow], read: impl Fn(&PgRow) -> Result<T, Error>) ->
     Ok(Listing {
         first: rows.iter().map(read).collect::<Result<_, _>>()?,
         total: total.unsigned_abs(),
+        by_state: BTreeMap::new(),
     })
 }
 

@@ -1,6 +1,6 @@
 //! Filtered lists of fences in an SQLite file.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::json;
 use sqlx::{
@@ -80,6 +80,7 @@ pub(super) async fn longest_held(
     Ok(Listing {
         first: fences.collect::<Result<_, _>>()?,
         total: rows.first().map_or(Ok(0), |row| row.try_get("total"))?,
+        by_state: BTreeMap::new(),
     })
 }
 

@@ -416,3 +416,43 @@ async fn reader_sees_which_server_is_down_and_which_job_is_overdue() {
         Value::Null
     );
 }
+
+#[tokio::test]
+async fn page_stays_true_while_it_loads_and_after_a_click() {
+    let backend = GatewayBackend::postgres().await;
+    let client = backend.client().await;
+    let jobs = "insert into fencegate.schedule select 'job:' || n, now() from generate_series(1, 30) n;
+        insert into fencegate.scheduled_run select fence, t, t
+          from fencegate.schedule,
+               generate_series(now() - interval '100 h', now() - interval '52 h', '24 h') t;
+        select fencegate.release('report', fencegate.acquire('report', '1 h'),
+                                 failed => true, exit_code => 0)";
+    let mut session = Session::open(&backend.store).await;
+    session.must(jobs).await;
+    let browser = Browser::open(&client).await;
+    browser.shows("31 jobs, 30 overdue, 1 failed").await;
+
+    // Each script runs to its end before an answer arrives, or `hashchange` fires.
+    let state = "return [document.body.innerText.includes('Loading'), !!document.querySelector('.good')]";
+    eventually(CONDITION_TIMEOUT, async || {
+        browser.run(state).await == json!([false, true])
+    })
+    .await;
+    let open_list = format!("document.querySelector('[data-list=troubles]').click(); {state}");
+    assert_eq!(browser.run(&open_list).await, json!([true, false]));
+    browser.shows("report\nfailed\nThe work of").await;
+    assert!(!browser.text().await.contains("exit code"));
+    browser
+        .run("document.querySelector('a.row').click(); render()")
+        .await;
+    browser.shows("Timeline").await;
+
+    let break_rendering = "window.loads = 0; const original = get;
+        get = (path, query) => { if (path === '/readyz') loads++; return original(path, query); };
+        render = () => { throw new Error('broken'); }";
+    browser.run(break_rendering).await;
+    eventually(CONDITION_TIMEOUT, async || {
+        browser.run("refreshHealth(); return loads > 1").await == true
+    })
+    .await;
+}

@@ -11,6 +11,10 @@ use crate::{
     },
 };
 
+on_every_store! {
+    lock_with_a_waiter_comes_before_older_ones
+}
+
 on_every_database! {
     search_finds_a_part_of_the_names_that_the_client_may_read
     scheduled_times_are_the_same_in_each_store
@@ -56,6 +60,36 @@ async fn search_finds_a_part_of_the_names_that_the_client_may_read(backend: Gate
     assert!(!overview.to_string().contains("a_eu"), "{overview}");
     let nothing = json!({"job_count": 0, "held_count": 0, "fences": [], "troubles": []});
     assert_json(&worker.get("/v1/troubles").await.json(), &nothing);
+}
+
+async fn lock_with_a_waiter_comes_before_older_ones(backend: GatewayBackend) {
+    let client = backend.client().await;
+    for fence in ["b", "c", "d", "e"] {
+        client.acquire_for(fence, "5m").await;
+    }
+    // SQLite has no queue in which another gateway could see the waiter.
+    let other_gateway = backend.client().await;
+    let reader = if backend.postgres.is_some() {
+        &other_gateway
+    } else {
+        &client
+    };
+    let is_first = async {
+        eventually(CONDITION_TIMEOUT, async || {
+            let overview = reader.get("/v1/troubles?limit=2").await.json();
+            names(&overview["fences"]) == ["e", "b"] && overview["held_count"] == 4
+        })
+        .await;
+        if backend.lock_service() == "postgres" {
+            let report =
+                "select bool_or(line like 'e %1 waiting%') from fencegate.status_report(null, 1) line";
+            Session::open(&backend.store).await.until(report).await;
+        }
+    };
+    tokio::select! {
+        _ = client.lease("e", json!({"wait": "5m"})) => panic!("the client has stopped waiting"),
+        () = is_first => {}
+    }
 }
 
 async fn scheduled_times_are_the_same_in_each_store(backend: GatewayBackend) {
@@ -129,6 +163,10 @@ async fn job_is_overdue_after_its_longest_recent_gap() {
     ];
     let jobs = expected.map(|(fence, state)| json!({"fence": fence, "state": state}));
     assert_json(&client.get("/v1/troubles").await.json()["jobs"], &json!(jobs));
+    assert_eq!(
+        client.get("/v1/troubles?limit=1").await.json()["jobs_by_state"],
+        json!({"overdue": 4, "failed": 1, "running": 1, "succeeded": 6})
+    );
     let first = json!({"job_count": 2, "jobs": [{"fence": "daily-stopped", "longest_gap_ms": 86_400_000}]});
     assert_json(
         &client.get("/v1/troubles?search=aily&limit=1").await.json(),

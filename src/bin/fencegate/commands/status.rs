@@ -113,7 +113,10 @@ impl StatusReport {
         let mut overview = overview.unwrap_or_default();
         if lacks_fences {
             let mut fences = backend.fences("", false, usize::MAX).await?;
-            fences.sort_by_cached_key(|fence| (!fence.held, parse_time(fence.granted_at.as_deref())));
+            fences.sort_by_cached_key(|fence| {
+                let has_waiters = fence.waiting.unwrap_or(0) > 0;
+                (!fence.held, !has_waiters, parse_time(fence.granted_at.as_deref()))
+            });
             set_fences(&mut overview, fences);
         }
         if let Some(jobs) = &mut overview.jobs {
@@ -180,6 +183,7 @@ async fn read_one(backend: &Backend, fence: &FenceName) -> anyhow::Result<Overvi
     if let Some(jobs) = &mut overview.jobs {
         jobs.retain(|job| job.fence == name);
         overview.job_count = jobs.len() as u64;
+        overview.jobs_by_state = jobs.iter().map(|job| (job.state.clone(), 1)).collect();
     }
     let found = match overview.fences.iter().find(|found| found.fence == name) {
         Some(found) => Some(found.clone()),

@@ -24,8 +24,8 @@ async function* receive(response) {
 /** Listens to events for as long as the page is open. Not an EventSource, which cannot send a credential. */
 async function listen() {
   for (;;) {
-    while (signIn || !selectedFence()) await pause(100);
-    const fence = selectedFence(), isFirst = !lastEventId;
+    while (signIn || !selectedFence) await pause(100);
+    const fence = selectedFence, isFirst = !lastEventId;
     connection = new AbortController();
     heardAt = performance.now();
     try {
@@ -46,7 +46,7 @@ async function listen() {
     } catch { /* Connects again below. */ }
     connection.abort();
     if (isFirst && lastEventId) replayEvents();
-    else if (fence === selectedFence()) await pause(RECONNECT_DELAY);
+    else if (fence === selectedFence) await pause(RECONNECT_DELAY);
   }
 }
 

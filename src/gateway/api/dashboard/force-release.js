@@ -61,6 +61,6 @@ addEventListener('submit', async ({ target }) => {
   const lease = leaseToRelease, reason = target.elements.reason.value;
   showConfirmation(null);
   const warning = await forceRelease(lease, reason);
-  if (lease.fence === selectedFence()) releaseWarning = warning;
+  if (lease.fence === selectedFence) releaseWarning = warning;
   refresh();
 });

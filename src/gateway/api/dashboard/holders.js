@@ -8,9 +8,10 @@ function holderRow({ fence, label, granted_at: grantedAt, waiting, scheduled_for
 
 function holdersSection({ fences, held_count: total }) {
   const held = fences.filter((fence) => fence.held);
+  const order = held[0]?.waiting ? ', those with waiters first' : ', the longest first';
   return listSection({
     list: 'held', title: 'Held locks', rows: held.map(holderRow), hasMore: held.length < total,
-    summary: total.toLocaleString('en') + ' held' + (total > 1 ? ', the longest first' : ''),
+    summary: total.toLocaleString('en') + ' held' + (total > 1 ? order : ''),
   });
 }
 

@@ -6,7 +6,7 @@ function lastRunText({ last_outcome: outcome, last_run_at: beganAt, exit_code: e
   const run = label ? 'The run on ' + holderText(label) : 'The last run';
   switch (outcome) {
     case 'held': return `${run} has lasted ${since(beganAt)}.`;
-    case 'failed': return `${run} failed${exitCode ? ' with exit code ' + exitCode : ''}.`;
+    case 'failed': return `${run} ${failureText(exitCode)}.`;
     case 'expired': return `${run} stopped renewing its lease.`;
     case 'forced': return `${run} was ended by force.`;
     default: return '';
@@ -27,16 +27,12 @@ function jobRow(job) {
     job.times.length > 0 && timesStrip(job.times, isOverdue ? 'compact' : 'compact punctual'));
 }
 
-function jobsSection({ jobs, job_count: total }) {
+function jobsSection({ jobs, job_count: total, jobs_by_state: counts = {} }) {
   if (!jobs) {
     const text = 'The list of jobs needs Postgres, after “fencegate migrate”. A fence’s page shows its runs.';
     return view.list === 'jobs' && section(heading('Jobs'), note(text));
   }
-  const amount = (state) => {
-    const count = jobs.filter((job) => job.state === state).length;
-    const mayBeMore = jobs.length < total && jobs.at(-1).state === state;
-    return count > 0 && [', ', bad(`${count}${mayBeMore ? ' or more' : ''} ${state}`)];
-  };
+  const amount = (state) => counts[state] && [', ', bad(`${counts[state].toLocaleString('en')} ${state}`)];
   return listSection({
     list: 'jobs', title: 'Jobs', rows: jobs.map(jobRow), hasMore: jobs.length < total,
     summary: [counted(total, 'job'), amount('overdue'), amount('failed')],

@@ -5,18 +5,25 @@ let answers = {}, answeredAt = 0;
 /** Why those answers could not be renewed. */
 let loadError = '';
 
-/** Returns the name of the fence that the page shows, or an empty text if it shows all. */
-function selectedFence() {
+/**
+ * The fence that those answers are about, or an empty text on the first page. A click changes the URL some
+ * time before `hashchange` fires, so the URL may already name another one.
+ */
+let selectedFence = fenceInUrl();
+
+const isLoading = () => !signIn && !answers.main && !loadError;
+
+function fenceInUrl() {
   try { return decodeURIComponent(location.hash.slice(1)); } catch { return ''; }
 }
 
 async function loadPage() {
   if (signIn) return;
-  const fence = selectedFence(), requestedView = view;
+  const fence = selectedFence, requestedView = view;
   try {
     const parts = await (fence ? loadFence(fence) : loadOverview());
     // The user may have moved on meanwhile.
-    if (fence !== selectedFence() || view !== requestedView) return;
+    if (fence !== selectedFence || view !== requestedView) return;
     loadError = parts.main.status >= 500 ? parts.main.error : '';
     if (!loadError) {
       answers = parts;
@@ -40,7 +47,7 @@ function outdatedNote() {
 }
 
 function render() {
-  const fence = selectedFence(), isOutdated = loadError && !signIn;
+  const fence = selectedFence, isOutdated = loadError && !signIn;
   const hasProtectedTables = !signIn && health.servers?.[0].name === 'postgres';
   document.title = (fence && fence + ' · ') + 'fencegate';
   // The body always has the same children, so that an alert does not take the focus from an input.
@@ -48,13 +55,14 @@ function render() {
     make('header', {}, make('h1', {}, make('a', { href: '#' }, 'fencegate')), faint(health.store?.name),
       make('span', { class: 'servers right' }, serverBadges(), signOutButton())),
     make('div', {}, outageAlerts(), isOutdated && outdatedNote()),
-    make('main', { class: isOutdated ? 'outdated' : '' }, content(fence)),
+    make('main', { class: isOutdated ? 'outdated' : '' }, content(fence), isLoading() && note('Loading…')),
     make('footer', { class: 'faint small' },
       hasProtectedTables && 'Not shown here: writes in plain SQL that a protected table has refused. '
         + 'They are only in the log of Postgres.')));
 }
 
 function openPage() {
+  selectedFence = fenceInUrl();
   answers = {};
   loadError = '';
   replayEvents();

@@ -34,7 +34,8 @@ function poll(load) {
   (async () => {
     for (;;) {
       const woken = new Promise((done) => { wake = done; }), started = performance.now();
-      if (!document.hidden) await load();
+      // An error must not end the polling, or the page would show its last answer for ever.
+      if (!document.hidden) await load().catch(reportError);
       // A slow database is asked less often.
       const rest = Math.min(5 * (performance.now() - started), REQUEST_TIMEOUT);
       await Promise.all([pause(200), Promise.race([woken, pause(Math.max(REFRESH_INTERVAL, rest))])]);

@@ -22,9 +22,11 @@ function knownServers() {
 }
 
 function serverBadges() {
+  // Green above a page that is still empty would read as "all is well".
+  const up = isLoading() ? 'plain' : 'good';
   return [
     knownServers().map(({ name, problem }) =>
-      problem ? badge('bad', name + ' is down') : badge('good', name + ' is up')),
+      problem ? badge('bad', name + ' is down') : badge(up, name + ' is up')),
     !gatewayDownSince && health.status === 'draining' && badge('warn', 'the gateway is shutting down'),
   ];
 }

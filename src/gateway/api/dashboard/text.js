@@ -22,6 +22,9 @@ const scheduledText = (at) => at.replace('T00:00:00Z', '').replace('T', ' ').rep
 
 const counted = (count, noun) => count.toLocaleString('en') + ' ' + noun + (count === 1 ? '' : 's');
 
+/** A run can also fail although its command exits with 0, for example if it has not called `complete`. */
+const failureText = (exitCode) => exitCode ? 'failed with exit code ' + exitCode : 'failed';
+
 function holderText(label) {
   const characters = [...label || 'a client without a label'];
   return characters.slice(0, 60).join('') + (characters.length > 60 ? '…' : '');

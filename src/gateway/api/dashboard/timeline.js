@@ -12,7 +12,7 @@ function shape(tag, attributes, tooltip, ...children) {
 
 function outcomeText({ outcome, job, exit_code: exitCode, taken_over_at: takenOverAt }) {
   if (outcome === 'released' && job) return 'succeeded';
-  if (outcome === 'failed' && exitCode !== null) return 'failed with exit code ' + exitCode;
+  if (outcome === 'failed') return failureText(exitCode);
   if (outcome === 'expired' && takenOverAt) return 'expired, taken over';
   return outcome === 'forced' ? 'released by force' : outcome;
 }
