@@ -340,6 +340,27 @@ async fn all_served_tables_are_checked_in_one_run() {
 }
 
 #[tokio::test]
+async fn advice_and_status_keep_the_prefix_of_a_fence_column() {
+    let server = Postgres::builder().durable().start().await;
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &server.url());
+    let mut session = Session::open(&server.url()).await;
+    session.must("create table invoice (tenant_id int)").await;
+    let protect = "fencegate protect public.invoice --fence-prefix 'tenant:' --column 'tenant_id'";
+    let status = terminal.run(&format!("fencegate migrate && {protect} && fencegate status"));
+    assert!(status.contains("tenant:(in column tenant_id)"), "{status}");
+    for (change, status) in [
+        ("disable trigger user", UNSAFE_STATUS),
+        ("rename tenant_id to owner", DOWN_STATUS),
+    ] {
+        terminal.run(&format!("{protect} && fencegate doctor"));
+        session.must(&format!("alter table invoice {change}")).await;
+        let report = terminal.fail(status, "fencegate doctor >&2");
+        assert!(report.contains(protect), "{report}");
+    }
+}
+
+#[tokio::test]
 async fn broken_protections_are_found() {
     let (mut terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
     terminal.set("DATABASE_URL", &server.url());

@@ -285,10 +285,11 @@ pub fn format_fences(fences: &[FenceInfo]) -> String {
 
 fn format_tables(tables: &[ProtectedTable]) -> String {
     let rows = tables.iter().map(|protected| {
+        let prefix = protected.fence_prefix.as_deref().unwrap_or_default();
         let column = protected
             .column
             .as_ref()
-            .map(|column| format!("(in column {column})"));
+            .map(|column| format!("{prefix}(in column {column})"));
         let fence = protected.fence.clone().or(column).unwrap_or_default();
         [protected.table.clone(), fence, protected.mode.clone()]
     });

@@ -56,7 +56,9 @@ const PROTECTIONS_QUERY: &str = "
            case when not renamed.is_watched then b.problem end,
            case when renamed.is_watched or c.oid is not null and not fencegate.is_fence_column(c.oid, p.fence_column)
                 then p.fence_column end::text as lost_column,
-           concat_ws(' ', '--fence ' || quote_literal(p.fence), '--column ' || quote_literal(p.fence_column),
+           concat_ws(' ', case when p.fence_column is null then '--fence ' else '--fence-prefix ' end
+                          || quote_literal(rtrim(p.fence, '/')),
+                     '--column ' || quote_literal(p.fence_column),
                      case p.mode when 'report' then '--mode report' end,
                      case when cardinality(p.operations) < 3 then '--operations ' || array_to_string(p.operations, ',') end) as arguments
       from fencegate.protected_table p
@@ -68,7 +70,8 @@ const PROTECTIONS_QUERY: &str = "
                           where fencegate.condition_column(c.oid, t.tgname) not in ('', p.fence_column))
       ) renamed (is_watched)
      where b.problem is not null
-        or c.oid is not null and p.fence is null and not fencegate.is_fence_column(c.oid, p.fence_column)
+        or c.oid is not null and p.fence_column is not null
+           and not fencegate.is_fence_column(c.oid, p.fence_column)
         or exists (select from pg_partition_tree(c.oid) part
                     where not exists (select from fencegate.own_triggers(part.relid)))
     union all
@@ -410,7 +413,7 @@ async fn check_protections(report: &mut Report, pool: &PrimaryPool) -> anyhow::R
                     format!("the column \"{column}\" of {table}, which named the fence of each row, is gone, replaced or has another type"),
                 )
                 .why("writes to the table can be refused, even with the token")
-                .remedy(format!("fencegate protect {table} --column ...")),
+                .remedy(format!("with the right column: {protect}")),
             (None, None) => report
                 .add(
                     Note,
