@@ -25,7 +25,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use etcd_client::{Client, SortOrder, Txn, TxnOp};
-use futures::future::join_all;
+use futures::future::{join_all, try_join};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
@@ -133,12 +133,26 @@ impl LockService for EtcdLocks {
     async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
         // Before the read, because another process may attach the key to a new lease right after it.
         let sent = Moment::now();
-        let (key, _) = self.first_key(fence).await?;
-        let key = key.filter(|key| key.is_of(owner)).ok_or(Error::LeaseLost)?;
-        match self.sessions.keep_alive(key.lease).await? {
-            true => Ok(Term::new(sent, key.ttl())),
-            false => Err(Error::LeaseLost),
+        let read_lock = async {
+            let (key, _) = self.first_key(fence).await?;
+            key.filter(|key| key.is_of(owner)).ok_or(Error::LeaseLost)
+        };
+        // Sent with the read, so that a slow etcd delays the renewal only once.
+        let held = self.held.lock().keys.get(&(fence.clone(), *owner)).cloned();
+        let known_lease = held.map(|held| held.session.lease);
+        let renew_known = async {
+            match known_lease {
+                Some(lease) => self.sessions.keep_alive(lease).await,
+                None => Ok(false),
+            }
+        };
+        let (key, mut is_alive) = try_join(read_lock, renew_known).await?;
+        if known_lease != Some(key.lease) {
+            is_alive = self.sessions.keep_alive(key.lease).await?;
         }
+        is_alive
+            .then(|| Term::new(sent, key.ttl()))
+            .ok_or(Error::LeaseLost)
     }
 
     async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {

@@ -149,3 +149,23 @@ async fn lock_can_be_released_when_the_disk_quota_is_used_up() {
     let refused = locks.acquire(&once()).await.unwrap_err();
     assert!(refused.to_string().contains("space exceeded"), "{refused}");
 }
+
+#[tokio::test]
+async fn renewal_reaches_etcd_before_any_response() {
+    let server = Etcd::start().await;
+    let proxy = Proxy::start(server.endpoint()).await;
+    let locks = connect(proxy.addr()).await;
+    let request = once();
+    locks.acquire(&request).await.unwrap();
+    let mut client = plain_client(&server).await;
+    let lease = keys(&mut client).await[0].lease();
+    let mut seconds_left = async || client.lease_time_to_live(lease, None).await.unwrap().ttl();
+    let aged = seconds_left().await - 5;
+    eventually(CONDITION_TIMEOUT, async || seconds_left().await <= aged).await;
+
+    proxy.pause_replies();
+    let renewal = tokio::spawn(async move { locks.renew(&request.fence, &request.owner).await });
+    eventually(CONDITION_TIMEOUT, async || seconds_left().await > aged).await;
+    proxy.resume();
+    renewal.await.unwrap().unwrap();
+}
