@@ -337,6 +337,30 @@ def test_stale_token_ends_only_its_own_lease(
     assert locks.once_for(fence, "2026-01", lambda: None).ran
 
 
+@pytest.mark.parametrize("owner", ["job", "tenant"])
+def test_inner_lock_that_is_lost_after_complete_does_not_fail_the_job(
+    locks: Client, fence: str, sql: Sql, owner: str
+) -> None:
+    def work(job: Lease) -> None:
+        with locks.lock("billing") as tenant:
+            with (job if owner == "job" else tenant).transaction() as transaction:
+                pay_and_complete(transaction)
+            sql(REVOKE)
+
+    assert locks.once_for(fence, "2026-01", work, exactly_once=True).ran
+    assert sql(COUNT) == 1
+
+
+def test_lock_around_a_completed_job_reports_its_loss(locks: Client, fence: str, sql: Sql) -> None:
+    def work() -> None:
+        with tenant.transaction() as transaction:
+            pay_and_complete(transaction)
+
+    with pytest.raises(LeaseLost), locks.lock("billing") as tenant:
+        assert locks.once_for(fence, "2026-01", work).ran
+        sql(REVOKE)
+
+
 def test_transaction_does_not_need_an_unused_lock(locks: Client, fence: str, sql: Sql) -> None:
     with pytest.raises(LeaseLost), locks.lock("billing"), locks.lock(fence) as inner:
         sql(REVOKE)

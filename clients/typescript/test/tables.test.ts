@@ -293,6 +293,16 @@ for (const owner of ['job', 'tenant'] as const) {
     assert.deepEqual(await sql('select array_agg(paid) from invoice'), [true])
   })
 
+  test(`an inner lock that is lost after the ${owner}'s complete does not fail the job`, async () => {
+    const { ran } = await locks.onceFor(randomUUID(), '2026-01', { exactlyOnce: true }, (job) =>
+      locks.lock('billing', async (tenant) => {
+        await payAndComplete({ job, tenant }[owner])
+        await revoke()
+      }),
+    )
+    assert.deepEqual([ran, await count()], [true, 1])
+  })
+
   for (const stale of ['job', 'tenant'] as const) {
     test(`the ${stale}'s stale token in the ${owner}'s transaction ends only its own lease`, async () => {
       const name = randomUUID()
@@ -312,6 +322,14 @@ for (const owner of ['job', 'tenant'] as const) {
     })
   }
 }
+
+test('a lock around a completed job reports its loss', async () => {
+  const run = locks.lock('billing', async (tenant) => {
+    await locks.onceFor(randomUUID(), '2026-01', () => payAndComplete(tenant))
+    await revoke()
+  })
+  await assert.rejects(run, LeaseLost)
+})
 
 test('a transaction does not need an unused lock', async () => {
   const run = locks.lock('billing', async () => {

@@ -124,6 +124,8 @@ class Block:
             if error is None and lease._was_refused():
                 raise lease._loss() from None
             return
+        if error is None and lease._has_completed_outer_job:
+            return
         # The server ends the transaction of a former holder: a broken connection has the same cause.
         if is_lost and (error is None or is_database_error(error)):
             raise explain_loss(lease._loss(), error) from error

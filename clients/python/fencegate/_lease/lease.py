@@ -60,6 +60,8 @@ class Lease:
         self._was_seen_lost = False
         self._has_refused_write = False
         self._has_called_complete = False
+        # Its token was current when the job around it committed `complete`, so a later loss is no failure.
+        self._has_completed_outer_job = False
         self._may_have_written = False
         self._is_release_unconfirmed = False
         self._transactions = OpenTransactions()

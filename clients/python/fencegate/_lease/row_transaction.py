@@ -42,6 +42,7 @@ class RowTransaction:
         self._available = {fence: each for each in self._leases for fence in each.tokens}
         # The gateway checks every token that it gets. The loss of an unused lock must not fail the writes.
         self._used: dict[str, Lease] = {}
+        self._job: Lease | None = None
         # By the index of their operation.
         self._calls: dict[int, PendingCall] = {}
         # As JSON, because the caller may change its values before the commit.
@@ -98,12 +99,14 @@ class RowTransaction:
         job = next((lease for lease in reversed(self._leases) if lease._may_be_job()), self._lease)
         self._add("complete", job._choose_fence(None))
         job._note_complete()
+        self._job = job
 
     def __enter__(self) -> RowTransaction:
         if self._is_open:
             raise RuntimeError("this transaction is in use: call `lease.transaction()` for each block")
         self._operations = []
         self._calls = {}
+        self._job = None
         self._used = dict.fromkeys(self._lease.tokens, self._lease)
         self._is_open = True
         return self
@@ -141,6 +144,9 @@ class RowTransaction:
         tokens = {fence: lease.tokens[fence] for fence, lease in self._used.items()}
         body = Secret(f'{{"tokens":{to_json(tokens)},"operations":[{",".join(self._operations)}]}}')
         results = send(RowRequest("POST", "/v1/transactions", None, body, leases=self._used)).value["results"]
+        for lease in self._used.values():
+            if self._job and self._leases.index(lease) > self._leases.index(self._job):
+                lease._has_completed_outer_job = True
         for index, call in self._calls.items():
             call._response = results[index]
         self.results = [

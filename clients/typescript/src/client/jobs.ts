@@ -58,6 +58,7 @@ async function release<T>(lease: Lease, outcome: PromiseSettledResult<T>): Promi
     } else if (outcome.status === 'fulfilled') throw error
     return !lease.signal.aborted
   })
+  if (outcome.status === 'fulfilled' && lease.hasCompletedOuterJob) return outcome.value
   const error: unknown = outcome.status === 'rejected' ? outcome.reason : undefined
   if (error instanceof OutcomeUnknown || error instanceof AlreadyCompleted) throw error
   // Whatever `work` found out without the lock may be wrong, so this hides its other errors.

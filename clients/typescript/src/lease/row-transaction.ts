@@ -39,6 +39,7 @@ export class RowTransaction {
   /** As JSON, because the caller may change its values before the commit. */
   readonly #operations: string[] = []
   #isOpen = true
+  #job: Lease | undefined
   #response: TransactionResponse | undefined
 
   /** @internal */
@@ -88,6 +89,7 @@ export class RowTransaction {
     const job = this.#leases.find((lease) => lease.mayBeRun) ?? this.#lease
     this.#add({ op: 'complete' }, { fence: job.chooseFence(undefined).name })
     job.noteComplete()
+    this.#job = job
   }
 
   /** @internal */
@@ -106,6 +108,10 @@ export class RowTransaction {
       leases: this.#used,
       envelopeDepth: RESULT_DEPTH,
     })
+    for (const lease of this.#used.values()) {
+      const isInsideJob = this.#job && this.#leases.lastIndexOf(lease) < this.#leases.lastIndexOf(this.#job)
+      if (isInsideJob) lease.noteOuterJobCompleted()
+    }
     this.#response = value as TransactionResponse
     return this.#response.results.filter((result) => 'table' in result).map(parseWritten)
   }
