@@ -17,7 +17,7 @@ grant pg_monitor to fencegate_owner;
 create role fencegate_gateway role session_user;
 grant fencegate_owner to fencegate_gateway;
 
--- Owns your tables, and protects them. If you have such a role, use its name here and below.
+-- Owns your tables, and protects them. If you have such a role, delete the next line, and use its name below.
 create role app role session_user;
 grant create on schema public to app;
 grant usage on schema fencegate to app;
