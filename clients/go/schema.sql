@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 55;
+    revision constant int := 56;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -362,7 +362,7 @@ declare
     -- later releases, `release` locks the waiters last. A gateway that waits for records gives way soon.
     relations regclass[] := array(
         select c.oid from pg_class c
-          left join (values (1, 'idempotency_key', 20261230000100), (2, 'record', 20261228000101),
+          left join (values (1, 'idempotency_key', 20270101000100), (2, 'record', 20261228000101),
                             (3, 'waiter', 20261227000000), (4, 'current_token', null),
                             (5, 'ended_lease', 20261231000500), (6, 'rejection', 20261231000500)
                     ) t (place, name, version) on t.name = c.relname
@@ -1026,6 +1026,14 @@ begin
 end;
 $$;
 $file$)
+,(20270101000100, 'drop idempotency checks',
+  'b5fffad1738f47dcbcfc87d2ac55084e8cf9f5b35f46519db763291e799933fa9ceb02d484aa262c36a324f406752245', $file$
+-- Postgres parses and plans a check for each statement, and every write of a client inserts a key. Only
+-- gateways write these columns, and always with a SHA-256 hash.
+alter table fencegate.idempotency_key
+    drop constraint if exists idempotency_key_scope_check,
+    drop constraint if exists idempotency_key_fingerprint_check;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1051,7 +1059,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 55$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 56$$;
 
 
 -- sql/fences/clock.sql

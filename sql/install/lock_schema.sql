@@ -11,7 +11,7 @@ declare
     -- later releases, `release` locks the waiters last. A gateway that waits for records gives way soon.
     relations regclass[] := array(
         select c.oid from pg_class c
-          left join (values (1, 'idempotency_key', 20261230000100), (2, 'record', 20261228000101),
+          left join (values (1, 'idempotency_key', 20270101000100), (2, 'record', 20261228000101),
                             (3, 'waiter', 20261227000000), (4, 'current_token', null),
                             (5, 'ended_lease', 20261231000500), (6, 'rejection', 20261231000500)
                     ) t (place, name, version) on t.name = c.relname
