@@ -53,7 +53,7 @@ async fn every_statement_succeeds() {
 async fn every_statement_of_the_how_to_pages_succeeds() {
     let backend = Backend::postgres().await;
     let mut session: Session = backend.session().await;
-    let create = "create table invoice (id int); create table account (ledger text);
+    let create = "create table invoice (id int, tenant_id int); create table account (ledger text);
         create table job (name text)";
     session.must(create).await;
     let mut token = String::new();
