@@ -182,11 +182,13 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the fence as the value that a new row gets, if the table has a column for it.
-    pub(super) fn fence_value(self) -> Result<Option<ColumnValue<'a>>, RowError> {
-        let name = self.table.fence_column();
-        let name = name.filter(|name| !self.table.columns[*name].is_generated);
-        name.map(|name| self.own_fence(name, Some(self.fence_text)))
-            .transpose()
+    pub(super) fn fence_value(self) -> Option<ColumnValue<'a>> {
+        let name = self.table.fence_column()?;
+        (!self.table.columns[name].is_generated).then(|| ColumnValue {
+            name,
+            text: Some(self.fence_text.into()),
+            is_ambiguous: false,
+        })
     }
 }
 

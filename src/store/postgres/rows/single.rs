@@ -255,7 +255,7 @@ impl<'a> RowRequest<'a> {
             let fence_column = scope.table.fence_column();
             match request.key.iter().find(|part| Some(part.name) == fence_column) {
                 Some(part) => drop(scope.own_fence(part.name, part.text.as_deref())?),
-                None => request.fence = scope.fence_value()?,
+                None => request.fence = scope.fence_value(),
             }
         }
         for (name, json) in change.members().iter() {

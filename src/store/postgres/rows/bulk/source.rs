@@ -64,7 +64,7 @@ impl<'a> RowSource<'a> {
             source.add_row(&values);
         }
         source.json.push(b']');
-        if let Some(fence) = scope.fence_value()? {
+        if let Some(fence) = scope.fence_value() {
             column(&mut source.columns, fence.name).count = source.count;
         }
         Ok(source)
