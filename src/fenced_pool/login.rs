@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use sqlx::{ConnectOptions, Connection, Executor, PgConnection, PgPool, Row};
 
+use super::shared_limit::SharedLimit;
 use crate::{
     clock::Moment,
     database::{DatabaseError, SqlState, postgres::direct_session},
@@ -52,6 +53,7 @@ pub(super) struct FencedLogin {
     pub(super) source: PgPool,
     pub(super) claims: Claims,
     pub(super) has_older_schema: bool,
+    pub(super) shared_limit: SharedLimit,
     /// What entering sets, as startup settings. So `reset all` does not take the tokens from protected tables.
     defaults: Vec<(&'static str, String)>,
 }
@@ -64,6 +66,7 @@ impl FencedLogin {
             source: source.clone(),
             claims,
             has_older_schema: false,
+            shared_limit: SharedLimit::default(),
             defaults: Vec::new(),
         };
         let mut connection = login.open().await?;
@@ -123,7 +126,13 @@ impl FencedLogin {
             .options(self.defaults.clone());
         // sqlx does not expose a pool's `after_connect`, but a pool with the same options runs it.
         let copy = self.source.options().clone().min_connections(0);
-        let mut connection = match copy.connect_lazy_with(server).acquire().await {
+        let copy = copy.connect_lazy_with(server);
+        let acquired = tokio::select! {
+            biased;
+            acquired = copy.acquire() => acquired,
+            taken = self.shared_limit.take_if_blocked(&copy, &self.source) => return taken,
+        };
+        let mut connection = match acquired {
             Err(error) if direct_session::is_startup_rejected(&error) => return Ok(None),
             connection => connection?.detach(),
         };

@@ -6,6 +6,7 @@
 
 mod disconnects;
 mod login;
+mod shared_limit;
 
 use std::sync::{Arc, Weak};
 
@@ -116,7 +117,7 @@ impl std::fmt::Debug for FencedPool {
 }
 
 fn pool_with_hooks(login: &FencedLogin, fenced: Weak<FencedPool>) -> PgPool {
-    let mut options = login.source.options().clone();
+    let mut options = login.shared_limit.pool_options(&login.source);
     if login.has_older_schema {
         options = older_schema::check_each_checkout(options);
     }

@@ -1,11 +1,15 @@
 //! The recipe for `#[sqlx::test]` in docs/application-tests.md. The clients' suites run the other recipes.
 
-use std::{env, process::Command};
+use std::{env, process::Command, sync::LazyLock};
 
 use fencegate::{Error, Lease, Locks};
-use sqlx::{Executor, PgPool};
+use sqlx::{
+    Executor, PgPool,
+    postgres::{PgConnectOptions, PgPoolOptions},
+};
+use tokio::{sync::Barrier, time::timeout};
 
-use crate::support::Postgres;
+use crate::support::{Postgres, eventually::CONDITION_TIMEOUT};
 
 /// Set in the process that runs the recipe.
 const IS_CHILD: &str = "FENCEGATE_TEST_SQLX_RECIPE";
@@ -27,7 +31,6 @@ async fn bill(locks: &Locks, pool: &PgPool, day: &str, charge: impl AsyncFn()) -
     locks.once_for("billing", day, work).await.map(drop)
 }
 
-/// sqlx reads `DATABASE_URL`, so this test starts a server, and then runs itself with that variable.
 #[test]
 fn sqlx_recipe_passes() {
     // Inside a function, the test runner does not find the recipe, and so does not run it without a server.
@@ -41,15 +44,72 @@ fn sqlx_recipe_passes() {
             stale_job_pays_nothing().unwrap();
         }
     }
-    if env::var_os(IS_CHILD).is_some() {
-        return recipe::run();
-    }
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/application-tests.md"));
     assert!(page.unwrap().contains(include_str!("sqlx_recipe.rs")));
+    with_database_url("sqlx_recipe_passes", recipe::run);
+}
+
+/// Twelve tests leave a few of sqlx's 20 connections, or none.
+#[test]
+fn parallel_sqlx_tests_use_fenced_pools() {
+    #[allow(unnameable_test_items)]
+    mod suite {
+        use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
+
+        macro_rules! tests {
+            ($($name:ident)*) => {
+                $(
+                    #[sqlx::test(migrations = false)]
+                    async fn $name(options: PgPoolOptions, server: PgConnectOptions) {
+                        super::write_beside_other_tests(options, server).await;
+                    }
+                )*
+                pub fn run() {
+                    std::thread::scope(|scope| { $(scope.spawn($name);)* });
+                }
+            };
+        }
+        tests!(a b c d e f g h i j k l);
+    }
+    with_database_url("parallel_sqlx_tests_use_fenced_pools", suite::run);
+}
+
+async fn write_beside_other_tests(options: PgPoolOptions, server: PgConnectOptions) {
+    static TOGETHER: LazyLock<Barrier> = LazyLock::new(|| Barrier::new(12));
+    let together = async || timeout(CONDITION_TIMEOUT * 4, TOGETHER.wait()).await.unwrap();
+    let options = options.after_connect(|connection, _| {
+        Box::pin(async { connection.execute("set app.paid = true").await.map(drop) })
+    });
+    let pool = options.connect_with(server.clone()).await.unwrap();
+    together().await;
+    fencegate::migrate(&pool).await.unwrap();
+    create_tables(&pool).await.unwrap();
+    let locks = fencegate::connect_with(&server, None).await.unwrap();
+    together().await;
+
+    let lease = locks.acquire("billing", CONDITION_TIMEOUT * 4).await.unwrap();
+    let db = lease.pool(&pool).await.unwrap();
+    let mut kept = db.acquire().await.unwrap();
+    let pay = "update invoice set paid = current_setting('app.paid')::bool";
+    kept.execute(pay).await.unwrap();
+    let release = "select fencegate.force_release('billing')";
+    pool.execute(release).await.unwrap();
+    kept.execute("delete from invoice").await.unwrap_err();
+    pool.fetch_one("select from invoice where paid").await.unwrap();
+    drop(kept);
+    // A release in the background could keep sqlx from dropping the database.
+    lease.release().await.unwrap();
+}
+
+/// sqlx reads `DATABASE_URL`, so a test starts a server, and then runs itself with that variable.
+fn with_database_url(test: &str, run: fn()) {
+    if env::var_os(IS_CHILD).is_some() {
+        return run();
+    }
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let server = Postgres::start().await;
         let output = Command::new(env::current_exe().unwrap())
-            .args(["sqlx_recipe_passes", "--nocapture"])
+            .args([test, "--nocapture"])
             .env(IS_CHILD, "1")
             .env("DATABASE_URL", server.url())
             .output()
