@@ -133,14 +133,12 @@ pub(crate) enum RequestRejection {
     RepeatedKey,
     /// A row of an upsert is new, and has a value for an identity column. The subject is the column.
     IdentityOfNewRow,
-    /// A new row lacks a column from which its fence is generated. The subject is that column.
-    MissingFenceInput,
     /// Another request has claimed the idempotency key, or has stored its answer.
     KeyInUse,
 }
 
 impl RequestRejection {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 14] = [
         Self::Token,
         Self::AlteredTable,
         Self::Skipped,
@@ -154,7 +152,6 @@ impl RequestRejection {
         Self::Unmet,
         Self::RepeatedKey,
         Self::IdentityOfNewRow,
-        Self::MissingFenceInput,
         Self::KeyInUse,
     ];
 
