@@ -165,15 +165,33 @@ impl GuardedConnection {
         {
             // Until the last step, the transaction counts as over, in case this future is dropped.
             self.may_be_over = true;
-            let start_over = format!("rollback and chain; {earlier}{locks}");
-            self.transaction.execute(AssertSqlSafe(start_over)).await?;
+            let first_role = self.role_after("rollback and chain").await?;
+            let role = self.role_after(&format!("{earlier}{locks}")).await?;
+            // The application's new role may not be allowed to enter.
+            if role != first_role {
+                self.set_role(&first_role).await?;
+            }
             self.enter_again().await?;
             self.transaction.execute(BLOCK_COMMITS).await?;
+            if role != first_role {
+                self.set_role(&role).await?;
+            }
             self.may_be_over = false;
         }
         // The line break ends a comment.
         self.preamble = (preamble.text == statement).then(|| format!("{earlier}{statement}\n;"));
         Ok(())
+    }
+
+    /// Runs commands that return no rows.
+    async fn role_after(&mut self, commands: &str) -> sqlx::Result<String> {
+        let script = AssertSqlSafe(format!("{commands}\n; show role"));
+        self.transaction.fetch_one(script).await?.try_get(0)
+    }
+
+    async fn set_role(&mut self, role: &str) -> sqlx::Result<()> {
+        let set = sqlx::query("select pg_catalog.set_config('role', $1, true)").bind(role);
+        self.transaction.execute(set).await.map(drop)
     }
 
     async fn keeps_its_snapshot(&mut self) -> sqlx::Result<bool> {

@@ -11,9 +11,9 @@ from fencegate import Client
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
-def test_role_needs_a_grant_only_above_read_committed(driver: str, fence: str, sql: Sql) -> None:
+def test_role_needs_no_grant(driver: str, fence: str, sql: Sql) -> None:
     name = f"books_{fence}"
-    sql(f"create role {name}; create table {name} (); grant all on {name} to {name}")
+    sql(f"create role {name}; create table {name} (n name default user); grant all on {name} to {name}")
     script = f"set local role {name}; lock table {name}; insert into {name} default values"
 
     def run(connection: Any, text: str) -> None:
@@ -24,9 +24,8 @@ def test_role_needs_a_grant_only_above_read_committed(driver: str, fence: str, s
     def program(engine: Any) -> None:
         with Client(engine).lock(fence), engine.connect() as checkout:
             connection = checkout.connection.driver_connection
-            with pytest.raises(Exception, match="grant usage on schema fencegate"):
-                run(connection, f"set transaction isolation level repeatable read; {script}")
+            run(connection, f"set transaction isolation level repeatable read; {script}")
             run(connection, script)
 
     run_blocking(make_engine(driver, autocommit=True), program)
-    assert sql(f"select count(*) from {name}") == 1
+    assert sql(f"select count(*) from {name} where n = '{name}'") == 2

@@ -1,14 +1,27 @@
 /** Connections that cannot check the token of a lease, or do not know of it. */
 import assert from 'node:assert/strict'
-import { test } from 'node:test'
+import { readFileSync } from 'node:fs'
+import { test, type TestContext } from 'node:test'
 import { Client, unguarded } from 'fencegate'
 import pg from 'pg'
 import { QueryTypes, Sequelize, type Transaction } from 'sequelize'
 import { fence, other, steal, url, warningsOf } from './setup.js'
 
-test('Sequelize reads from a database without the schema, and writes nothing stale', async (t) => {
+test('Sequelize reads from a database without the schema, and writes nothing stale', (t) =>
+  useReplica(t, false))
+
+test('Sequelize reads from a database with a schema of its own, and writes nothing stale', (t) =>
+  useReplica(t, true))
+
+async function useReplica(t: TestContext, hasSchema: boolean): Promise<void> {
   const database = fence()
   await other.query(`create database "${database}" template template0`)
+  if (hasSchema) {
+    const replica = Object.assign(new URL(url), { pathname: database }).href
+    const schema = new URL('schema.sql', import.meta.resolve('fencegate'))
+    const pool = new pg.Pool({ connectionString: replica })
+    await pool.query(readFileSync(schema, 'utf8')).finally(() => pool.end())
+  }
   const sequelize = new Sequelize(url, { logging: false, replication: { read: [{ database }], write: {} } })
   const locks = new Client(sequelize)
   t.after(() => Promise.all([sequelize.close(), locks.close()]))
@@ -30,7 +43,7 @@ test('Sequelize reads from a database without the schema, and writes nothing sta
     }
   }
   assert.deepEqual(await read('delete from report returning total'), [{ total: 1 }])
-})
+}
 
 test("a statement through another client's pool gets one warning, if nothing guards it", async (t) => {
   const warnings = warningsOf(t)

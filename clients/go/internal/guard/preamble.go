@@ -3,6 +3,7 @@ package guard
 import (
 	"context"
 	"slices"
+	"strings"
 )
 
 // preamble has the first commands of a script, if they may have to precede its snapshot. `enter` takes that
@@ -30,7 +31,7 @@ func preambleOf(standard, escaped []command) preamble {
 }
 
 // send runs in an open transaction. At read committed, each command gets a new snapshot, so `enter` can come
-// first. That matters after `set role`, because the new role may not be allowed to call it.
+// first.
 func (p preamble) send(ctx context.Context, conn Conn) error {
 	if len(p) == 0 {
 		return nil
@@ -45,12 +46,29 @@ func (p preamble) send(ctx context.Context, conn Conn) error {
 	if isFixed, err := hasFixedSnapshot(ctx, conn); !isFixed {
 		return err
 	}
-	for _, c := range p {
+	commands, err := p.keepingRole(ctx, conn)
+	if err != nil {
+		return err
+	}
+	for _, c := range commands {
 		if err := conn.Exec(ctx, c.text); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// keepingRole adds a return to the present role, because the script's role may not be allowed to call `enter`.
+func (p preamble) keepingRole(ctx context.Context, conn Conn) (preamble, error) {
+	if !slices.ContainsFunc(p, func(c command) bool { return slices.Contains(c.outerWords(), "role") }) {
+		return p, nil
+	}
+	row, err := conn.Query(ctx, "show role")
+	if err != nil {
+		return nil, err
+	}
+	back := `set local role "` + strings.ReplaceAll(row[0], `"`, `""`) + `"`
+	return append(slices.Clip(p), command{text: back}), nil
 }
 
 func (c command) setsIsolation() bool {

@@ -62,10 +62,10 @@ class AsyncpgGuard(Guard):
             if is_alone:
                 await _execute(self.connection, "commit")
 
-    async def isolation_level(self) -> str:
-        statement = await _prepare(self.connection, "show transaction_isolation", name="")
-        ((level,),) = await _fetch_prepared(statement)
-        return str(level)
+    async def show(self, setting: str) -> str:
+        statement = await _prepare(self.connection, f"show {setting}", name="")
+        ((value,),) = await _fetch_prepared(statement)
+        return str(value)
 
     async def _prepare_unnamed(self, sql: str) -> Any:
         """Keeps the statement if it can run on any session of the pooler, which saves a round trip.

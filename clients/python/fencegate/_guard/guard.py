@@ -129,8 +129,8 @@ class Guard(ABC):
         """
 
     @abstractmethod
-    async def isolation_level(self) -> str:
-        """That of the present transaction. It uses `show`, because a query would take the snapshot."""
+    async def show(self, setting: str) -> str:
+        """Returns a setting. Unlike a query, this does not take the transaction's snapshot."""
 
     @abstractmethod
     async def close(self) -> None: ...
@@ -294,8 +294,12 @@ class Guard(ABC):
         """Entering takes the snapshot. The script repeats these commands."""
         if preamble.modes:
             await self.execute(preamble.modes)
-        if preamble.locks and await self.isolation_level() not in ("read committed", "read uncommitted"):
-            await self.execute(preamble.locks)
+        if not preamble.locks or (await self.show("transaction_isolation")).startswith("read "):
+            return
+        role = await self.show("role")
+        await self.execute(preamble.locks)
+        if await self.show("role") != role:  # The script's role may not be allowed to enter.
+            await self.execute('set local role "{}"'.format(role.replace('"', '""')))
 
     def _note_entered(self, was_marked: bool) -> None:
         # An older mark would outlast a rollback to a savepoint in between.

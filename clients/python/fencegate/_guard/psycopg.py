@@ -48,10 +48,10 @@ class PsycopgGuard(Guard):
             _execute(cursor, sql, parameters or None, prepare=None if parameters else False)
             return bool(sql[:6] == "select" and cursor.fetchall())
 
-    async def isolation_level(self) -> str:
+    async def show(self, setting: str) -> str:
         with plain_cursor(self.connection) as cursor:
-            _execute(cursor, "show transaction_isolation", prepare=False)
-            return str(cursor.pgresult.get_value(0, 0), "ascii")
+            _execute(cursor, f"show {setting}", prepare=False)
+            return str(cursor.pgresult.get_value(0, 0), self.connection.info.encoding)
 
     async def send_with_enter(self, tokens: Tokens, send: Callable[[], Awaitable[object]]) -> bool:
         return _HAS_PIPELINE and await Pipeline(self.connection, self.session).send(tokens, send)
@@ -83,10 +83,10 @@ class AsyncPsycopgGuard(PsycopgGuard):
             await _execute_async(cursor, sql, parameters or None, prepare=None if parameters else False)
             return bool(sql[:6] == "select" and await cursor.fetchall())
 
-    async def isolation_level(self) -> str:
+    async def show(self, setting: str) -> str:
         async with plain_cursor(self.connection) as cursor:
-            await _execute_async(cursor, "show transaction_isolation", prepare=False)
-            return str(cursor.pgresult.get_value(0, 0), "ascii")
+            await _execute_async(cursor, f"show {setting}", prepare=False)
+            return str(cursor.pgresult.get_value(0, 0), self.connection.info.encoding)
 
 
 def _text(cursor: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Text:

@@ -53,10 +53,10 @@ class Psycopg2Guard(Guard):
             cursor.execute(sql, parameters or None)
             return bool(cursor.description and cursor.rowcount)
 
-    async def isolation_level(self) -> str:
+    async def show(self, setting: str) -> str:
         with extensions.cursor(self.connection) as cursor:
             extensions.register_type(extensions.UNICODE, cursor)
-            cursor.execute("show transaction_isolation")
+            cursor.execute(f"show {setting}")
             return str(cursor.fetchone()[0])
 
     async def begin_with(self, sql: str, *parameters: Secret) -> bool:

@@ -7,8 +7,9 @@
  * - A statement that spans transactions runs while the session holds the token's lock.
  *
  * A transaction on a standby enters no fence. It cannot write, not even after the standby's promotion.
- * On a replica that cannot call fencegate's functions, the guard makes each transaction read-only instead.
+ * On a replica that cannot check tokens, the guard makes each transaction read-only instead.
  */
+import { DATABASE_IDENTITY } from '../lease/database-identity.ts'
 import { sqlstate, warn } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
 import type { Fence } from '../lease/token.ts'
@@ -155,12 +156,16 @@ export class Guard {
   async #guard(statement: Submission, leases: readonly Lease[], status: string): Promise<Outcome> {
     if (leases.length === 0 || statement.isControl(status)) return this.#send([], statement)
     if (statement.preamble.length > 0) {
-      statement.fitPreambleTo(statement.isolationLevel ?? (await this.#isolationLevel()))
+      statement.fitPreambleTo(statement.isolationLevel ?? (await this.#show('transaction_isolation')))
+      if (statement.preambleMaySetRole) statement.enterAs(await this.#show('role'))
     }
     if (this.#isForReads && this.#cannotEnter === undefined && status !== 'E') {
-      const answer = await this.#send([...(status === 'T' ? statement.preamble : []), { text: CANNOT_ENTER }])
+      const preamble = status === 'T' ? statement.preamble : []
+      const answer = await this.#send([...preamble, { text: CANNOT_ENTER }, { text: DATABASE_IDENTITY }])
       if (answer.error) return answer
-      this.#cannotEnter = answer.values.at(-1) === 'yes'
+      const [lacksSchema, identity] = answer.values.slice(preamble.length)
+      this.#cannotEnter =
+        lacksSchema === 'yes' || (identity ? await leases[0]?.isOtherDatabase(identity) : false)
     }
     if (this.#cannotEnter && !statement.isSpanning) return this.#readOnly(statement)
     const inTransactions = () =>
@@ -182,9 +187,9 @@ export class Guard {
       : this.#send(before, statement)
   }
 
-  async #isolationLevel(): Promise<string> {
+  async #show(setting: string): Promise<string> {
     // Unlike a query, this takes no snapshot.
-    const { values } = await this.#wire.send([{ text: 'show transaction_isolation' }])
+    const { values } = await this.#wire.send([{ text: `show ${setting}` }])
     return values[0] ?? 'unknown'
   }
 

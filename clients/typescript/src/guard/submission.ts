@@ -100,6 +100,15 @@ export class Submission {
     if (/^read\s/i.test(isolationLevel)) this.#preamble = this.#statement.transactionSettings
   }
 
+  get preambleMaySetRole(): boolean {
+    return this.#preamble.some((text) => /\brole\b/i.test(text))
+  }
+
+  /** Ends the preamble with a return to this role, which then calls `enter`. */
+  enterAs(role: string): void {
+    this.#preamble = [...this.#preamble, `set local role "${role.replaceAll('"', '""')}"`]
+  }
+
   get isolationLevel(): string | undefined {
     return this.#statement.isolationLevel
   }

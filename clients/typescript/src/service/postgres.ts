@@ -4,6 +4,7 @@ import { Listener } from '../connection/listener.ts'
 import { isOldSchema, REQUEST_TIMEOUT, type Connections, type Query } from '../connection/pool.ts'
 import { arrayOf } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
+import { DATABASE_IDENTITY } from '../lease/database-identity.ts'
 import { ignore, isLostAnswer, LockHeld, OpenTransactionError, sqlstate, warn } from '../lease/errors.ts'
 import {
   isDue,
@@ -162,6 +163,15 @@ export class PostgresLeases implements LeaseProvider {
   async check({ name, token }: Fence): Promise<void> {
     const text = 'select 1 where fencegate.enter($1, $2)'
     await this.#connections.queryWithRetry({ text, values: [name, token], lane: 'acquire' })
+  }
+
+  async identity(): Promise<string | undefined> {
+    const { row } = await this.#connections.queryWithRetry({
+      text: DATABASE_IDENTITY,
+      values: [],
+      lane: 'acquire',
+    })
+    return row[0] as string | undefined
   }
 
   /** Returns what the open transactions under these tokens have done. A writer gets half a second to end. */

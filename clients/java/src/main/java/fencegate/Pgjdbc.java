@@ -97,7 +97,7 @@ final class Pgjdbc {
   }
 
   void run(Preamble preamble, String prefix) throws SQLException {
-    preamble.run(connection, prefix, this::hasFixedSnapshot);
+    preamble.run(connection, prefix, this::hasFixedSnapshot, () -> value("show role"));
   }
 
   /**

@@ -13,8 +13,8 @@ import java.util.stream.Stream;
  * The first commands of a script that have to precede its snapshot, such as {@code lock table}.
  * {@code enter} takes that snapshot, so the guard runs them first. The script then repeats them.
  *
- * <p>At read committed, each command gets a new snapshot, so {@code enter} can come first. That
- * matters after {@code set role}, because the new role may not be allowed to call it.
+ * <p>At read committed, each command gets a new snapshot, so {@code enter} can come first.
+ * Otherwise the guard undoes a {@code set role}, because the new role may not be allowed to enter.
  */
 final class Preamble {
   static final Preamble NONE = new Preamble(List.of(), null);
@@ -75,7 +75,8 @@ final class Preamble {
   }
 
   /** The prefix begins the transaction, unless the driver does. */
-  void run(Connection connection, String prefix, SqlCall<Boolean> hasFixedSnapshot)
+  void run(
+      Connection connection, String prefix, SqlCall<Boolean> hasFixedSnapshot, SqlCall<String> role)
       throws SQLException {
     List<Command> commands = read(texts);
     if (commands.isEmpty()) {
@@ -83,7 +84,11 @@ final class Preamble {
     }
     execute(connection, prefix + join(commands.stream().filter(Command::setsIsolation)));
     if (hasFixedSnapshot.run()) {
-      execute(connection, join(commands.stream()));
+      String script = join(commands.stream());
+      if (commands.stream().anyMatch(command -> command.words.contains("role"))) {
+        script += "\n; set local role \"" + role.run().replace("\"", "\"\"") + '"';
+      }
+      execute(connection, script);
     }
   }
 
