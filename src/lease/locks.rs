@@ -316,7 +316,7 @@ impl Locks {
         };
         let owner = token.secret.owner();
         // The lock first: the database then learns that the holder is alive, and lets it write again after a restart.
-        let term = match service.renew(fence, &owner).await {
+        let term = match service.keep_alive(fence, &owner).await {
             Err(Error::LeaseLost) => {
                 return self
                     .renew_if_of_database(fence, token)

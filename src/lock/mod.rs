@@ -193,6 +193,12 @@ pub trait LockService: LockServiceAdmin {
     /// The lock may or may not be renewed.
     async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error>;
 
+    /// Like [`renew`](Self::renew), for a lock that has its token. The term may count from an earlier request,
+    /// so it does not prove that the lock was still held when this call began.
+    async fn keep_alive(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
+        self.renew(fence, owner).await
+    }
+
     /// Releases a lock. Returns whether the owner held it until then.
     ///
     /// # Cancel safety

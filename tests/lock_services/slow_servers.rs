@@ -87,6 +87,31 @@ async fn slow_zookeeper_works() {
 }
 
 #[tokio::test]
+async fn zookeeper_renews_for_a_caller_that_waits_less_than_a_round_trip() {
+    const ROUND_TRIP: Duration = Duration::from_secs(3);
+    let server = ZooKeeper::start().await;
+    let network = Network::start("zookeeper", vec![server.endpoint()]).await;
+    let ttl = Duration::from_secs(20);
+    let options = AcquireOptions { ttl, ..options() };
+    let held = network.locks.acquire_grant(&name("a"), options).await.unwrap();
+    let renew = || timeout(ROUND_TRIP / 2, network.locks.renew(&held.fence, &held.token));
+    network.slow_down(ROUND_TRIP);
+    let mut deadline = held.term.deadline;
+    while !held.term.deadline.has_passed() {
+        if let Ok(term) = renew().await {
+            deadline = term.unwrap().deadline;
+            assert!(deadline.remaining() <= ttl - ROUND_TRIP);
+        }
+        assert!(!deadline.has_passed());
+    }
+
+    // A response renews the lock only once, so a caller notices when no more arrive.
+    network.proxies[0].pause();
+    let renewals = [renew().await, renew().await, renew().await, renew().await];
+    assert!(renewals[3].is_err(), "{renewals:?}");
+}
+
+#[tokio::test]
 async fn slow_redis_works() {
     let server = Redis::start().await;
     let network = Network::start("redis", vec![server.endpoint()]).await;

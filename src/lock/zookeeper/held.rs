@@ -8,12 +8,16 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use uuid::Uuid;
+use zookeeper_client::Error as ZkError;
 
-use super::session::Session;
+use super::{
+    overlapping_reads::{self, Confirmation, OverlappingReads},
+    session::Session,
+};
 use crate::{
     background_release,
     clock::Moment,
-    lock::{Lock, Term},
+    lock::{Lock, Term, slow_servers::in_time},
     name::FenceName,
     token::LockOwner,
 };
@@ -38,7 +42,17 @@ pub(super) struct HeldLock {
     pub(super) request: Option<Uuid>,
     key: LockKey,
     lock: Arc<Mutex<Lock>>,
+    reads: Arc<OverlappingReads>,
     expiry: AbortHandle,
+}
+
+/// Which read may confirm a lock.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Proof {
+    /// Only one that is sent now. A token is issued on no other proof.
+    NewRead,
+    /// Also one that is already on its way.
+    NextResponse,
 }
 
 impl HeldLocks {
@@ -56,6 +70,7 @@ impl HeldLocks {
             request: None,
             key: key.clone(),
             lock,
+            reads: Arc::default(),
             // The session's runtime, since another one may end earlier.
             expiry: session.runtime.spawn(expiry).abort_handle(),
         };
@@ -134,6 +149,17 @@ impl HeldLocks {
 impl HeldLock {
     pub(super) fn deadline(&self) -> Moment {
         self.lock.lock().term.deadline
+    }
+
+    pub(super) async fn confirm(&self, proof: Proof) -> Confirmation {
+        match proof {
+            Proof::NewRead => overlapping_reads::confirm(&self.session, &self.path).await,
+            Proof::NextResponse => {
+                let ttl = self.lock.lock().term.ttl;
+                let response = in_time(self.reads.next(&self.session, &self.path, ttl)).await;
+                response.unwrap_or(Err(ZkError::Timeout))
+            }
+        }
     }
 
     /// Extends the lock after ZooKeeper has confirmed a request that was sent at `sent`. Returns `None` if the

@@ -24,6 +24,7 @@
 
 mod connector;
 mod held;
+mod overlapping_reads;
 mod session;
 mod sessions;
 #[cfg_attr(not(feature = "zookeeper-tls"), path = "no_tls.rs")]
@@ -50,7 +51,7 @@ use zookeeper_client::Error as ZkError;
 pub use self::url::ZookeeperUrl;
 use self::{
     connector::SessionConnector,
-    held::{HeldLock, HeldLocks, LockKey},
+    held::{HeldLock, HeldLocks, LockKey, Proof},
     session::{Contender, STALLED, Session, ZnodeData, new_name_prefix},
     sessions::Sessions,
     tls::ZookeeperTls,
@@ -151,7 +152,7 @@ impl ZookeeperLocks {
             }
             if place == 0 {
                 // The renewal adopts the znode into the stand-in.
-                return match Box::pin(self.renew_lock(&request.fence, &request.owner)).await {
+                return match Box::pin(self.renew_lock(&request.fence, &request.owner, Proof::NewRead)).await {
                     Err(Error::LeaseLost) => Err(ZkError::NoNode),
                     renewed => Ok(renewed.inspect(|_| delete_on_drop.disarm())),
                 };
@@ -273,12 +274,12 @@ impl ZookeeperLocks {
     }
 
     /// Renews a lock, and adopts it unless its znode is in a working session of this process.
-    async fn renew_lock(&self, fence: &FenceName, owner: &LockOwner) -> Result<Lock, Error> {
+    async fn renew_lock(&self, fence: &FenceName, owner: &LockOwner, proof: Proof) -> Result<Lock, Error> {
         let key = (fence.clone(), *owner);
         let mut attempts = 0;
         loop {
             attempts += 1;
-            if let Some(lock) = self.renew_held(&key).await? {
+            if let Some(lock) = self.renew_held(&key, proof).await? {
                 return Ok(lock);
             }
             let (holder, _) = self.holder(fence).await?.ok_or(Error::LeaseLost)?;
@@ -299,14 +300,12 @@ impl ZookeeperLocks {
 
     /// Renews a lock whose znode is in a session of this process. Returns `None` if there is no such znode,
     /// or if a stand-in has to adopt it.
-    async fn renew_held(&self, key: &LockKey) -> Result<Option<Lock>, Error> {
+    async fn renew_held(&self, key: &LockKey, proof: Proof) -> Result<Option<Lock>, Error> {
         let Some(held) = self.held.get(key) else {
             return Ok(None);
         };
-        let sent = Moment::now();
-        let read = held.session.read(held.path.clone());
-        match held.session.unless_stalled(read).await {
-            Ok(Some(_)) => match held.extend(sent) {
+        match held.confirm(proof).await {
+            Ok(Some(sent)) => match held.extend(sent) {
                 Some(lock) => return Ok(Some(lock)),
                 // The znode has expired. Another process may have adopted the lock since the read, though.
                 None => self.delete_held(&held).await.map(drop)?,
@@ -390,7 +389,7 @@ impl LockService for ZookeeperLocks {
     async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
         let give_up = Moment::now() + request.wait;
         let key = (request.fence.clone(), request.owner);
-        let lock = match self.renew_held(&key).await? {
+        let lock = match self.renew_held(&key, Proof::NewRead).await? {
             Some(lock) => lock,
             None => self.queue_up_with_retries(request, give_up).await?,
         };
@@ -399,7 +398,11 @@ impl LockService for ZookeeperLocks {
     }
 
     async fn renew(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
-        Ok(self.renew_lock(fence, owner).await?.term)
+        Ok(self.renew_lock(fence, owner, Proof::NewRead).await?.term)
+    }
+
+    async fn keep_alive(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
+        Ok(self.renew_lock(fence, owner, Proof::NextResponse).await?.term)
     }
 
     async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
