@@ -53,8 +53,7 @@ def missed_targets(fault: str, route: str, calls: list[Call], is_timed: bool) ->
     late = [call for call in calls if call.began > limit]
     must_succeed = [call for call in late if call.kind == "task"] if fault == "primary-replaced" else calls
     yield from (f"failed: {call}" for call in must_succeed if call.error)
-    # nginx counts a 503 against a gateway only if it resends the request, which it must not do with a write.
-    if is_timed and (fault, route) != ("cut-store", "nginx"):
+    if is_timed:
         yield from (f"still slow: {call}" for call in slow_writes(late))
 
 

@@ -120,6 +120,11 @@ impl Gateway {
 }
 
 impl HealthState {
+    pub(in crate::gateway) fn is_database_down(&self) -> bool {
+        let [database, _] = *self.0.lock();
+        database.is_some()
+    }
+
     fn update(&self, results: [(&str, &Option<String>); 2]) -> [Option<OffsetDateTime>; 2] {
         let mut down_since = self.0.lock();
         for (since, (server, problem)) in down_since.iter_mut().zip(results) {

@@ -3,6 +3,7 @@
 pub(super) mod access_log;
 mod authentication;
 mod connection_close;
+mod decline;
 pub(super) mod origin_check;
 mod trace_context;
 mod unread_body;
@@ -71,6 +72,9 @@ async fn answer(
     match authenticate(gateway, &mut request) {
         Ok(principal) => *client = Some(principal),
         Err(error) => return error.into_response(),
+    }
+    if decline::is_wanted(gateway, &request) {
+        return decline::respond(request).await;
     }
     let route = request.extensions().get::<MatchedPath>();
     let is_counted = request.method().is_safe() && !route.is_some_and(|route| is_probe(route.as_str()));

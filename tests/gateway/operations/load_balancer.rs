@@ -100,6 +100,30 @@ async fn client_outlives_a_gateway_behind_a_proxy() {
     }
 }
 
+#[tokio::test]
+async fn nginx_leaves_a_gateway_without_its_database() {
+    // The second database stands for one that its gateway cannot reach.
+    let mut backends = [GatewayBackend::postgres().await, GatewayBackend::postgres().await];
+    let gateways = [backends[0].gateway().await, backends[1].gateway().await];
+    let (mut nginx, _folder, client) = start_nginx(NGINX, [gateways[0].port, gateways[1].port]).await;
+    let token = gateways[0].client().acquire("a").await;
+    let value = "v".repeat(1_000_000);
+
+    backends[1].postgres.as_mut().unwrap().kill9();
+    gateways[1].client().get("/readyz").await.expect(503);
+    for key in ["k", "l", "m", "n"] {
+        client.put("a", key, &token, value.clone()).await.expect(201);
+    }
+
+    // If all gateways decline, one of them still tells the reason.
+    backends[0].postgres.as_mut().unwrap().kill9();
+    gateways[0].client().get("/readyz").await.expect(503);
+    for _ in 0..2 {
+        client.read("a", "k").await.problem(503, "store-unavailable");
+    }
+    nginx.terminate().await;
+}
+
 /// Acquires, writes and releases once. No request is retried.
 async fn use_a_lease(client: &HttpClient, fence: &str) {
     let token = client.acquire(fence).await;
