@@ -26,6 +26,8 @@ def test_role_needs_no_grant(driver: str, fence: str, sql: Sql) -> None:
             connection = checkout.connection.driver_connection
             run(connection, f"set transaction isolation level repeatable read; {script}")
             run(connection, script)
+            run(connection, f"begin; set role {name}; insert into {name} default values; commit")
+            run(connection, "reset role")
 
     run_blocking(make_engine(driver, autocommit=True), program)
-    assert sql(f"select count(*) from {name} where n = '{name}'") == 2
+    assert sql(f"select count(*) from {name} where n = '{name}'") == 3

@@ -26,7 +26,7 @@ from .._drivers import Secret, array, was_disconnected
 from .._lease.commits import sending
 from .._lease.context import held, is_subject_to_leaders
 from .._lease.enter import for_each, naming_missing_grant
-from .._lease.errors import Error, LeaseLost, logger, sqlstate
+from .._lease.errors import INSUFFICIENT_PRIVILEGE, Error, LeaseLost, logger, sqlstate
 from .._lease.grant import Store
 from .._lease.leaders import warn_of_missing_lease
 from .._lease.lease import Lease
@@ -470,7 +470,15 @@ class Guard(ABC):
         for lease in self._leases:
             if was_open:  # The transaction takes over from the session.
                 await self.execute(_TRY_ENTER, *_arrays([lease]))
-            await self.execute(_LEAVE_SESSION, *_arrays([lease]))
+            try:
+                await self.execute(_LEAVE_SESSION, *_arrays([lease]))
+            except Exception as error:
+                if was_open or sqlstate(error) != INSUFFICIENT_PRIVILEGE:
+                    raise
+                # The statement has committed, and has left a role that may not use the schema.
+                await self.execute("rollback and chain" if self.is_in_transaction() else "begin")
+                await self.execute("set local role to default")
+                await self.execute(_LEAVE_SESSION, *_arrays([lease]))
         if self._has_copied_tokens:
             await self.execute("reset fencegate.token")
         if self.is_in_transaction() and not was_open:  # The driver has begun it.

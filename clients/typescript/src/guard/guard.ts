@@ -33,6 +33,7 @@ const ENTER_OR_READ_ONLY = `${MAKE_READ_ONLY} where not ${unlessOnStandby('try_e
 const ENTER_STRICTLY = 'select where fencegate.enter($1, $2)'
 const ENTER_SESSION = 'select fencegate.enter_session($1, $2)'
 const LEAVE_SESSION = 'select fencegate.leave_session($1, $2)'
+const USE_DEFAULT_ROLE = "select set_config('role', null, true)"
 /** Only a direct session can enter fences. A pooler makes up the process id of its handshake. */
 const SESSION_KIND = `select case
   when pg_backend_pid()::text <> $1 then 'proxied'
@@ -293,8 +294,11 @@ export class Guard {
       values: [name, token],
     }))
     this.#session.clear()
+    if (leave.length === 0 || !(await this.#wire.send(leave)).error) return
+    // The statement may have left a role that cannot use the schema.
+    const { error } = await this.#wire.send([{ text: USE_DEFAULT_ROLE }, ...leave])
     // The connection's next user must not inherit a token.
-    if (leave.length > 0 && (await this.#wire.send(leave)).error) this.#wire.close()
+    if (error) this.#wire.close()
   }
 
   async #afterCheck(statement: Submission, leases: readonly Lease[]): Promise<Outcome> {

@@ -195,7 +195,7 @@ final class Enter {
   void leaveSession() throws SQLException {
     try {
       for (Token token : inSession) {
-        connection.withoutBegin(() -> connection.query(LEAVE_SESSION, token));
+        connection.withoutBegin(() -> leave(token));
       }
     } catch (SQLException e) {
       // The connection's next user must not inherit a token.
@@ -203,6 +203,15 @@ final class Enter {
     } finally {
       inSession.clear();
       inTransaction.clear();
+    }
+  }
+
+  private boolean leave(Token token) throws SQLException {
+    try {
+      return connection.query(LEAVE_SESSION, token);
+    } catch (SQLException e) {
+      // The statement may have left a role that cannot use the schema.
+      return connection.query("set local role to default;" + LEAVE_SESSION, token);
     }
   }
 
