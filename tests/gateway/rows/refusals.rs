@@ -165,9 +165,13 @@ async fn ignored_duplicate_that_omits_an_input_reaches_no_other_fence() {
     let requests = r#"
         POST beu0/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
         POST beu0/tables/job | token: $t | prefer: resolution=ignore-duplicates
-            | [{"id": 1, "queue": "other"}] -> 403 fence-mismatch
+            | ([{"id": 1, "queue": "other"}]|[{"id": 1, "queue": "other", "region": null, "shard": 0}])
+        POST beu0/tables/job | token: $t | {"id": 6, "queue": "other", "region": null, "shard": 0}
+        -> 403 fence-mismatch
+        POST beu0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"id": 1}] -> 200
         POST beu0/tables/job | token: $t | prefer: resolution=ignore-duplicates
-            | [{"id": 2, "queue": "b"}, {"id": (2|3), "queue": "b"}] -> 201 | {"inserted": 1}
+            | [{"id": 2, "queue": "b"}, {"id": (2|3), "queue": "b", "region": null, "shard": 0}]
+        -> 201 | {"inserted": 1}
         POST beu0/tables/job | token: $t | prefer: resolution=ignore-duplicates
             | [{"id": 4, "queue": "b"}, {"id": (1|2|5), "queue": "other"}]
         -> 403 fence-mismatch | {"line": 2}
@@ -177,7 +181,7 @@ async fn ignored_duplicate_that_omits_an_input_reaches_no_other_fence() {
         served.rows("job").await,
         "(1,other,eu,0,othereu0) (2,b,eu,0,beu0) (3,b,eu,0,beu0)"
     );
-    assert_eq!(served.rows("attempt").await, "(b) (b) (b) (b)");
+    assert_eq!(served.rows("attempt").await, "() (b) (b) (b) (b)");
 }
 
 async fn partition_that_was_just_attached_has_one_fence(triggers: &str) {

@@ -129,6 +129,11 @@ impl<'a> FenceInputs<'a> {
         for name in self.columns {
             let column = sql.identifier(name);
             let mut has_input = format!("r.value -> {} is not null", literal(Some(name)));
+            // A trigger may replace a null, too.
+            has_inputs.push(format!(
+                "(not {has_input} or r.value ->> {} is not null)",
+                literal(Some(name))
+            ));
             let mut cases = format!("when {has_input} then {}", given_value(&mut sql, name));
             if join.is_some() {
                 let is_stored = format!("t.{} is not null", sql.identifier(fence_column));
@@ -175,13 +180,14 @@ impl<'a> FenceInputs<'a> {
         let mut values = Vec::new();
         for name in self.columns {
             let column = sql.identifier(name);
-            let omitted = match defaults.get(name).filter(|default| !default.is_volatile) {
+            let default = match defaults.get(name).filter(|default| !default.is_volatile) {
                 Some(default) => format!("({})::{}", default.expression, sql.base_type(name).name),
-                None => format!("s.{column}"),
+                None => "null".into(),
             };
             let given = given_value(&mut sql, name);
             values.push(format!(
-                "coalesce({}, case when r.value -> {} is null then {omitted} else {given} end) as {column}",
+                "coalesce({}, case when r.value -> {} is null then {default} else {given} end, s.{column})
+                 as {column}",
                 sql.null_of(name),
                 literal(Some(name)),
             ));
@@ -193,7 +199,13 @@ impl<'a> FenceInputs<'a> {
             sql.is_fence(fence)
         );
         let is_own = sql.is_own();
-        let rows = sql.parameters.text(serde_json::json!(self.rows).to_string());
+        // A row without any input names no fence.
+        let rows: Vec<_> = self
+            .rows
+            .iter()
+            .filter(|row| row.values().any(Option::is_some))
+            .collect();
+        let rows = sql.parameters.text(serde_json::json!(rows).to_string());
         Some(sql.finish(format!(
             "with samples as materialized (
                  select t.* from (values (true), (false)) v (is_stored)
@@ -205,8 +217,8 @@ impl<'a> FenceInputs<'a> {
         )))
     }
 
-    pub(super) fn has_gaps(&self) -> bool {
-        self.has_gaps
+    pub(super) fn has_gaps_or_nulls(&self) -> bool {
+        self.has_gaps || self.rows.iter().flat_map(BTreeMap::values).any(Option::is_none)
     }
 }
 

@@ -184,7 +184,7 @@ impl<'a> RowWriter<'a> {
         }
         self.check_generated_fence(&source.fence_inputs).await?;
         let may_skip_unchecked =
-            bulk.operation.resolution == Some(Resolution::Ignore) && source.fence_inputs.has_gaps();
+            bulk.operation.resolution == Some(Resolution::Ignore) && source.fence_inputs.has_gaps_or_nulls();
         let defaults = if source.has_gaps() || may_skip_unchecked {
             defaults::read(self.session, bulk.scope).await?
         } else {
