@@ -38,10 +38,17 @@ def ended(cluster: Cluster, part: str, how: Signals) -> Iterator[None]:
 
 @contextmanager
 def silent(cluster: Cluster, part: str) -> Iterator[None]:
-    group = cluster.servers.processes[process_name(cluster, part)].pid
-    os.killpg(group, SIGSTOP)
+    name = process_name(cluster, part)
+    process = cluster.servers.processes[name]
+    os.killpg(process.pid, SIGSTOP)
     yield
-    os.killpg(group, SIGCONT)
+    if (cluster.service, part) == ("etcd", "leader"):
+        # If it woke up, it would revoke the leases of any client, well into the next fault.
+        os.killpg(process.pid, SIGKILL)
+        process.wait(TIMEOUT)
+        cluster.servers.starters[name]()
+    else:
+        os.killpg(process.pid, SIGCONT)
 
 
 @contextmanager
