@@ -150,6 +150,15 @@ test('a leader that logs a broken connection and passes its error on comes back'
   assert.equal(terms, 2)
 })
 
+test("pool.query gets the server's fatal error, even if the socket closes during the lease's check", async () => {
+  await locks.lock(fence(), async (lease) => {
+    await other.query('begin')
+    await other.query('select from fencegate.current_token where name = $1 for update', [lease.name])
+    pool.once('acquire', (client: pg.PoolClient) => client.once('end', () => void other.query('rollback')))
+    await assert.rejects(pool.query('select pg_terminate_backend(pg_backend_pid())'), { code: '57P01' })
+  })
+})
+
 test('a leader whose pool is exhausted or has ended is not restarted', async () => {
   const small = new pg.Pool({ connectionString: url, max: 1 })
   const leader = new Client(small)

@@ -28,6 +28,7 @@ export interface PgClient {
   readonly queryQueue?: Submittable[]
   getTransactionStatus?(): string | null
   query(...question: unknown[]): unknown
+  emit(event: string, ...values: unknown[]): boolean
 }
 
 type Callback = (...results: unknown[]) => void
@@ -85,6 +86,7 @@ class GuardedConnection {
   /** Statements that the driver has submitted, and the guard has not sent. Several only in pipeline mode. */
   readonly #waiting: { query: Submittable; context: Context; leases: readonly Lease[] }[] = []
   #isRunning = false
+  #hasDelayedErrors = false
   /** The leases of the code whose statement is being answered. */
   #context: Context
 
@@ -184,8 +186,23 @@ class GuardedConnection {
     const handleError = query.handleError.bind(query)
     query.handleError = (error, connection) => {
       if (this.#wire.isBroken && !this.#client._ending)
-        void this.#explain(error, leases).then((reason) => handleError(reason, connection))
+        this.#delayErrorEvents(this.#explain(error, leases).then((reason) => handleError(reason, connection)))
       else handleError(error, connection)
+    }
+  }
+
+  /** The socket closes after a fatal error. `pool.query` would report that, unless its statement fails first. */
+  #delayErrorEvents(failure: Promise<unknown>): void {
+    if (this.#hasDelayedErrors) return
+    this.#hasDelayedErrors = true
+    const emit = this.#client.emit.bind(this.#client)
+    let hasFailed = false
+    const failed = failure.then(() => (hasFailed = true))
+    this.#client.emit = (event, ...values) => {
+      if (event !== 'error' || hasFailed) return emit(event, ...values)
+      // The driver reports nothing for a connection that the program has closed.
+      void failed.then(() => this.#client._ending || emit(event, ...values))
+      return true
     }
   }
 
