@@ -142,46 +142,15 @@ async fn sequence_or_trigger_may_supply_an_input_of_a_generated_fence() {
         POST b0/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
         POST b0/tables/job | token: $t | ({"id": 0}|{"queue": "b"}|[{}, {}]) -> 201
         POST b0/tables/job | token: $t | ({"id": 9}|{"queue": "b"}|[{}]) -> 403 fence-mismatch
+
+        # A skipped row could not be checked afterwards.
         POST b0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"queue": "b"}]
+        -> 422 row-invalid | {"column": "id"}
+        POST b0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"id": 1}]
         -> 403 fence-mismatch
-        POST b0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"id": 1}] -> 200
     "#;
     served.client.exchange([], requests).await;
     assert_eq!(served.rows("job").await, "(0,b,b0) (1,b,b0) (2,b,b0) (3,b,b0)");
-}
-
-#[tokio::test]
-async fn ignored_duplicate_that_omits_an_input_reaches_no_other_fence() {
-    let create = "
-        create table job (id int primary key, queue text, region text, shard int default floor(random()),
-                          fence text generated always as (queue || region || shard) stored);
-        insert into job values (1, 'other', 'eu');
-        create table attempt (queue text);
-        create function fill() returns trigger language plpgsql as $$ begin
-            new.region := 'eu'; insert into attempt values (new.queue); return new;
-        end $$;
-        create trigger fill before insert on job for each row execute function fill()";
-    let mut served = ServedTables::start(&[create], &["job:fence-column=fence"]).await;
-    let requests = r#"
-        POST beu0/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
-        POST beu0/tables/job | token: $t | prefer: resolution=ignore-duplicates
-            | ([{"id": 1, "queue": "other"}]|[{"id": 1, "queue": "other", "region": null, "shard": 0}])
-        POST beu0/tables/job | token: $t | {"id": 6, "queue": "other", "region": null, "shard": 0}
-        -> 403 fence-mismatch
-        POST beu0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"id": 1}] -> 200
-        POST beu0/tables/job | token: $t | prefer: resolution=ignore-duplicates
-            | [{"id": 2, "queue": "b"}, {"id": (2|3), "queue": "b", "region": null, "shard": 0}]
-        -> 201 | {"inserted": 1}
-        POST beu0/tables/job | token: $t | prefer: resolution=ignore-duplicates
-            | [{"id": 4, "queue": "b"}, {"id": (1|2|5), "queue": "other"}]
-        -> 403 fence-mismatch | {"line": 2}
-    "#;
-    served.client.exchange([], requests).await;
-    assert_eq!(
-        served.rows("job").await,
-        "(1,other,eu,0,othereu0) (2,b,eu,0,beu0) (3,b,eu,0,beu0)"
-    );
-    assert_eq!(served.rows("attempt").await, "() (b) (b) (b) (b)");
 }
 
 async fn partition_that_was_just_attached_has_one_fence(triggers: &str) {

@@ -133,12 +133,14 @@ pub(crate) enum RequestRejection {
     RepeatedKey,
     /// A row of an upsert is new, and has a value for an identity column. The subject is the column.
     IdentityOfNewRow,
+    /// A new row lacks a column from which its fence is generated. The subject is that column.
+    MissingFenceInput,
     /// Another request has claimed the idempotency key, or has stored its answer.
     KeyInUse,
 }
 
 impl RequestRejection {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Token,
         Self::AlteredTable,
         Self::Skipped,
@@ -152,6 +154,7 @@ impl RequestRejection {
         Self::Unmet,
         Self::RepeatedKey,
         Self::IdentityOfNewRow,
+        Self::MissingFenceInput,
         Self::KeyInUse,
     ];
 

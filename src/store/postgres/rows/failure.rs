@@ -4,6 +4,7 @@ use sqlx::postgres::PgDatabaseError;
 
 use super::{
     builder::{ColumnValue, Scope, StatementBuilder},
+    generated_fence::missing_input,
     types::Shape,
 };
 use crate::{
@@ -139,6 +140,7 @@ fn of_rejection(rejection: RequestRejection, subject: Vec<String>) -> Option<Row
             "is generated, and the fence has no row to update: check the key, or leave the column out to insert \
              a row",
         ),
+        RequestRejection::MissingFenceInput => missing_input(first),
         RequestRejection::TooLong => RowError::TooLong(first.parse().unwrap_or_default()),
         RequestRejection::StoredKey => RowError::Invalid(Violation::new(format!(
             "the table would store the key {first} as {}: write that in the path",

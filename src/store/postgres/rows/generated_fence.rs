@@ -2,8 +2,7 @@
 //!
 //! An input that a row omits has its default or its stored value. That does not tell the fence if the default
 //! is volatile, or if the fence is null until a trigger has supplied the input. Such a row is left to the
-//! statement that writes it, which rolls back unless the row ends up under the request's fence. A row that
-//! the statement skips has run its triggers all the same, so it gets a second check.
+//! statement that writes it, which rolls back unless the row ends up under the request's fence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +12,7 @@ use super::{
     defaults::{self, Defaults},
 };
 use crate::store::{
-    RowChange,
+    RowChange, RowError, Violation,
     postgres::request::statement::{RequestRejection, Statement, all_of, literal},
 };
 
@@ -21,6 +20,8 @@ use crate::store::{
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum OmittedInput<'a> {
     Default,
+    /// The default, which must tell the fence. The write may skip the row, and then cannot check it.
+    KnownDefault,
     /// That of the fence's row with the same key. Without such a row, nothing is written.
     Stored,
     /// That of the fence's row with the same values in these columns, or else the default.
@@ -129,11 +130,6 @@ impl<'a> FenceInputs<'a> {
         for name in self.columns {
             let column = sql.identifier(name);
             let mut has_input = format!("r.value -> {} is not null", literal(Some(name)));
-            // A trigger may replace a null, too.
-            has_inputs.push(format!(
-                "(not {has_input} or r.value ->> {} is not null)",
-                literal(Some(name))
-            ));
             let mut cases = format!("when {has_input} then {}", given_value(&mut sql, name));
             if join.is_some() {
                 let is_stored = format!("t.{} is not null", sql.identifier(fence_column));
@@ -144,7 +140,12 @@ impl<'a> FenceInputs<'a> {
                 Some(default) if !default.is_volatile => {
                     cases += &format!(" else ({})::{}", default.expression, sql.base_type(name).name);
                 }
+                Some(_) if self.omitted == OmittedInput::KnownDefault => {
+                    is_predictable
+                        .push(RequestRejection::MissingFenceInput.unless(&has_input, &literal(Some(name))));
+                }
                 Some(_) => is_predictable.push(has_input),
+                None if self.omitted == OmittedInput::KnownDefault => {}
                 None => has_inputs.push(has_input),
             }
             values.push(format!(
@@ -169,62 +170,16 @@ impl<'a> FenceInputs<'a> {
             all_of(is_predictable),
         )))
     }
-
-    /// Returns the check for a write that has skipped rows. An input without a known default must give
-    /// the request's fence either as null, or with its value in a stored row of that fence.
-    pub(super) fn check_after_skips(&self, defaults: &Defaults) -> Option<Statement> {
-        let fence_column = self.scope.table.fence_column()?;
-        let fence = &defaults.get(fence_column)?.expression;
-        let mut sql = StatementBuilder::new(self.scope);
-        let mut columns = Vec::new();
-        let mut values = Vec::new();
-        for name in self.columns {
-            let column = sql.identifier(name);
-            let default = match defaults.get(name).filter(|default| !default.is_volatile) {
-                Some(default) => format!("({})::{}", default.expression, sql.base_type(name).name),
-                None => "null".into(),
-            };
-            let given = given_value(&mut sql, name);
-            values.push(format!(
-                "coalesce({}, case when r.value -> {} is null then {default} else {given} end, s.{column})
-                 as {column}",
-                sql.null_of(name),
-                literal(Some(name)),
-            ));
-            columns.push(column);
-        }
-        let may_be_own = format!(
-            "exists (select from (select {} from samples s) t where {})",
-            values.join(", "),
-            sql.is_fence(fence)
-        );
-        let is_own = sql.is_own();
-        // A row without any input names no fence.
-        let rows: Vec<_> = self
-            .rows
-            .iter()
-            .filter(|row| row.values().any(Option::is_some))
-            .collect();
-        let rows = sql.parameters.text(serde_json::json!(rows).to_string());
-        Some(sql.finish(format!(
-            "with samples as materialized (
-                 select t.* from (values (true), (false)) v (is_stored)
-                   left join (select {} from {} t where {is_own} limit 1) t on v.is_stored)
-             select bool_and({}) from pg_catalog.json_array_elements({rows}::json) r",
-            columns.join(", "),
-            self.scope.table.identifier,
-            RequestRejection::OtherFence.unless(&may_be_own, ""),
-        )))
-    }
-
-    pub(super) fn has_gaps_or_nulls(&self) -> bool {
-        self.has_gaps || self.rows.iter().flat_map(BTreeMap::values).any(Option::is_none)
-    }
 }
 
 /// Returns the value that the row `r` has for a column.
 fn given_value<'a>(sql: &mut StatementBuilder<'a>, name: &'a str) -> String {
     sql.cast(name, &format!("(r.value ->> {})", literal(Some(name))))
+}
+
+pub(super) fn missing_input(column: &str) -> RowError {
+    let reason = "is missing, and the row's fence is generated from it: add it to the request";
+    RowError::Invalid(Violation::of_column(column, reason))
 }
 
 impl RowWriter<'_> {

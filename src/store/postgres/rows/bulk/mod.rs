@@ -183,28 +183,18 @@ impl<'a> RowWriter<'a> {
             self.enter().await?;
         }
         self.check_generated_fence(&source.fence_inputs).await?;
-        let may_skip_unchecked =
-            bulk.operation.resolution == Some(Resolution::Ignore) && source.fence_inputs.has_gaps_or_nulls();
-        let defaults = if source.has_gaps() || may_skip_unchecked {
+        let defaults = if source.has_gaps() {
             defaults::read(self.session, bulk.scope).await?
         } else {
             HashMap::new()
         };
-        let second_check = may_skip_unchecked.then(|| source.fence_inputs.check_after_skips(&defaults));
-        let count = source.count as i64;
         let mut sql = StatementBuilder::new(bulk.scope);
         let enter = self.enter_condition(&mut sql.parameters);
         let query = BulkStatement::new(bulk, source, target_clause, sql)
             .build(&enter, &defaults)
             .into_query();
         // An upsert is planned each time: a plan from the time when the table was small would read it all.
-        let rows = self.session.fetch(query.persistent(!bulk.is_upsert())).await?;
-        if let (Some(check), Some(counts)) = (second_check.flatten(), rows.first())
-            && counts.try_get::<i64, _>("written")? < count
-        {
-            self.session.fetch(check.into_query().persistent(false)).await?;
-        }
-        Ok(rows)
+        self.session.fetch(query.persistent(!bulk.is_upsert())).await
     }
 
     /// Checks that no trigger has moved a row to another fence, and returns the rows if the caller wants them.
@@ -259,6 +249,7 @@ impl<'a> Bulk<'a> {
             Some(Resolution::Merge) if !self.target.is_partial() => {
                 OmittedInput::StoredOrDefault(self.target.columns)
             }
+            Some(Resolution::Ignore) => OmittedInput::KnownDefault,
             _ => OmittedInput::Default,
         };
         FenceInputs::new(self.scope, omitted)
