@@ -8,6 +8,7 @@ mod fence_prefixes;
 mod fences;
 mod functions;
 mod idempotency;
+mod ignored_duplicates;
 mod keys;
 mod like_psql;
 mod lists;

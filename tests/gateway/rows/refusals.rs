@@ -142,12 +142,10 @@ async fn sequence_or_trigger_may_supply_an_input_of_a_generated_fence() {
         POST b0/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
         POST b0/tables/job | token: $t | ({"id": 0}|{"queue": "b"}|[{}, {}]) -> 201
         POST b0/tables/job | token: $t | ({"id": 9}|{"queue": "b"}|[{}]) -> 403 fence-mismatch
-
-        # A skipped row could not be checked afterwards.
-        POST b0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"queue": "b"}]
-        -> 422 row-invalid | {"column": "id"}
-        POST b0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"id": 1}]
+        POST b0/tables/job | token: $t | prefer: resolution=ignore-duplicates
+            | ([{"queue": "b"}]|[{"id": 1, "queue": "other"}])
         -> 403 fence-mismatch
+        POST b0/tables/job | token: $t | prefer: resolution=ignore-duplicates | [{"id": 1}] -> 200
     "#;
     served.client.exchange([], requests).await;
     assert_eq!(served.rows("job").await, "(0,b,b0) (1,b,b0) (2,b,b0) (3,b,b0)");

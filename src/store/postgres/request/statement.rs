@@ -133,7 +133,7 @@ pub(crate) enum RequestRejection {
     RepeatedKey,
     /// A row of an upsert is new, and has a value for an identity column. The subject is the column.
     IdentityOfNewRow,
-    /// A new row lacks a column from which its fence is generated. The subject is that column.
+    /// A skipped row lacks a column from which its fence is generated. The subject is that column.
     MissingFenceInput,
     /// Another request has claimed the idempotency key, or has stored its answer.
     KeyInUse,

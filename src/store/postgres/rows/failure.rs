@@ -4,7 +4,6 @@ use sqlx::postgres::PgDatabaseError;
 
 use super::{
     builder::{ColumnValue, Scope, StatementBuilder},
-    generated_fence::missing_input,
     types::Shape,
 };
 use crate::{
@@ -140,7 +139,10 @@ fn of_rejection(rejection: RequestRejection, subject: Vec<String>) -> Option<Row
             "is generated, and the fence has no row to update: check the key, or leave the column out to insert \
              a row",
         ),
-        RequestRejection::MissingFenceInput => missing_input(first),
+        RequestRejection::MissingFenceInput => of_column(
+            "is missing, and the row's fence is generated from it. Postgres has skipped a row without showing \
+             its fence: send the column",
+        ),
         RequestRejection::TooLong => RowError::TooLong(first.parse().unwrap_or_default()),
         RequestRejection::StoredKey => RowError::Invalid(Violation::new(format!(
             "the table would store the key {first} as {}: write that in the path",

@@ -2,9 +2,12 @@
 //!
 //! An input that a row omits has its default or its stored value. That does not tell the fence if the default
 //! is volatile, or if the fence is null until a trigger has supplied the input. Such a row is left to the
-//! statement that writes it, which rolls back unless the row ends up under the request's fence.
+//! statement that writes it, which rolls back unless the row ends up under the request's fence. For a row that
+//! the statement skips, see `bulk/skipped_rows.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use sqlx::Row;
 
 use super::{
     RowWriter,
@@ -12,7 +15,7 @@ use super::{
     defaults::{self, Defaults},
 };
 use crate::store::{
-    RowChange, RowError, Violation,
+    RowChange,
     postgres::request::statement::{RequestRejection, Statement, all_of, literal},
 };
 
@@ -20,8 +23,6 @@ use crate::store::{
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum OmittedInput<'a> {
     Default,
-    /// The default, which must tell the fence. The write may skip the row, and then cannot check it.
-    KnownDefault,
     /// That of the fence's row with the same key. Without such a row, nothing is written.
     Stored,
     /// That of the fence's row with the same values in these columns, or else the default.
@@ -117,8 +118,8 @@ impl<'a> FenceInputs<'a> {
         Some(format!("{join} {table} t on {matches} and {is_own}"))
     }
 
-    /// Returns a statement that rejects a row of another fence, or `None` if the column is no longer
-    /// generated.
+    /// Returns a statement that rejects a row of another fence, and counts the rows of the request's fence.
+    /// Returns `None` if the column is no longer generated.
     fn statement(&self, defaults: &Defaults) -> Option<Statement> {
         let fence_column = self.scope.table.fence_column()?;
         let fence = &defaults.get(fence_column)?.expression;
@@ -130,6 +131,11 @@ impl<'a> FenceInputs<'a> {
         for name in self.columns {
             let column = sql.identifier(name);
             let mut has_input = format!("r.value -> {} is not null", literal(Some(name)));
+            // A trigger may replace a null, too.
+            has_inputs.push(format!(
+                "(not {has_input} or r.value ->> {} is not null)",
+                literal(Some(name))
+            ));
             let mut cases = format!("when {has_input} then {}", given_value(&mut sql, name));
             if join.is_some() {
                 let is_stored = format!("t.{} is not null", sql.identifier(fence_column));
@@ -140,12 +146,7 @@ impl<'a> FenceInputs<'a> {
                 Some(default) if !default.is_volatile => {
                     cases += &format!(" else ({})::{}", default.expression, sql.base_type(name).name);
                 }
-                Some(_) if self.omitted == OmittedInput::KnownDefault => {
-                    is_predictable
-                        .push(RequestRejection::MissingFenceInput.unless(&has_input, &literal(Some(name))));
-                }
                 Some(_) => is_predictable.push(has_input),
-                None if self.omitted == OmittedInput::KnownDefault => {}
                 None => has_inputs.push(has_input),
             }
             values.push(format!(
@@ -156,19 +157,29 @@ impl<'a> FenceInputs<'a> {
         // No input has the name of the fence column, so that name is free for the flag.
         let lacks_input = sql.identifier(fence_column);
         values.push(format!("not ({}) as {lacks_input}", all_of(has_inputs)));
-        let may_be_own = format!("coalesce({}, {lacks_input})", sql.is_fence(fence));
+        let is_own = sql.is_fence(fence);
+        let may_be_own = format!("coalesce({is_own}, {lacks_input})");
         let checks = all_of([
             sql.require_cached_types(),
             RequestRejection::OtherFence.unless(&may_be_own, ""),
         ]);
         let rows = sql.parameters.text(serde_json::json!(self.rows).to_string());
         Some(sql.finish(format!(
-            "select bool_and({checks})
+            "select count(*) filter (where {is_own}), bool_and({checks})
                from (select {} from pg_catalog.json_array_elements({rows}::json) r {} where {}) t",
             values.join(", "),
             join.unwrap_or_default(),
             all_of(is_predictable),
         )))
+    }
+
+    /// Returns an input that is null in a row, or that a row omits although its default is not known.
+    fn missing_input(&self, defaults: &Defaults) -> Option<&'a str> {
+        self.columns.iter().map(String::as_str).find(|name| {
+            let has_default = defaults.get(*name).is_some_and(|default| !default.is_volatile);
+            let mut values = self.rows.iter().map(|row| row.get(name));
+            values.any(|value| value.map_or(!has_default, Option::is_none))
+        })
     }
 }
 
@@ -177,28 +188,32 @@ fn given_value<'a>(sql: &mut StatementBuilder<'a>, name: &'a str) -> String {
     sql.cast(name, &format!("(r.value ->> {})", literal(Some(name))))
 }
 
-pub(super) fn missing_input(column: &str) -> RowError {
-    let reason = "is missing, and the row's fence is generated from it: add it to the request";
-    RowError::Invalid(Violation::of_column(column, reason))
-}
-
 impl RowWriter<'_> {
     /// Checks that these values generate the request's fence. Only the column's own expression sees them.
-    pub(super) async fn check_generated_fence(
+    ///
+    /// If only the write can tell the fence of a row, this returns an input that is missing.
+    pub(super) async fn check_generated_fence<'a>(
         &mut self,
-        inputs: &FenceInputs<'_>,
-    ) -> Result<(), sqlx::Error> {
+        inputs: &FenceInputs<'a>,
+    ) -> Result<Option<&'a str>, sqlx::Error> {
         if inputs.rows.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let defaults = defaults::read(self.session, inputs.scope).await?;
         let Some(statement) = inputs.statement(&defaults) else {
-            return Ok(());
+            return Ok(None);
         };
         // A join is planned each time: a plan from the time when the table was small would read it all.
         let query = statement
             .into_query()
             .persistent(inputs.lookup_columns().is_empty());
-        self.session.fetch(query).await.map(drop)
+        let counts = self.session.fetch(query).await?;
+        let own_rows: i64 = counts.first().map_or(Ok(0), |row| row.try_get(0))?;
+        if own_rows as usize == inputs.rows.len() {
+            return Ok(None);
+        }
+        Ok(inputs
+            .missing_input(&defaults)
+            .or(inputs.columns.first().map(String::as_str)))
     }
 }

@@ -5,6 +5,7 @@
 
 mod conflict_target;
 mod locate;
+mod skipped_rows;
 mod source;
 mod statement;
 
@@ -18,6 +19,7 @@ use tokio::task::coop;
 
 use self::{
     conflict_target::ConflictTarget,
+    skipped_rows::SkipCheck,
     source::RowSource,
     statement::{BulkStatement, RESET_CONFLICTS},
 };
@@ -145,7 +147,9 @@ impl<'a> RowWriter<'a> {
                     self.session.control(&next).await?;
                 }
                 // Only Postgres knows that two keys are equal if they are rounded, generated or spelled differently.
-                Err(error) if bulk.is_upsert() && length > 1 && is_repeated_key(&error) => {
+                Err(error)
+                    if bulk.operation.resolution.is_some() && length > 1 && is_repeated_key(&error) =>
+                {
                     max_length = length / 2;
                     self.roll_back_to(BEGIN_STATEMENT).await?;
                 }
@@ -182,7 +186,11 @@ impl<'a> RowWriter<'a> {
         if bulk.scope.table.has_citus {
             self.enter().await?;
         }
-        self.check_generated_fence(&source.fence_inputs).await?;
+        let missing_input = self.check_generated_fence(&source.fence_inputs).await?;
+        let skip_check = match (bulk.operation.resolution, missing_input) {
+            (Some(Resolution::Ignore), Some(input)) => SkipCheck::read(self.session, bulk, input).await?,
+            _ => None,
+        };
         let defaults = if source.has_gaps() {
             defaults::read(self.session, bulk.scope).await?
         } else {
@@ -190,7 +198,7 @@ impl<'a> RowWriter<'a> {
         };
         let mut sql = StatementBuilder::new(bulk.scope);
         let enter = self.enter_condition(&mut sql.parameters);
-        let query = BulkStatement::new(bulk, source, target_clause, sql)
+        let query = BulkStatement::new(bulk, source, target_clause, skip_check, sql)
             .build(&enter, &defaults)
             .into_query();
         // An upsert is planned each time: a plan from the time when the table was small would read it all.
@@ -249,7 +257,6 @@ impl<'a> Bulk<'a> {
             Some(Resolution::Merge) if !self.target.is_partial() => {
                 OmittedInput::StoredOrDefault(self.target.columns)
             }
-            Some(Resolution::Ignore) => OmittedInput::KnownDefault,
             _ => OmittedInput::Default,
         };
         FenceInputs::new(self.scope, omitted)

@@ -5,7 +5,7 @@
 //!
 //! In all parts, `t` is a row of the table, and `s` one of the [`RowSource`].
 
-use super::{Bulk, source::RowSource};
+use super::{Bulk, skipped_rows::SkipCheck, source::RowSource};
 use crate::store::{
     Resolution,
     postgres::{
@@ -14,8 +14,8 @@ use crate::store::{
     },
 };
 
-/// Begins the count of the rows that `on conflict` updates. `returning` cannot tell them from new rows, because
-/// a partitioned table does not show `xmax` there.
+/// Begins the count of the rows that `on conflict` updates or checks. `returning` cannot tell updated rows from
+/// new ones, because a partitioned table does not show `xmax` there.
 pub(super) const RESET_CONFLICTS: &str = "set local fencegate.conflicts = 0";
 const COUNT_CONFLICT: &str =
     "set_config('fencegate.conflicts', (current_setting('fencegate.conflicts')::int + 1)::text, true) <> ''";
@@ -33,6 +33,7 @@ pub(super) struct BulkStatement<'a, 'b> {
     source: RowSource<'a>,
     /// What follows `on conflict`.
     target_clause: &'b str,
+    skip_check: Option<SkipCheck<'a>>,
     sql: StatementBuilder<'a>,
 }
 
@@ -41,6 +42,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         bulk: &'b Bulk<'a>,
         source: RowSource<'a>,
         target_clause: &'b str,
+        skip_check: Option<SkipCheck<'a>>,
         sql: StatementBuilder<'a>,
     ) -> Self {
         Self {
@@ -48,6 +50,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
             table: bulk.scope.table,
             source,
             target_clause,
+            skip_check,
             sql,
         }
     }
@@ -77,6 +80,12 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         }
         let has_strays = format!("bool_or(({}) is not true)", self.sql.is_own());
         checks.push(RequestRejection::OtherFence.unless(&format!("{has_strays} is not true"), ""));
+        if let Some(check) = &self.skip_check {
+            let count = self.sql.parameters.text(self.source.count.to_string());
+            let has_seen_all = format!("count(*) + {CONFLICTS} = {count}::int8");
+            let subject = self.sql.text(Some(check.missing_input));
+            checks.push(RequestRejection::MissingFenceInput.unless(&has_seen_all, &subject));
+        }
         let order = if update_first.is_some() {
             "order by w.n"
         } else {
@@ -90,7 +99,8 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         } else {
             "null::text".into()
         };
-        let conflicts = if self.table.has_citus { "0" } else { CONFLICTS };
+        let counts_updates = self.bulk.is_upsert() && !self.table.has_citus;
+        let conflicts = if counts_updates { CONFLICTS } else { "0" };
         let stored = self.stored(|index, column| format!("w.k{index} as {column}"));
         self.sql.finish(format!(
             "with source as ({source}), {writes}
@@ -229,7 +239,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         let clause = self.target_clause;
         match self.bulk.operation.resolution {
             None => return String::new(),
-            Some(Resolution::Ignore) => return format!("on conflict {clause} do nothing"),
+            Some(Resolution::Ignore) => return format!("on conflict {clause} {}", self.skip_action()),
             Some(Resolution::Merge) if !target.allows_do_update() => return String::new(),
             Some(Resolution::Merge) if !target.is_named && !self.has_target() => return String::new(),
             Some(Resolution::Merge) => {}
@@ -248,6 +258,21 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
             "on conflict {clause} do update set {assignments} where {}",
             all_of(conditions)
         )
+    }
+
+    /// Returns the action of `on conflict` that leaves the existing row as it is.
+    fn skip_action(&mut self) -> String {
+        let column = self
+            .skip_check
+            .as_ref()
+            .and_then(|check| check.updatable_column.as_ref());
+        let (Some(column), Some(fence)) = (column, self.table.fence_column()) else {
+            return "do nothing".into();
+        };
+        let fence = format!("excluded.{}", self.sql.identifier(fence));
+        let require_own = RequestRejection::OtherFence.unless(&self.sql.is_fence(&fence), "");
+        // The planner would drop the check beside a plain `false`.
+        format!("do update set {column} = default where not ({require_own} and {COUNT_CONFLICT})")
     }
 
     /// Returns a `set` list in which each row keeps its key, and the columns that it omits. `value` gets a column's

@@ -1,0 +1,40 @@
+//! The check of the rows that `ignore-duplicates` skips, if their fence is not known before the write.
+//!
+//! A skipped row has run its `before insert` triggers, which may have given it another fence, and may have
+//! written for that fence. `on conflict do nothing` does not show such a row. `on conflict do update` shows it to
+//! its condition, so the statement uses that form, with a condition that checks the row and is never true.
+
+use sqlx::Row;
+
+use super::Bulk;
+use crate::store::postgres::request::request_session::RequestSession;
+
+/// The statement fails unless it has inserted or checked each row.
+pub(super) struct SkipCheck<'a> {
+    /// An input of the fence that a row lacks, for the error.
+    pub missing_input: &'a str,
+    /// A quoted column for the `set` list. It is `None` if the statement cannot use `do update`.
+    pub updatable_column: Option<String>,
+}
+
+impl<'a> SkipCheck<'a> {
+    /// Returns `None` if no trigger sees a skipped row. It is not cached, so that no new trigger is missed.
+    pub(super) async fn read(
+        session: &mut RequestSession,
+        bulk: &Bulk<'a>,
+        missing_input: &'a str,
+    ) -> Result<Option<Self>, sqlx::Error> {
+        let table = bulk.scope.table;
+        let query = sqlx::query(include_str!("skipped_rows.sql")).bind(&table.identifier);
+        let Some(row) = session.fetch(query).await?.pop() else {
+            return Ok(None);
+        };
+        let column: Option<String> = row.try_get(0)?;
+        // The workers of Citus cannot count the checked rows in a setting of this session.
+        let allows_do_update = bulk.target.allows_do_update() && !table.has_citus;
+        Ok(Some(Self {
+            missing_input,
+            updatable_column: column.filter(|_| allows_do_update),
+        }))
+    }
+}
