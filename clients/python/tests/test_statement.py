@@ -20,13 +20,17 @@ def test_case_that_all_clients_share(kinds, text):
     [
         (
             "set a = ';'; lock a; set role b; table a",
-            Statement(Kind.OTHER, preamble=Preamble("", "set a = ';'; lock a; ")),
+            Statement(Kind.OTHER, preamble=Preamble("", "set a = ';'; lock a; ", "set role b; ")),
         ),
         (
             "set transaction read only; lock a; table a",
             Statement(Kind.OTHER, preamble=Preamble("set transaction read only; ", "lock a; ")),
         ),
-        ("set role a; set idle_in_transaction_session_timeout = 1; table a", Statement(Kind.OTHER)),
+        ("set a.role = 1; set idle_in_transaction_session_timeout = 1; table a", Statement(Kind.OTHER)),
+        (
+            "set role a; SET/**/LOCAL role b; table a",
+            Statement(Kind.OTHER, preamble=Preamble("", "", "SET/**/LOCAL role b; ")),
+        ),
         ("set a = %s; update a set b = 1", Statement(Kind.OTHER)),
         ("lock é; table é".encode(), Statement(Kind.OTHER, preamble=Preamble(b"", "lock é; ".encode()))),
         (b"(select ';commit', \"; end\", $a$; end; $$ $a$, e'\\';end') ;", Statement(Kind.QUERY, True)),

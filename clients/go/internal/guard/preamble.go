@@ -3,7 +3,6 @@ package guard
 import (
 	"context"
 	"slices"
-	"strings"
 )
 
 // preamble has the first commands of a script, if they may have to precede its snapshot. `enter` takes that
@@ -30,45 +29,56 @@ func preambleOf(standard, escaped []command) preamble {
 	return commands[:needed]
 }
 
-// send runs in an open transaction. At read committed, each command gets a new snapshot, so `enter` can come
-// first.
+// restoreRole returns to the role from before a preamble, unless that role may not call `enter`.
+const restoreRole = `select set_config('role', name, true) from cast($1 as text) name
+	where has_schema_privilege(coalesce(nullif(name, 'none'), session_user),
+		to_regnamespace('fencegate')::oid, 'usage') is not false`
+
+// send runs in an open transaction. It leaves the present role if that may call `enter`, and else the
+// script's role.
 func (p preamble) send(ctx context.Context, conn Conn) error {
+	if !slices.ContainsFunc(p, command.setsRole) {
+		return p.sendCommands(ctx, conn)
+	}
+	firstRole, err := conn.Query(ctx, "show role")
+	if err != nil {
+		return err
+	}
+	if err := p.sendCommands(ctx, conn); err != nil {
+		return err
+	}
+	_, err = conn.Query(ctx, restoreRole, firstRole[0])
+	return err
+}
+
+// sendCommands leaves out the locks at read committed, where each command gets a new snapshot.
+func (p preamble) sendCommands(ctx context.Context, conn Conn) error {
 	if len(p) == 0 {
 		return nil
 	}
+	if err := p.sendEach(ctx, conn, command.setsIsolation); err != nil {
+		return err
+	}
+	isFixed, err := hasFixedSnapshot(ctx, conn)
+	if err != nil {
+		return err
+	}
+	return p.sendEach(ctx, conn, func(c command) bool { return isFixed || c.setsRole() })
+}
+
+func (p preamble) sendEach(ctx context.Context, conn Conn, isNeeded func(command) bool) error {
 	for _, c := range p {
-		if c.setsIsolation() {
+		if isNeeded(c) {
 			if err := conn.Exec(ctx, c.text); err != nil {
 				return err
 			}
 		}
 	}
-	if isFixed, err := hasFixedSnapshot(ctx, conn); !isFixed {
-		return err
-	}
-	commands, err := p.keepingRole(ctx, conn)
-	if err != nil {
-		return err
-	}
-	for _, c := range commands {
-		if err := conn.Exec(ctx, c.text); err != nil {
-			return err
-		}
-	}
 	return nil
 }
 
-// keepingRole adds a return to the present role, because the script's role may not be allowed to call `enter`.
-func (p preamble) keepingRole(ctx context.Context, conn Conn) (preamble, error) {
-	if !slices.ContainsFunc(p, func(c command) bool { return slices.Contains(c.outerWords(), "role") }) {
-		return p, nil
-	}
-	row, err := conn.Query(ctx, "show role")
-	if err != nil {
-		return nil, err
-	}
-	back := `set local role "` + strings.ReplaceAll(row[0], `"`, `""`) + `"`
-	return append(slices.Clip(p), command{text: back}), nil
+func (c command) setsRole() bool {
+	return c.first != "lock" && slices.Contains(c.outerWords(), "role")
 }
 
 func (c command) setsIsolation() bool {

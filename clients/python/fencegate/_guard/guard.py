@@ -62,6 +62,10 @@ _IS_STALE_IN_SNAPSHOT = for_each(
     and current_setting('transaction_isolation') in ('repeatable read', 'serializable')
     and (fencegate.refusal(fence, sha256(convert_to(token, 'UTF8')))).reason = 'stale'"""
 )
+# Returns to the role from before a preamble, unless that role may not enter.
+_RESTORE_ROLE = """select set_config('role', name, true) from cast(%s as text) name
+    where has_schema_privilege(coalesce(nullif(name, 'none'), session_user),
+                               to_regnamespace('fencegate')::oid, 'usage') is not false"""
 _HAS_WRITTEN = "select 1 where pg_current_xact_id_if_assigned() is not null"
 _IS_DIRECT = "select 1 where pg_backend_pid()::text = %s"
 _HAS_SESSION = f"""{_IS_DIRECT}
@@ -292,14 +296,14 @@ class Guard(ABC):
 
     async def _run_preamble(self, preamble: Preamble) -> None:
         """Entering takes the snapshot. The script repeats these commands."""
+        first_role = await self.show("role") if preamble.role else ""
         if preamble.modes:
             await self.execute(preamble.modes)
-        if not preamble.locks or (await self.show("transaction_isolation")).startswith("read "):
-            return
-        role = await self.show("role")
-        await self.execute(preamble.locks)
-        if await self.show("role") != role:  # The script's role may not be allowed to enter.
-            await self.execute('set local role "{}"'.format(role.replace('"', '""')))
+        if preamble.locks and not (await self.show("transaction_isolation")).startswith("read "):
+            await self.execute(preamble.locks)
+        if preamble.role:
+            await self.execute(preamble.role)
+            await self.execute(_RESTORE_ROLE, Secret(first_role))
 
     def _note_entered(self, was_marked: bool) -> None:
         # An older mark would outlast a rollback to a savepoint in between.

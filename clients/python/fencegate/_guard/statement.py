@@ -43,6 +43,7 @@ _TOKEN = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _TRANSACTION_MODE = re.compile(r"\btransaction(_isolation|_read_only|_deferrable)?\b", re.IGNORECASE)
+_SET_ROLE = re.compile(r'set (local |session )?"?role\b', re.IGNORECASE)
 _COMMENT_SIGN = re.compile(r"/\*|\*/")
 
 
@@ -59,12 +60,14 @@ class Kind(enum.Enum):
 
 
 class Preamble(NamedTuple):
-    """The `set` and `lock` commands that begin a script, as far as they must precede the first snapshot."""
+    """The `set` and `lock` commands that begin a script, as far as they may have to precede `enter`."""
 
     # Up to the last `set transaction`.
     modes: str | bytes
     # From there up to the last `lock`. That order matters only above read committed.
     locks: str | bytes
+    # The last `set role`, for the case that only its role may enter.
+    role: str | bytes | None = None
 
 
 class Statement(NamedTuple):
@@ -98,16 +101,19 @@ def classify(text: str | bytes | None) -> Statement:
 
 
 def _preamble(text: str | bytes, commands: list[_Command]) -> Preamble | None:
-    """It is as short as possible, because after `set role` the guard would need another grant."""
     end_of_modes = end = 0
+    role = None
     for command, following in itertools.pairwise(commands):
         if command.name not in _PREAMBLES:
             break
+        part = text[command.start : following.start]
         if command.name == "lock":
             end = following.start
-        elif _TRANSACTION_MODE.search(_decode(text[command.start : following.start])):
+        elif _TRANSACTION_MODE.search(_decode(part)):
             end_of_modes = end = following.start
-    return Preamble(text[:end_of_modes], text[end_of_modes:end]) if end else None
+        elif _SET_ROLE.match(" ".join(token[0] for token in _tokens(_decode(part)))):
+            role = part
+    return Preamble(text[:end_of_modes], text[end_of_modes:end], role) if end or role else None
 
 
 def split(text: Text) -> list[tuple[str, str]] | None:

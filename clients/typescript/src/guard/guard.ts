@@ -158,7 +158,7 @@ export class Guard {
     if (leases.length === 0 || statement.isControl(status)) return this.#send([], statement)
     if (statement.preamble.length > 0) {
       statement.fitPreambleTo(statement.isolationLevel ?? (await this.#show('transaction_isolation')))
-      if (statement.preambleMaySetRole) statement.enterAs(await this.#show('role'))
+      if (statement.preambleMaySetRole) statement.preferRole(await this.#show('role'))
     }
     if (this.#isForReads && this.#cannotEnter === undefined && status !== 'E') {
       const preamble = status === 'T' ? statement.preamble : []

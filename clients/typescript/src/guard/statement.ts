@@ -17,8 +17,10 @@ export interface Statement {
   readonly isolationLevel: string | undefined
   /** The first commands of a script that must precede the snapshot. They do no harm if they run twice. */
   readonly preamble: readonly string[]
-  /** Those of them that set a property of the transaction. */
-  readonly transactionSettings: readonly string[]
+  /** Those of them that set the role, or a property of the transaction. */
+  readonly shortPreamble: readonly string[]
+  /** Whether the preamble may set the role. */
+  readonly setsRole: boolean
   /** Whether it may be a `copy (... returning ...)`. */
   readonly copiesWrittenRows: boolean
 }
@@ -31,7 +33,8 @@ export const UNKNOWN: Statement = {
   setsTransaction: false,
   isolationLevel: undefined,
   preamble: [],
-  transactionSettings: [],
+  shortPreamble: [],
+  setsRole: false,
   copiesWrittenRows: false,
 }
 
@@ -71,7 +74,8 @@ export function classify(text: string): Statement {
       ? ISOLATION_LEVEL.exec(text)?.[1]
       : undefined,
     preamble: preamble.map(({ text }) => text),
-    transactionSettings: preamble.filter(setsTransaction).map(({ text }) => text),
+    shortPreamble: preamble.filter((each) => setsRole(each) || setsTransaction(each)).map(({ text }) => text),
+    setsRole: preamble.some(setsRole),
     copiesWrittenRows: first === 'copy' && /\breturning\b/i.test(text),
   }
 }
@@ -101,6 +105,10 @@ function roleOf({ head: [first = '', second] }: Command): Role {
 
 function setsTransaction({ head: [first, second] }: Command): boolean {
   return first === 'set' && second === 'transaction'
+}
+
+function setsRole(command: Command): boolean {
+  return !isOneOf(command, 'lock') && /\brole\b/i.test(command.text)
 }
 
 function isOneOf({ head: [first = ''] }: Command, ...words: string[]): boolean {

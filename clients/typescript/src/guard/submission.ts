@@ -4,6 +4,11 @@ import type { Command } from './commands.ts'
 import { classify, UNKNOWN, type Statement } from './statement.ts'
 import type { Call } from './wire.ts'
 
+/** Returns to the role from before a preamble, unless that role may not enter. */
+const RESTORE_ROLE = `select set_config('role', name, true) from cast($1 as text) name
+  where has_schema_privilege(coalesce(nullif(name, 'none'), session_user),
+                             to_regnamespace('fencegate')::oid, 'usage') is not false`
+
 /** What node-postgres has in its queue: a `Query`, a cursor, a stream of rows, or a COPY stream. */
 export interface Submittable {
   readonly text?: unknown
@@ -28,6 +33,7 @@ export class Submission {
   readonly isPlain: boolean
   wasSubmitted = false
   #preamble: readonly string[]
+  #afterPreamble: readonly Call[] = []
 
   constructor(query: Submittable, connection: Connection) {
     this.#query = query
@@ -87,26 +93,23 @@ export class Submission {
 
   /** The guard sends these before `enter`, which takes the snapshot. The script then repeats them. */
   get preamble(): Call[] {
-    return this.#preamble.map((text) => ({ text }))
+    return [...this.#preamble.map((text) => ({ text })), ...this.#afterPreamble]
   }
 
-  /**
-   * At read committed, each command takes a new snapshot, so `lock table` may follow `enter`. The settings
-   * before it then follow, too. One of them may assume a role that is not allowed to call `enter`.
-   */
+  /** At read committed, each command takes a new snapshot, so `lock table` may follow `enter`. */
   fitPreambleTo(isolationLevel: string): void {
     // Such a setting changes the level after the guard has read it.
     if (this.#preamble.some((text) => /\btransaction_isolation\b/i.test(text))) return
-    if (/^read\s/i.test(isolationLevel)) this.#preamble = this.#statement.transactionSettings
+    if (/^read\s/i.test(isolationLevel)) this.#preamble = this.#statement.shortPreamble
   }
 
   get preambleMaySetRole(): boolean {
-    return this.#preamble.some((text) => /\brole\b/i.test(text))
+    return this.#statement.setsRole
   }
 
-  /** Ends the preamble with a return to this role, which then calls `enter`. */
-  enterAs(role: string): void {
-    this.#preamble = [...this.#preamble, `set local role "${role.replaceAll('"', '""')}"`]
+  /** Lets this role call `enter` if it may. Otherwise the role that the preamble has set does. */
+  preferRole(role: string): void {
+    this.#afterPreamble = [{ text: RESTORE_ROLE, values: [role] }]
   }
 
   get isolationLevel(): string | undefined {

@@ -13,17 +13,27 @@ import java.util.stream.Stream;
  * The first commands of a script that have to precede its snapshot, such as {@code lock table}.
  * {@code enter} takes that snapshot, so the guard runs them first. The script then repeats them.
  *
- * <p>At read committed, each command gets a new snapshot, so {@code enter} can come first.
- * Otherwise the guard undoes a {@code set role}, because the new role may not be allowed to enter.
+ * <p>At read committed, each command gets a new snapshot, so {@code enter} can precede the locks.
+ * If the script sets a role, the earlier role enters if it may, and otherwise the script's role.
  */
 final class Preamble {
   static final Preamble NONE = new Preamble(List.of(), null);
 
   private static final Set<String> REPEATABLE = Set.of("begin", "start", "set", "lock");
 
+  private static final String RESTORE_ROLE =
+      """
+      select set_config('role', name, true) from cast(? as text) name
+       where has_schema_privilege(coalesce(nullif(name, 'none'), session_user),
+                                  to_regnamespace('fencegate')::oid, 'usage') is not false""";
+
   record Command(String text, List<String> words) {
     boolean setsIsolation() {
       return !isLock() && (words.contains("isolation") || words.contains("transaction_isolation"));
+    }
+
+    boolean setsRole() {
+      return !isLock() && words.contains("role");
     }
 
     boolean isLock() {
@@ -83,12 +93,14 @@ final class Preamble {
       return;
     }
     execute(connection, prefix + join(commands.stream().filter(Command::setsIsolation)));
-    if (hasFixedSnapshot.run()) {
-      String script = join(commands.stream());
-      if (commands.stream().anyMatch(command -> command.words.contains("role"))) {
-        script += "\n; set local role \"" + role.run().replace("\"", "\"\"") + '"';
+    boolean isFixed = hasFixedSnapshot.run();
+    String firstRole = commands.stream().anyMatch(Command::setsRole) ? role.run() : null;
+    execute(connection, join(commands.stream().filter(command -> isFixed || command.setsRole())));
+    if (firstRole != null) {
+      try (var restore = connection.prepareStatement(RESTORE_ROLE)) {
+        restore.setString(1, firstRole);
+        restore.execute();
       }
-      execute(connection, script);
     }
   }
 
