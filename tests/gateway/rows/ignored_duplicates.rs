@@ -4,6 +4,7 @@ use super::{ServedTables, on_both_paths, serve};
 
 on_both_paths! {
     skipped_row_reaches_no_other_fence
+    trigger_may_replace_a_default_that_names_another_fence
 }
 
 /// Project 1 belongs to the tenant `a`, and project 2 to `b`. Each attempt to add a task is counted.
@@ -64,6 +65,30 @@ async fn skipped_row_reaches_no_other_fence(triggers: &str) {
     assert_eq!(served.sql.text(version).await, before);
 }
 
+async fn trigger_may_replace_a_default_that_names_another_fence(triggers: &str) {
+    let default = "alter table task alter tenant set default 'b'";
+    let mut served = ServedTables::start(&[TASKS, default, triggers], &TABLES).await;
+    let requests = r#"
+        IGNORE | [{"id": (1|2|3), "project": 2}]
+        POST ta/tables/task | token: $t | ({"id": 3, "project": 2}|[{"id": 3, "project": 2}])
+        POST ta/tables/task | token: $t | prefer: resolution=merge-duplicates | [{"id": 3, "project": 2}]
+        PUT ta/tables/task/(1|3) | token: $t | {"project": 2} -> 403 fence-mismatch
+        PUT ta/tables/task/2 | token: $t | {"project": 2}
+        POST ta/tables/task | token: $t | {"id": 2, "project": 2}
+        POST ta/tables/task | token: $t | prefer: resolution=merge-duplicates | [{"id": 2, "project": 2}] -> 409
+
+        IGNORE | [{"id": 1, "project": 1}, {"id": 3, "project": 1}] -> 201 | {"inserted": 1}
+        POST ta/tables/task | token: $t | {"id": 4, "project": 1}
+        PUT ta/tables/task/5 | token: $t | {"project": 1} -> 201
+    "#;
+    send(&served, requests).await;
+    assert_eq!(
+        served.rows("task").await,
+        "(1,1,a,ta) (2,2,b,tb) (3,1,a,ta) (4,1,a,ta) (5,1,a,ta)"
+    );
+    assert_eq!(served.rows("project").await, "(1,a,4) (2,b,0)");
+}
+
 #[tokio::test]
 async fn row_that_a_trigger_routes_elsewhere_reaches_no_other_fence() {
     let route = "
@@ -96,13 +121,16 @@ async fn role_without_update_has_to_send_the_input_only_for_a_duplicate() {
 }
 
 #[tokio::test]
-async fn trigger_that_forbids_updates_does_not_run() {
-    let append_only = "
+async fn table_that_forbids_updates_gets_none() {
+    let trigger = "
         create function forbid() returns trigger language plpgsql as $$ begin raise 'append only'; end $$;
         create trigger forbid before update on task execute function forbid()";
-    let mut served = ServedTables::start(&[TASKS, append_only], &TABLES).await;
-    send(&served, WITHOUT_SKIPPED_ROWS).await;
-    assert_eq!(served.rows("project").await, "(1,a,2) (2,b,0)");
+    let publication = "alter table task replica identity nothing; create publication tasks for table task";
+    for forbid in [trigger, publication] {
+        let mut served = ServedTables::start(&[TASKS, forbid], &TABLES).await;
+        send(&served, WITHOUT_SKIPPED_ROWS).await;
+        assert_eq!(served.rows("project").await, "(1,a,2) (2,b,0)");
+    }
 }
 
 #[tokio::test]

@@ -101,11 +101,11 @@ async fn omitted_input_of_a_generated_fence_has_its_default_or_stored_value(trig
     let requests = r#"
         POST b/lease | {"ttl": "5m"} -> 201 | {"token": "<t>"}
         POST b/tables/job | token: $t | prefer: resolution=(ignore|merge)-duplicates
-            | [{"id": 3, "queue": "b", "suffix": ""}, {"id": (1|4)}]
+            | [{"id": 3, "queue": "b", "suffix": ""}, {"id": (1|4), "suffix": ""}]
         -> 403 fence-mismatch | {"line": 2}
-        POST b/tables/job | token: $t | prefer: resolution=(ignore|merge)-duplicates | [{"id": (1|4)}]
-        POST b/tables/job | token: $t | ({"id": 1}|[{"id": 1}])
-        PUT b/tables/job/(1|2|4) | token: $t | {}
+        POST b/tables/job | token: $t | prefer: resolution=(ignore|merge)-duplicates | [{"id": (1|4), "suffix": ""}]
+        POST b/tables/job | token: $t | ({"id": 1, "suffix": ""}|[{"id": 1, "suffix": ""}])
+        PUT b/tables/job/(1|2|4) | token: $t | {"suffix": ""}
         POST b/tables/job | token: $t | prefer: resolution=merge-duplicates | [{"id": 2, "queue": "other"}]
         PATCH b/tables/job/2 | token: $t | {"queue": "other"} -> 403 fence-mismatch
         PATCH b/tables/job/(1|4) | token: $t | {"queue": "b"} -> 404 row-not-found

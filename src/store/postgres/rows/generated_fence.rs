@@ -1,9 +1,11 @@
 //! The check of `fence_check` for a fence column that the table generates from other columns, its inputs.
 //!
 //! An input that a row omits has its default or its stored value. That does not tell the fence if the default
-//! is volatile, or if the fence is null until a trigger has supplied the input. Such a row is left to the
-//! statement that writes it, which rolls back unless the row ends up under the request's fence. For a row that
-//! the statement skips, see `bulk/skipped_rows.rs`.
+//! is volatile, or if the fence is null until a trigger has supplied the input. A row without any input names no
+//! fence either, because its defaults may be placeholders that a trigger replaces.
+//!
+//! Such a row is left to the statement that writes it, which rolls back unless the row ends up under the
+//! request's fence. For a row that the statement skips, see `bulk/skipped_rows.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,14 +130,14 @@ impl<'a> FenceInputs<'a> {
         let mut values = Vec::new();
         let mut has_inputs = Vec::new();
         let mut is_predictable = Vec::new();
+        let mut are_null = Vec::new();
         for name in self.columns {
             let column = sql.identifier(name);
             let mut has_input = format!("r.value -> {} is not null", literal(Some(name)));
             // A trigger may replace a null, too.
-            has_inputs.push(format!(
-                "(not {has_input} or r.value ->> {} is not null)",
-                literal(Some(name))
-            ));
+            let is_null = format!("r.value ->> {} is null", literal(Some(name)));
+            has_inputs.push(format!("not ({has_input} and {is_null})"));
+            are_null.push(is_null);
             let mut cases = format!("when {has_input} then {}", given_value(&mut sql, name));
             if join.is_some() {
                 let is_stored = format!("t.{} is not null", sql.identifier(fence_column));
@@ -154,11 +156,13 @@ impl<'a> FenceInputs<'a> {
                 sql.null_of(name)
             ));
         }
-        // No input has the name of the fence column, so that name is free for the flag.
-        let lacks_input = sql.identifier(fence_column);
-        values.push(format!("not ({}) as {lacks_input}", all_of(has_inputs)));
+        // No input has the name of the fence column, so that name is free for the flags.
+        let flags = sql.identifier(fence_column);
+        let lacks_one = format!("not ({})", all_of(has_inputs));
+        let lacks_all = all_of(are_null);
+        values.push(format!("array[{lacks_one}, {lacks_all}] as {flags}"));
         let is_own = sql.is_fence(fence);
-        let may_be_own = format!("coalesce({is_own}, {lacks_input})");
+        let may_be_own = format!("coalesce({is_own}, {flags}[1]) or {flags}[2]");
         let checks = all_of([
             sql.require_cached_types(),
             RequestRejection::OtherFence.unless(&may_be_own, ""),
@@ -173,13 +177,15 @@ impl<'a> FenceInputs<'a> {
         )))
     }
 
-    /// Returns an input that is null in a row, or that a row omits although its default is not known.
+    /// Returns an input that a row lacks. It prefers one that is null, or whose default is not known.
     fn missing_input(&self, defaults: &Defaults) -> Option<&'a str> {
-        self.columns.iter().map(String::as_str).find(|name| {
-            let has_default = defaults.get(*name).is_some_and(|default| !default.is_volatile);
+        let unknown = self.columns.iter().find(|name| {
+            let name = name.as_str();
+            let has_default = defaults.get(name).is_some_and(|default| !default.is_volatile);
             let mut values = self.rows.iter().map(|row| row.get(name));
             values.any(|value| value.map_or(!has_default, Option::is_none))
-        })
+        });
+        unknown.or(self.columns.first()).map(String::as_str)
     }
 }
 
@@ -212,8 +218,6 @@ impl RowWriter<'_> {
         if own_rows as usize == inputs.rows.len() {
             return Ok(None);
         }
-        Ok(inputs
-            .missing_input(&defaults)
-            .or(inputs.columns.first().map(String::as_str)))
+        Ok(inputs.missing_input(&defaults))
     }
 }

@@ -1,15 +1,18 @@
 -- Returns a row if the table $1 has a trigger before an inserted row. It selects a column that this role may
--- update, unless a trigger runs before each update statement: such a trigger usually forbids updates.
-with own_trigger as (
+-- update, unless any update statement may fail: a trigger before the statement usually forbids updates, and so
+-- does a publication of a table without a replica identity.
+with family (oid) as (
+    select $1::regclass union select relid from pg_partition_tree($1::regclass)
+), own_trigger as (
     -- The bits of tgtype are 1 for each row, 2 before, 4 insert, and 16 update.
     select tgrelid, tgtype from pg_trigger
-     where tgrelid = any ($1::regclass || array(select relid from pg_partition_tree($1::regclass)))
-       and tgenabled <> 'D' and not starts_with(tgname, 'fencegate_')
+     where tgrelid in (table family) and tgenabled <> 'D' and not starts_with(tgname, 'fencegate_')
 )
 select (select quote_ident(a.attname) from pg_attribute a
          where a.attrelid = $1::regclass and a.attnum > 0 and not a.attisdropped
            and has_column_privilege(a.attrelid, a.attnum, 'update')
            and not exists (select from own_trigger where tgrelid = a.attrelid and tgtype & 19 = 18)
+           and not exists (select from pg_class where oid in (table family) and relreplident = 'n')
          -- With a column of a key, the row's lock would also block the checks of foreign keys.
          order by exists (select from pg_index i
                            where i.indrelid = a.attrelid and i.indisunique and a.attnum = any (i.indkey))
