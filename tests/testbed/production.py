@@ -174,7 +174,7 @@ class Production:
             " gateway-2:7411": f" 127.0.0.1:{second_gateway}",
             "bind :7411": f"bind 127.0.0.1:{port} ssl crt tls.pem",
             "resolvers docker init-addr none": "ssl ca-file ca.pem",
-            "resolvers docker\n    nameserver dns 127.0.0.11:53": "",
+            "resolvers docker\n    parse-resolv-conf": "",
         }
         file = self.folder / f"haproxy-{port}.cfg"
         file.write_text(replace((ROOT / "deploy/haproxy/haproxy.cfg").read_text(), changes))
