@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 56;
+    revision constant int := 57;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1059,7 +1059,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 56$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 57$$;
 
 
 -- sql/fences/clock.sql
@@ -6287,10 +6287,13 @@ begin
         cause := format('fence "%s": this transaction has no token', fence)
             || case when current_setting('fencegate.token', true) <> ''
                     then ', because its setting fencegate.token is not a valid token' else '' end;
-        advice := format('Start the program with `fencegate run %s -- ...`. Poolers, and connection options of the program, may drop the token. '
-                         'So do sudo, runuser -l and env -i: call `fencegate run` inside them. '
-                         'Or call fencegate.enter(fence, token) in an earlier statement of the transaction, outside any savepoint.',
-                         case when fence ~ '^[\w.:@%+-]+$' then fence else '''' || replace(fence, '''', '''\''''') || '''' end);
+        advice := format('Write under your client''s lock, or start the program with `fencegate run %s -- ...`. ',
+                         case when fence ~ '^[\w.:@%+-]+$' then fence else '''' || replace(fence, '''', '''\''''') || '''' end)
+            -- Without a relation, the fence is that of a protected schema, which cannot be lifted.
+            || case when relation is null then '' else
+                'To change rows in a migration or a test, call fencegate.lift_protection for the table '
+                'in the same transaction. ' end
+            || 'For other causes, see docs/troubleshooting.md.';
     when 'no-fence' then
         code := 'ZF003';
         cause := case when fence is null then 'the row names no fence'

@@ -29,6 +29,13 @@ async fn psql_writes_to_a_protected_table() {
     let psql = "psql -X -v ON_ERROR_STOP=1 -f job.sql $DATABASE_URL";
     let error = terminal.fail(3, psql);
     assert!(error.contains("this transaction has no token"), "{error}");
+    for remedy in [
+        "your client's lock",
+        "`fencegate run billing -- ...`",
+        "fencegate.lift_protection",
+    ] {
+        assert!(error.contains(remedy), "{error}");
+    }
     // The options of the environment still count.
     let run = format!("PGOPTIONS='-c geqo=off' fencegate run billing -- {psql}");
     assert!(terminal.run(&run).contains("off"));
@@ -126,7 +133,7 @@ async fn psql_writes_soon_after_a_restart_of_postgres() {
 }
 
 #[tokio::test]
-async fn table_behind_a_pooler_refuses_and_names_it() {
+async fn table_behind_a_pooler_refuses_and_leads_to_the_cause() {
     let (world, mut session, mut terminal) = open().await;
     let pooler = PgBouncer::start(world.postgres.as_ref().unwrap(), 1).await;
     terminal.set("FENCEGATE_STORE", &world.url);
@@ -137,10 +144,7 @@ async fn table_behind_a_pooler_refuses_and_names_it() {
         &format!("fencegate run billing -- psql -X $DATABASE_URL -c \"{update}\""),
     );
     assert!(error.contains("this transaction has no token"), "{error}");
-    assert!(
-        error.contains("Poolers, and connection options of the program, may drop the token"),
-        "{error}"
-    );
+    assert!(error.contains("see docs/troubleshooting.md"), "{error}");
     assert_eq!(session.text("select paid_by from invoice").await, "none");
     // So does a job that changes its environment.
     let error = terminal.fail(
@@ -150,10 +154,11 @@ async fn table_behind_a_pooler_refuses_and_names_it() {
             world.url
         ),
     );
-    assert!(
-        error.contains("env -i: call `fencegate run` inside them"),
-        "{error}"
-    );
+    assert!(error.contains("see docs/troubleshooting.md"), "{error}");
+    let page = include_str!("../../../docs/troubleshooting.md");
+    let (_, section) = page.split_once("### `this transaction has no token`").unwrap();
+    let causes = section.split("###").next().unwrap();
+    assert!(causes.contains("pooler") && causes.contains("env -i"), "{causes}");
 }
 
 /// PgBouncer's own default.
