@@ -1,6 +1,6 @@
 //! Command lines and settings of a release are accepted.
 
-use std::{collections::BTreeSet, process::Stdio};
+use std::{collections::{BTreeMap, BTreeSet}, process::Stdio};
 
 use super::{BASELINES, V0_1_0};
 use crate::terminal::Terminal;
@@ -66,20 +66,17 @@ fn settings_are_accepted_in_the_file_and_in_the_environment() {
 fn flags_are_in_the_help_of_their_commands() {
     let terminal = Terminal::new();
     let flag = regex::Regex::new(r"(?m)^ {2,6}(?:-\w, )?(--[a-z-]+)").unwrap();
-    let flags =
-        |help: &str| -> BTreeSet<String> { flag.captures_iter(help).map(|found| found[1].into()).collect() };
-    let mut compared = 0;
-    let helps = Vec::from_iter(BASELINES[1..].iter().map(|baseline| baseline.read("help.txt")));
-    for section in helps.iter().flat_map(|help| help.split("### ").skip(1)) {
-        let (command, then) = section.split_once('\n').unwrap();
-        let now = terminal.run(&format!("fencegate {command} --help; fencegate help {command}"));
-        let (then, now) = (flags(then), flags(&now));
-        assert!(
-            then.is_subset(&now),
-            "{command} lacks {:?}",
-            then.difference(&now)
-        );
-        compared += then.len();
+    let lists = Vec::from_iter(BASELINES[1..].iter().map(|baseline| baseline.read("flags.txt")));
+    let mut released = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for line in lists.iter().flat_map(|list| list.lines()) {
+        let (command, flag) = line.strip_prefix("fencegate").unwrap().rsplit_once(' ').unwrap();
+        released.entry(command).or_default().insert(flag);
     }
-    assert!(compared > 100, "{compared}");
+    assert!(released.len() > 20, "{released:?}");
+    for (command, then) in released {
+        let help = terminal.run(&format!("fencegate {command} --help; fencegate help {command}"));
+        let now = flag.captures_iter(&help).map(|found| found.get(1).unwrap().as_str());
+        let now = BTreeSet::from_iter(now);
+        assert!(then.is_subset(&now), "{command} lacks {:?}", then.difference(&now));
+    }
 }

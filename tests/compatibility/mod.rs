@@ -5,14 +5,14 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `postgres.sql` | a dump with data: records, leases, an external lock, protected tables and a protected schema. It needs the role `app` |
+//! | `postgres.sql.gz` | a dump with data: records, leases, an external lock, protected tables and a protected schema. It needs the role `app` |
 //! | `sqlite.db` | a gateway's file with two records and a lease |
 //! | `tokens.txt` | the tokens of these leases |
 //! | `functions.txt` | the SQL functions, and what calls them |
 //! | `statements.sql` | the statements that the program sends |
 //! | `command_lines.txt` | command lines of the program, without its name. `VALUE` stands for any value |
 //! | `fencegate.toml` | a settings file |
-//! | `help.txt` | the help of every command. Since the second baseline, in place of the last three |
+//! | `flags.txt` | the flags that this release added to the help of each command. Since the second baseline, in place of the last three |
 //! | `http.txt` | the routes and fields of the gateway that this release added or changed |
 
 mod command_lines;
@@ -23,4 +23,4 @@ mod steady_load;
 mod stored_data;
 mod upgrades;
 
-use crate::support::baseline::{BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6};
+use crate::support::baseline::{BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7};

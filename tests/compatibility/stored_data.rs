@@ -1,6 +1,6 @@
 //! Data that a release stored is opened, and its protections hold.
 
-use super::{BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6};
+use super::{BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7};
 use crate::{
     support::{Postgres, Session},
     terminal::{Terminal, json},
@@ -49,6 +49,7 @@ fn sqlite_file_is_opened() {
         (V0_1_4, [1798389187149582, 1798389187150926]),
         (V0_1_5, [1798500808723456, 1798500808764954]),
         (V0_1_6, [1798590450088776, 1798590450097136]),
+        (V0_1_7, [1798688678956254, 1798688678963086]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -99,6 +100,11 @@ async fn sixth_postgres_database_is_opened() {
 #[tokio::test]
 async fn seventh_postgres_database_is_opened() {
     check_database(V0_1_6, "nightly", 1, [1798590447505663, 1798590447522210]).await;
+}
+
+#[tokio::test]
+async fn eighth_postgres_database_is_opened() {
+    check_database(V0_1_7, "nightly", 1, [1798688677537838, 1798688677544340]).await;
 }
 
 #[tokio::test]

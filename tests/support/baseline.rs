@@ -1,6 +1,6 @@
 //! The files that `tests/compatibility` has of each release.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, process::{Command, Stdio}};
 
 use super::{Postgres, Session, postgres};
 
@@ -15,7 +15,8 @@ pub const V0_1_3: Baseline = Baseline("0.1.3");
 pub const V0_1_4: Baseline = Baseline("0.1.4");
 pub const V0_1_5: Baseline = Baseline("0.1.5");
 pub const V0_1_6: Baseline = Baseline("0.1.6");
-pub const BASELINES: [Baseline; 7] = [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6];
+pub const V0_1_7: Baseline = Baseline("0.1.7");
+pub const BASELINES: [Baseline; 8] = [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7];
 
 impl Baseline {
     pub fn path(self, file: &str) -> PathBuf {
@@ -33,11 +34,14 @@ impl Baseline {
         let server = Postgres::builder().durable().start().await;
         let mut session = Session::open(&server.url()).await;
         session.must("create role app login").await;
-        let dump = std::fs::File::open(self.path("postgres.sql")).unwrap();
+        let mut gzip = Command::new("gzip");
+        gzip.arg("-dc").arg(self.path("postgres.sql.gz"));
+        let mut gzip = gzip.stdout(Stdio::piped()).spawn().unwrap();
         let mut psql = postgres::command("psql");
         psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1", &server.url()])
-            .stdin(dump);
+            .stdin(gzip.stdout.take().unwrap());
         postgres::run(&mut psql);
+        assert!(gzip.wait().unwrap().success());
         (server, session)
     }
 }

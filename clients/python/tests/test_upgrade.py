@@ -1,6 +1,7 @@
 """The client on the schema of the first release, and its own `migrate`."""
 
 import shutil
+import gzip
 import subprocess
 import sys
 from pathlib import Path
@@ -23,10 +24,9 @@ def restore(release: str, sql: Sql) -> str:
     from servers import program
 
     sql("do $$ begin create role app; exception when duplicate_object then end $$")
-    url, dump = new_database(), ROOT / f"tests/compatibility/{release}/postgres.sql"
-    subprocess.run(
-        [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "-o/dev/null", "-f", dump, url], check=True
-    )
+    url, dump = new_database(), ROOT / f"tests/compatibility/{release}/postgres.sql.gz"
+    psql = [program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "-o/dev/null", url]
+    subprocess.run(psql, input=gzip.decompress(dump.read_bytes()), check=True)
     return url
 
 
