@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 57;
+    revision constant int := 58;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -189,6 +189,7 @@ as $$
         ('prepare_handover', ''),
         ('present_protections', ''),
         ('printable', 'content'),
+        ('protect', 'target,fence,fence_column,mode,operations'),
         ('protect', 'target,fence,fence_column,mode,operations,fence_prefix'),
         ('protect_schema', 'target,fence'),
         ('protected_schema', null),
@@ -1034,6 +1035,18 @@ alter table fencegate.idempotency_key
     drop constraint if exists idempotency_key_scope_check,
     drop constraint if exists idempotency_key_fingerprint_check;
 $file$)
+,(20270102000000, 'retire protect defaults',
+  'be5b289457222f905be77285636b18f2ea791f95097f35a0eafdb0e492d0c5d435e3646dc91040e978ae181820213b3b', $file$
+-- This signature of fencegate.protect loses its defaults, which `create or replace` cannot remove. The
+-- migration retire_lease_functions says why it is renamed.
+do $$
+begin
+    if to_regprocedure('fencegate.protect(regclass, text, name, text, text, text)') is not null then
+        alter function fencegate.protect(regclass, text, name, text, text, text) rename to protect_v2;
+    end if;
+end;
+$$;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1059,7 +1072,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 57$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 58$$;
 
 
 -- sql/fences/clock.sql
@@ -5708,7 +5721,7 @@ execute $file$
 --
 -- It locks the table against writers for a moment: set lock_timeout first on a busy one.
 create or replace function fencegate.protect(
-    target regclass, fence text default null, fence_column name default null, mode text default 'enforce',
+    target regclass, fence text default null, fence_column text default null, mode text default 'enforce',
     operations text default 'insert, update, delete', fence_prefix text default null
 ) returns void
     language plpgsql volatile set search_path = pg_catalog, pg_temp
@@ -5795,6 +5808,25 @@ begin
     end loop;
 end;
 $$;
+$file$;
+
+-- sql/tables/protect_signatures.sql
+execute $file$
+-- The released signatures of protect, which a grant or to_regprocedure may name.
+--
+-- Postgres must find one best function for every call. So these two have no defaults, and the function with
+-- defaults differs from them in the type of fence_column.
+create or replace function fencegate.protect(
+    target regclass, fence text, fence_column name, mode text, operations text
+) returns void
+    language sql volatile set search_path = pg_catalog, pg_temp
+as $$ select fencegate.protect(target, fence, fence_column::text, mode, operations) $$;
+
+create or replace function fencegate.protect(
+    target regclass, fence text, fence_column name, mode text, operations text, fence_prefix text
+) returns void
+    language sql volatile set search_path = pg_catalog, pg_temp
+as $$ select fencegate.protect(target, fence, fence_column::text, mode, operations, fence_prefix) $$;
 $file$;
 
 -- sql/tables/refuse_fence_column.sql
@@ -6889,6 +6921,8 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
+    fencegate.protect(regclass, text, text, text, text, text),
+    fencegate.protect(regclass, text, name, text, text),
     fencegate.protect(regclass, text, name, text, text, text),
     fencegate.unprotect(regclass),
     fencegate.lift_protection(regclass, text),

@@ -1,5 +1,7 @@
 -- The functions of this folder that programs may call.
 grant execute on function
+    fencegate.protect(regclass, text, text, text, text, text),
+    fencegate.protect(regclass, text, name, text, text),
     fencegate.protect(regclass, text, name, text, text, text),
     fencegate.unprotect(regclass),
     fencegate.lift_protection(regclass, text),

@@ -7,7 +7,7 @@
 --
 -- It locks the table against writers for a moment: set lock_timeout first on a busy one.
 create or replace function fencegate.protect(
-    target regclass, fence text default null, fence_column name default null, mode text default 'enforce',
+    target regclass, fence text default null, fence_column text default null, mode text default 'enforce',
     operations text default 'insert, update, delete', fence_prefix text default null
 ) returns void
     language plpgsql volatile set search_path = pg_catalog, pg_temp

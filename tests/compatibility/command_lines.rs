@@ -1,6 +1,9 @@
 //! Command lines and settings of a release are accepted.
 
-use std::{collections::{BTreeMap, BTreeSet}, process::Stdio};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    process::Stdio,
+};
 
 use super::{BASELINES, V0_1_0};
 use crate::terminal::Terminal;
@@ -75,8 +78,14 @@ fn flags_are_in_the_help_of_their_commands() {
     assert!(released.len() > 20, "{released:?}");
     for (command, then) in released {
         let help = terminal.run(&format!("fencegate {command} --help; fencegate help {command}"));
-        let now = flag.captures_iter(&help).map(|found| found.get(1).unwrap().as_str());
+        let now = flag
+            .captures_iter(&help)
+            .map(|found| found.get(1).unwrap().as_str());
         let now = BTreeSet::from_iter(now);
-        assert!(then.is_subset(&now), "{command} lacks {:?}", then.difference(&now));
+        assert!(
+            then.is_subset(&now),
+            "{command} lacks {:?}",
+            then.difference(&now)
+        );
     }
 }

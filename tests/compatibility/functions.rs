@@ -1,11 +1,11 @@
 //! Programs call the SQL functions of a release as they did, and so does the released program beside a newer schema.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::{AssertSqlSafe, Column, Connection, Executor, Row, SqlSafeStr, Statement, TypeInfo};
 
-use super::{BASELINES, Baseline, V0_1_0};
-use crate::support::Session;
+use super::{BASELINES, Baseline, V0_1_0, V0_1_6, V0_1_7};
+use crate::support::{Backend, Session};
 
 /// The calls of each function: by position, by name, and without the arguments that have a default.
 const CALLS: &str = "
@@ -126,4 +126,80 @@ async fn operator_keeps_the_right_to_force_a_release() {
     session
         .must("set role app; select fencegate.force_release('f', reason => 'stuck')")
         .await;
+}
+
+/// A grant names a function by the types of its arguments.
+#[tokio::test]
+async fn signatures_are_found() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    for baseline in BASELINES.into_iter().skip_while(|baseline| *baseline != V0_1_6) {
+        let listed = baseline.read("functions.txt");
+        let offered = listed.lines().filter(|line| !line.starts_with(['#', '-']));
+        let signatures =
+            offered.map(|line| &line[line.find("fencegate.").unwrap()..=line.find(')').unwrap()]);
+        for signature in signatures {
+            let found = session
+                .value(&format!("select to_regprocedure('{signature}')::text"))
+                .await;
+            assert!(found.is_some(), "{baseline:?}: {signature}");
+        }
+    }
+}
+
+/// Returns calls with each choice of arguments, each number of positional ones, and the types that drivers send.
+fn calls_of_protect() -> BTreeSet<String> {
+    let names = ["fence", "fence_column", "mode", "operations", "fence_prefix"];
+    let values = ["null", "null::text", "null::varchar", "null::name"];
+    let mut calls = BTreeSet::new();
+    for positional in 0..=names.len() {
+        for named in 0..1 << names.len() {
+            for (column, other) in values
+                .iter()
+                .flat_map(|column| values.map(|other| (*column, other)))
+            {
+                let arguments = names.iter().enumerate().map(|(index, name)| {
+                    let value = if *name == "fence_column" { column } else { other };
+                    match index {
+                        _ if index < positional => format!(", {value}"),
+                        _ if named & (1 << index) != 0 => format!(", {name} => {value}"),
+                        _ => String::new(),
+                    }
+                });
+                calls.insert(format!(
+                    "fencegate.protect('invoice'{})",
+                    String::from_iter(arguments)
+                ));
+            }
+        }
+    }
+    calls
+}
+
+/// It has three signatures, and none may make a call ambiguous.
+#[tokio::test]
+async fn every_call_of_protect_resolves() {
+    let (server, mut session) = V0_1_7.restore().await;
+    let calls = calls_of_protect().into_iter();
+    let script = String::from_iter(calls.map(|call| format!("select {call} where false;")));
+    session.must(&script).await;
+    let pool = sqlx::PgPool::connect(&server.url()).await.unwrap();
+    fencegate::migrate(&pool).await.unwrap();
+    session.must(&script).await;
+
+    session
+        .must("create table t (tenant int); alter table t owner to app; set role app")
+        .await;
+    for (prefix, fence) in [("", "7"), (", 'tenant:'", "tenant:7")] {
+        let protect =
+            format!("select fencegate.protect('t', null, 'tenant'::name, 'enforce', 'insert'{prefix})");
+        session.must(&protect).await;
+        assert_eq!(session.run("insert into t values (7)").await, Err("ZF003".into()));
+        let token = session.acquire(fence).await;
+        session.must("begin").await;
+        session.enter(fence, &token).await.unwrap();
+        session
+            .must("insert into t values (7); commit; delete from t")
+            .await;
+    }
 }

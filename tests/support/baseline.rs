@@ -1,6 +1,9 @@
 //! The files that `tests/compatibility` has of each release.
 
-use std::{path::PathBuf, process::{Command, Stdio}};
+use std::{
+    path::PathBuf,
+    process::{Command, Stdio},
+};
 
 use super::{Postgres, Session, postgres};
 

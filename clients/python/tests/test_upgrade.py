@@ -1,7 +1,7 @@
 """The client on the schema of the first release, and its own `migrate`."""
 
-import shutil
 import gzip
+import shutil
 import subprocess
 import sys
 from pathlib import Path
