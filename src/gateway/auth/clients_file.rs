@@ -106,10 +106,6 @@ impl ClientsFile {
         Ok(())
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.names.is_empty()
-    }
-
     /// Returns whether the file has a client of this name.
     pub fn contains(&self, name: &str) -> bool {
         self.names.contains(name)

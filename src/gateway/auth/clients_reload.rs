@@ -63,12 +63,13 @@ impl Reloadable for ClientsReload {
         let Some(text) = self.read_if_stable()?.filter(|text| *text != before.clients.text) else {
             return Ok(false);
         };
-        let clients =
-            ClientsFile::parse(&text).map_err(|detail| ReferencedFileError::new(&self.path, detail))?;
-        if clients.is_empty() {
-            let detail = "it lists no client: to remove all clients, send SIGHUP";
+        // That is what a failed `command >clients.toml` leaves behind.
+        if text.is_empty() {
+            let detail = "it is empty: to remove all clients, leave a comment in it, or send SIGHUP";
             return Err(ReferencedFileError::new(&self.path, detail));
         }
+        let clients =
+            ClientsFile::parse(&text).map_err(|detail| ReferencedFileError::new(&self.path, detail))?;
         let loaded = LoadedCredentials::new(Arc::new(clients), before.jwt.clone());
         Ok(self.authentication.compare_and_swap(&before, loaded))
     }

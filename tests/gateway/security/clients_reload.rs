@@ -35,7 +35,7 @@ async fn key_is_rotated_and_unusable_files_change_nothing() {
         assert!(is_accepted(&client, &old).await, "{cause}");
     };
     fs::write(old.path(), "").unwrap();
-    assert_ignored("it lists no client").await;
+    assert_ignored("it is empty").await;
     fs::write(old.path(), "[clients.worker]").unwrap();
     assert_ignored("missing field").await;
     fs::remove_file(old.path()).unwrap();
@@ -44,6 +44,18 @@ async fn key_is_rotated_and_unusable_files_change_nothing() {
     fs::copy(new.path(), old.path()).unwrap();
     eventually(CONDITION_TIMEOUT, async || is_accepted(&client, &new).await).await;
     assert!(!is_accepted(&client, &old).await);
+}
+
+#[tokio::test]
+async fn only_client_is_removed() {
+    let [file, _] = old_and_new();
+    let client = sqlite_gateway(|config| *config = file.config(None))
+        .await
+        .client();
+    assert!(is_accepted(&client, &file).await);
+    fs::write(file.path(), "# The gateway's clients.\n").unwrap();
+    eventually(CONDITION_TIMEOUT, async || !is_accepted(&client, &file).await).await;
+    client.get("/v1/fences").await.problem(401, "unauthenticated");
 }
 
 /// The gateway polls on the thread that writes, so a stall of the writer is no pause for the gateway.
