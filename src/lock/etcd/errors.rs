@@ -5,11 +5,11 @@ use etcd_client::Error as EtcdError;
 /// Returns `true` if another member may answer, or this one a little later.
 pub(super) fn is_transient(error: &EtcdError) -> bool {
     match error {
-        // Cancelled, unknown, deadline exceeded, aborted, unavailable.
-        EtcdError::GRpcStatus(status) if matches!(status.code() as i32, 1 | 2 | 4 | 10 | 14) => true,
-        EtcdError::TransportError(_) | EtcdError::IoError(_) => true,
-        EtcdError::WatchError(_) | EtcdError::LeaseKeepAliveError(_) => true,
-        error => is_overloaded(error) || is_of_learner(error),
+        // Cancelled, unknown, deadline exceeded, aborted, internal, unavailable. tonic reports as internal
+        // that a stopping member has sent GOAWAY, or has closed a stream without a status.
+        EtcdError::GRpcStatus(status) if matches!(status.code() as i32, 1 | 2 | 4 | 10 | 13 | 14) => true,
+        EtcdError::IoError(_) | EtcdError::WatchError(_) | EtcdError::LeaseKeepAliveError(_) => true,
+        error => is_connection_failure(error) || is_overloaded(error) || is_of_learner(error),
     }
 }
 

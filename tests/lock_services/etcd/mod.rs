@@ -7,6 +7,7 @@ mod learner;
 mod leases;
 mod overload;
 mod queue;
+mod stopping_member;
 mod tls_and_logins;
 mod url;
 
