@@ -1,6 +1,6 @@
 //! Calls of functions in a transaction.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{INVOICES, ServedTables};
 
@@ -117,4 +117,54 @@ async fn rejected_call_rolls_its_transaction_back() {
     let mut served = as_job("", requests).await;
     assert_eq!(served.rows("fee").await, "");
     assert_eq!(served.rows("invoice").await, "(7,f,first)");
+}
+
+/// The table `bill` has no trigger of its own.
+#[tokio::test]
+async fn version_includes_what_other_operations_do_to_the_row() {
+    let schema = "
+        create table payer (id int primary key);
+        create table bill (id int primary key, tenant text, total int,
+                           payer int references payer on delete set null);
+        create table line (id int primary key);
+        insert into payer values (1), (2);
+        create function add_up() returns void language sql as 'update bill set total = random() * 1e9';
+        create function hand_over() returns void language sql as $$update bill set tenant = 'other'$$;
+        create function add_line() returns trigger language plpgsql as 'begin perform add_up(); return new; end';
+        create trigger add_line before insert on line for each row execute function add_line()";
+    let tables = [
+        "bill:fence-column=tenant",
+        "payer:fence=billing",
+        "line:fence=billing",
+    ];
+    let functions = ["add_up:fence=billing", "hand_over:fence=billing"];
+    let mut served = ServedTables::with_functions(&[schema], &tables, &functions).await;
+    let token = served.client.acquire("billing").await;
+    let put_and = async |served: &ServedTables, payer: i32, mut other: Value, key: Option<&str>| {
+        other["fence"] = "billing".into();
+        let put = json!({"fence": "billing", "table": "bill", "key": 1, "value": {"payer": payer}});
+        let body = json!({"tokens": {"billing": token}, "operations": [put, other]});
+        let mut request = served
+            .client
+            .request("POST", "/v1/transactions")
+            .body(body.to_string());
+        if let Some(key) = key {
+            request = request.header("idempotency-key", &format!("{key} {}", other["op"]));
+        }
+        request.await.expect(200).json()["results"][0]["version"].clone()
+    };
+    for (id, key) in [(1, None), (2, Some("k"))] {
+        for other in [
+            json!({"op": "call", "function": "add_up"}),
+            json!({"op": "insert", "table": "line", "value": {"id": id}}),
+            json!({"op": "delete", "table": "payer", "key": id}),
+        ] {
+            let version = put_and(&served, id, other.clone(), key).await;
+            let stored = "select fencegate.row_version(to_json(bill)::text) from bill";
+            assert_eq!(version, served.sql.text(stored).await, "{other}");
+        }
+    }
+    served.sql.must("insert into payer values (3)").await;
+    put_and(&served, 3, json!({"op": "call", "function": "hand_over"}), None).await;
+    assert_eq!(served.rows("bill").await, "(1,other,,3)");
 }

@@ -1,5 +1,5 @@
-//! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers may have
-//! changed, and stores the answer under the idempotency key.
+//! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers or calls
+//! may have changed, and stores the answer under the idempotency key.
 
 use sqlx::{Row, postgres::PgRow};
 

@@ -23,7 +23,7 @@ mod types;
 
 use std::collections::BTreeMap;
 
-use self::{bulk::Bulk, failure::classify};
+use self::{bulk::Bulk, catalog::TableDefinition, failure::classify};
 pub(super) use self::{
     bulk::{BEGIN_BULK, PreparedBulk},
     catalog::{Catalog, Definitions},
@@ -35,7 +35,7 @@ use super::request::{
     request_session::RequestSession,
     statement::{Parameters, enter_fences},
 };
-use crate::store::{RowKey, Transaction};
+use crate::store::{Operation, RowKey, Transaction};
 
 /// Runs the checks and triggers that wait for the commit, so that later statements see what they do.
 const FIRE_DEFERRED_TRIGGERS: &str = "set constraints all immediate";
@@ -48,6 +48,8 @@ pub(super) struct RowWriter<'a> {
     transaction: &'a Transaction,
     /// Whether the open transaction has entered its fences.
     has_entered: bool,
+    /// Whether one operation may change the row of another.
+    has_side_effects: bool,
     /// By table and key, for the last write of each row.
     rereads: BTreeMap<(&'a str, RowKey), Reread>,
     /// Kept to find the row that a deferred constraint rejects.
@@ -55,8 +57,8 @@ pub(super) struct RowWriter<'a> {
     statement_key: Option<&'a RequestKey<'a>>,
 }
 
-/// Expressions without parameters that read a written row again, after its triggers. They are null if the row
-/// is gone, and reject the request if it is under another fence.
+/// Expressions without parameters that read a written row again, after all triggers and calls. They are null if
+/// the row is gone. If the table's own triggers may have moved it to another fence, they reject the request.
 struct Reread {
     /// The index of the operation.
     index: usize,
@@ -76,6 +78,7 @@ impl<'a> RowWriter<'a> {
             definitions,
             transaction,
             has_entered,
+            has_side_effects: has_side_effects(definitions, &transaction.operations),
             rereads: BTreeMap::new(),
             written_bulk: None,
             statement_key: None,
@@ -85,6 +88,11 @@ impl<'a> RowWriter<'a> {
     /// Lets the statement of the request's only row claim this key, and store the answer.
     pub(super) fn store_key_in_statement(&mut self, key: Option<&'a RequestKey<'a>>) {
         self.statement_key = key;
+    }
+
+    /// Returns whether a written row of this table may change again before the commit.
+    fn needs_reread(&self, table: &TableDefinition) -> bool {
+        table.has_late_effects || self.has_side_effects
     }
 
     /// Returns the condition with which the next statement enters the fences, if it has to.
@@ -106,4 +114,13 @@ impl<'a> RowWriter<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns whether there are several operations, and one of them can write more than its own row.
+fn has_side_effects(definitions: &Definitions, operations: &[Operation]) -> bool {
+    operations.len() > 1
+        && operations.iter().any(|operation| match operation {
+            Operation::Row(row) => definitions.table(&row.table).has_side_effects,
+            operation => operation.is_call(),
+        })
 }

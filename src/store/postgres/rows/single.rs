@@ -45,7 +45,6 @@ struct WriteParts {
     checks: Vec<String>,
     /// A condition that is evaluated if no row was written, and may reject the request.
     otherwise: String,
-    returns_key: bool,
     is_insert: bool,
 }
 
@@ -80,7 +79,7 @@ impl<'a> RowWriter<'a> {
             None => Box::pin(self.insert(&request)).await?,
         };
         let is_deleted = matches!(change, RowChange::Delete(_));
-        if let Some(key) = key.as_ref().filter(|_| scope.table.has_late_effects) {
+        if let Some(key) = key.as_ref().filter(|_| self.needs_reread(scope.table)) {
             let row = (scope.table.identifier.as_str(), key.clone());
             match is_deleted {
                 true => self.rereads.remove(&row),
@@ -178,7 +177,6 @@ impl<'a> RowWriter<'a> {
             statement,
             checks,
             otherwise,
-            returns_key,
             is_insert,
         } = write;
         let respelled = all_of(
@@ -188,9 +186,10 @@ impl<'a> RowWriter<'a> {
                 .map(|value| request.require_as_in_path(&mut sql, value)),
         );
         let checks = all_of([sql.require_own()].into_iter().chain(checks));
-        let key = match returns_key {
-            true => format!(", {}", sql.key_texts()),
-            false => String::new(),
+        let key = if is_insert || self.needs_reread(request.scope.table) {
+            format!(", {}", sql.key_texts())
+        } else {
+            String::new()
         };
         let json = match self.transaction.returns_rows {
             true => at_most(self.transaction.limits.max_length, ROW_JSON),
@@ -224,11 +223,14 @@ impl<'a> RowWriter<'a> {
 
     fn reread(&self, scope: Scope<'a>, index: usize, key: &RowKey) -> Result<Reread, RowError> {
         let mut sql = StatementBuilder::with_literals(scope);
-        let (table, has_key, is_own) = (
-            &scope.table.identifier,
-            sql.has_key(&scope.key(key)?),
-            sql.require_own(),
-        );
+        let table = &scope.table.identifier;
+        let has_key = sql.has_key(&scope.key(key)?);
+        // A call may move the row to another fence, whose token the transaction has.
+        let is_own = if scope.table.has_late_effects {
+            sql.require_own()
+        } else {
+            sql.is_own()
+        };
         let select = |value: &str| {
             format!("(select case when {is_own} then {value} end from {table} t where {has_key} limit 1)")
         };
@@ -294,7 +296,6 @@ impl<'a> RowRequest<'a> {
             statement: format!("select t.* from {table} t where {is_row} for no key update"),
             checks: Vec::new(),
             otherwise,
-            returns_key: false,
             is_insert: false,
         }
     }
@@ -358,7 +359,6 @@ impl<'a> RowRequest<'a> {
             statement,
             checks,
             otherwise,
-            returns_key: self.scope.table.has_late_effects,
             is_insert: false,
         }
     }
@@ -435,7 +435,6 @@ impl<'a> RowRequest<'a> {
             statement: format!("insert into {} as t {source} returning t.*", table.identifier),
             checks,
             otherwise: RequestRejection::Skipped.raise(""),
-            returns_key: true,
             is_insert: true,
         }
     }

@@ -30,6 +30,7 @@ pub(super) struct RelationDescription {
     has_row_security: bool,
     has_citus: bool,
     has_late_effects: bool,
+    has_side_effects: bool,
     has_children: bool,
     relations: usize,
     unique_indexes: Vec<UniqueIndex>,
@@ -51,6 +52,8 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     pub is_writable: bool,
     /// Whether a statement can do more than its `returning` shows, as with a trigger after the row.
     pub has_late_effects: bool,
+    /// Whether a write can change other rows, by a trigger, a rule or a foreign key.
+    pub has_side_effects: bool,
     /// Whether other tables inherit from it. Its unique indexes do not cover their rows.
     pub has_children: bool,
     /// How many relations a query may read: this one, its partitions, and the tables behind a view.
@@ -170,6 +173,7 @@ impl TableDefinition {
             fence,
             is_writable: table.key.is_none(),
             has_late_effects: relation.has_late_effects,
+            has_side_effects: relation.has_side_effects,
             has_children: relation.has_children,
             relations: relation.relations,
             partition_root: relation.partition_root,

@@ -89,6 +89,10 @@ with recursive named (name, is_other, oid) as (
                           and (not t.tgisinternal
                                or t.tgfoid in ('"RI_FKey_cascade_upd"'::regproc, '"RI_FKey_setnull_upd"'::regproc,
                                                '"RI_FKey_setdefault_upd"'::regproc))),
+        -- All triggers but the checks of constraints.
+        'has_side_effects', c.relhasrules or exists (
+            select from own_trigger t
+             where not t.tgisinternal or t.tgfoid::regproc::text ~ '^"RI_FKey_(cascade|setnull|setdefault)_'),
         'has_children', c.relkind = 'r' and c.relhassubclass,
         'relations', (select count(*) from scanned),
         'unique_indexes', array(
