@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 58;
+    revision constant int := 59;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1072,7 +1072,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 58$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 59$$;
 
 
 -- sql/fences/clock.sql
@@ -4510,9 +4510,12 @@ create or replace function fencegate.stored_answer(
     key bytea, out fingerprint bytea, out versions bigint[], out existed boolean[], out inserted_keys text[],
     out body text
 ) returns setof record
-    language plpgsql volatile set enable_seqscan = off set lock_timeout = '300ms'
+    language plpgsql volatile set enable_seqscan = off set lock_timeout = 0
 as $$
 begin
+    -- An upgrade may have locked the table. Only the waits after this one are for another request.
+    lock table fencegate.idempotency_key in row exclusive mode;
+    set local lock_timeout = '300ms';
     perform pg_advisory_xact_lock_shared(fencegate.token_lock(key));
     -- Up to 0.1.6, a gateway claims a key by inserting it. Only another insert waits for that.
     insert into fencegate.idempotency_key (scope, fingerprint, expires_at)

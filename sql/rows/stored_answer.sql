@@ -4,9 +4,12 @@ create or replace function fencegate.stored_answer(
     key bytea, out fingerprint bytea, out versions bigint[], out existed boolean[], out inserted_keys text[],
     out body text
 ) returns setof record
-    language plpgsql volatile set enable_seqscan = off set lock_timeout = '300ms'
+    language plpgsql volatile set enable_seqscan = off set lock_timeout = 0
 as $$
 begin
+    -- An upgrade may have locked the table. Only the waits after this one are for another request.
+    lock table fencegate.idempotency_key in row exclusive mode;
+    set local lock_timeout = '300ms';
     perform pg_advisory_xact_lock_shared(fencegate.token_lock(key));
     -- Up to 0.1.6, a gateway claims a key by inserting it. Only another insert waits for that.
     insert into fencegate.idempotency_key (scope, fingerprint, expires_at)

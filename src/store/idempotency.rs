@@ -32,11 +32,10 @@ pub struct TransactionOutcome {
 }
 
 impl IdempotencyKey {
-    /// The key that a client sent with a request of this method and path. Only a hash of all of them is
-    /// stored.
-    pub fn new(client: &str, method: &str, path: &[&str], key: &str, ttl: Duration) -> Self {
+    /// The key that a client sent with a write of this kind and path. Only a hash of all of them is stored.
+    pub fn new(client: &str, kind: &str, path: &[&str], key: &str, ttl: Duration) -> Self {
         let mut hash = Sha256::new();
-        for part in [client, method, key].iter().chain(path) {
+        for part in [client, kind, key].iter().chain(path) {
             add_part(&mut hash, part.as_bytes());
         }
         Self {
@@ -45,7 +44,7 @@ impl IdempotencyKey {
         }
     }
 
-    /// SHA-256 of client, method, path and key.
+    /// SHA-256 of client, kind, path and key.
     pub(crate) fn scope(&self) -> &[u8] {
         &self.scope
     }

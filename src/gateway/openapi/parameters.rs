@@ -67,7 +67,7 @@ parameters! {
         header("If-Modified-Since", false, "^[A-Z][ -~]* GMT$", "The `Last-Modified` that the client has, if it has no version. It misses a second change within the same second."),
         header("If-Unmodified-Since", false, "^[A-Z][ -~]* GMT$", "The `Last-Modified` that the client wants. The response is 412 if the record has changed since.")
     ];
-    IdempotencyKey: [header("Idempotency-Key", false, "^[ -~]{1,255}$", "A request is executed only once for each key. By default, retries get the first response for a day. A key belongs to one client, method and path.")];
+    IdempotencyKey: [header("Idempotency-Key", false, "^[ -~]{1,255}$", "A request is executed only once for each key. By default, retries get the first response for a day. A key belongs to one client, and to one kind of write on one path.")];
     LastEventId: [header("Last-Event-ID", false, "^[0-9a-f]{8}-[0-9]{1,19}$", "The id of the last event that the client received. The stream resumes after it.")];
 }
 

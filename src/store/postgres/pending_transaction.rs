@@ -143,7 +143,7 @@ impl<'a> PendingTransaction<'a> {
         if is_single_statement {
             session.begin_if_pooled().await?;
         } else {
-            Box::pin(self.begin(session)).await.map_err(classify_own)?;
+            Box::pin(self.begin(session)).await?;
         }
         let mut written = Vec::new();
         if has_records {
@@ -198,7 +198,7 @@ impl<'a> PendingTransaction<'a> {
     }
 
     /// Begins a transaction, and claims the key in the same round trip.
-    async fn begin(&self, session: &mut RequestSession) -> Result<(), sqlx::Error> {
+    async fn begin(&self, session: &mut RequestSession) -> Result<(), StoreError> {
         // The role's isolation level is for the user's SQL. Records are locked, and need none.
         let begin = if self.transaction.has_rows() {
             "begin"
@@ -214,6 +214,12 @@ impl<'a> PendingTransaction<'a> {
         if let [Operation::Bulk(_)] = self.transaction.operations[..] {
             statements.extend(rows::BEGIN_BULK);
         }
-        session.begin(begin, &statements).await
+        let begun = session.begin(begin, &statements).await;
+        begun.map_err(|error| match classify_own(error) {
+            // The claim waits only briefly. The search for a stored answer then waits until an upgrade has
+            // unlocked the table, and the next attempt succeeds.
+            StoreError::Locked => DatabaseError::Conflict("the idempotency key was locked".into()).into(),
+            error => error,
+        })
     }
 }

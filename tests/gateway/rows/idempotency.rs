@@ -20,6 +20,7 @@ on_both_paths! {
     retry_gets_the_first_answer_whatever_has_changed
     request_writes_once_until_its_key_expires
     request_of_an_older_gateway_is_not_written_again
+    new_key_waits_for_an_upgrade
     replay_waits_for_the_standby
     takeover_refuses_a_waiting_write
     keys_cause_no_conflicts_and_no_scans
@@ -165,6 +166,26 @@ async fn request_of_an_older_gateway_is_not_written_again(triggers: &str) {
         assert_replayed(&first, &retry.await.unwrap());
         assert_eq!(served.rows("invoice").await, rows);
     }
+}
+
+async fn new_key_waits_for_an_upgrade(triggers: &str) {
+    let mut served = ServedTables::invoices(triggers).await;
+    let token = served.client.acquire("billing").await;
+    let mut upgrade = served.backend.session().await;
+    let outlasts_the_wait_for_a_request =
+        "select count(*) = 1 from pg_locks where clock_timestamp() - waitstart > '500 ms'";
+    for (key, line) in [
+        ("row", "POST tables/invoice {}"),
+        ("rows", "POST tables/invoice [{}]"),
+        ("record", "PUT records/a {}"),
+    ] {
+        upgrade.must("begin; lock table fencegate.idempotency_key").await;
+        let write = tokio::spawn(request(&served, &token, key, line).into_future());
+        served.sql.until(outlasts_the_wait_for_a_request).await;
+        upgrade.must("commit").await;
+        assert_replayed(&write.await.unwrap(), &request(&served, &token, key, line).await);
+    }
+    assert_eq!(served.sql.text("select count(*) from invoice").await, "3");
 }
 
 async fn replay_waits_for_the_standby(triggers: &str) {
