@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 59;
+    revision constant int := 60;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1072,7 +1072,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 59$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 60$$;
 
 
 -- sql/fences/clock.sql
@@ -5772,7 +5772,10 @@ begin
                   hint = 'To Postgres, an update that moves a row to another partition is a delete. Pass operations => ''update, delete''';
     elsif fence_column is not null and not fencegate.is_fence_column(target, fence_column) then
         raise exception '% has no column "%" that can name a fence', target, fence_column
-            using errcode = 'undefined_column', hint = 'The column must be text, varchar, uuid or an integer, and not virtual.';
+            using errcode = 'undefined_column',
+                  hint = 'The column must be text, varchar, uuid or an integer, and not virtual. For another type, '
+                         'such as citext or a domain, add a generated column and name that: '
+                         'fence text generated always as (...) stored';
     elsif fence is not null then
         perform fencegate.require_fence_name(fence);
     end if;

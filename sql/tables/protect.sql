@@ -55,7 +55,10 @@ begin
                   hint = 'To Postgres, an update that moves a row to another partition is a delete. Pass operations => ''update, delete''';
     elsif fence_column is not null and not fencegate.is_fence_column(target, fence_column) then
         raise exception '% has no column "%" that can name a fence', target, fence_column
-            using errcode = 'undefined_column', hint = 'The column must be text, varchar, uuid or an integer, and not virtual.';
+            using errcode = 'undefined_column',
+                  hint = 'The column must be text, varchar, uuid or an integer, and not virtual. For another type, '
+                         'such as citext or a domain, add a generated column and name that: '
+                         'fence text generated always as (...) stored';
     elsif fence is not null then
         perform fencegate.require_fence_name(fence);
     end if;

@@ -64,6 +64,8 @@ async fn table_is_protected_and_unprotected() {
         "table": "public.invoice", "fence": null, "column": "ledger", "mode": "enforce", "operations": "update,delete",
     });
     assert_eq!(json(&terminal.run(protect)), protected);
+    let protect = protect.replace("--column", "--fence-column");
+    assert_eq!(json(&terminal.run(&protect)), protected);
     session.must(insert).await;
     assert_eq!(session.run("delete from invoice").await, Err("ZF003".into()));
 
@@ -125,6 +127,32 @@ async fn login_that_assumes_the_owners_role_protects_after_the_named_grant() {
 }
 
 #[tokio::test]
+async fn column_of_another_type_names_fences_through_a_generated_column() {
+    let (_backend, mut session, terminal) = open().await;
+    let create = "create extension citext; create table account (id int primary key, tenant citext)";
+    session.must(create).await;
+    for command in [
+        "fencegate protect account --fence-column tenant",
+        "fencegate serve --listen 127.0.0.1:0 --table account:fence-column=tenant",
+    ] {
+        let error = terminal.fail(1, command);
+        assert!(
+            error.contains("fence text generated always as (...) stored"),
+            "{error}"
+        );
+    }
+    let add = "alter table account add fence text generated always as (lower(tenant)) stored";
+    session.must(add).await;
+    terminal.run("fencegate protect account --fence-column fence");
+    let insert = |tenant| {
+        let insert = format!("insert into account values (1, '{tenant}')");
+        format!("fencegate run acme -- psql -X $DATABASE_URL -c \"{insert}\"")
+    };
+    terminal.fail(1, &insert("Other"));
+    terminal.run(&insert("ACME"));
+}
+
+#[tokio::test]
 async fn error_names_the_reason() {
     let (backend, mut session, terminal) = open().await;
     session
@@ -139,6 +167,7 @@ async fn error_names_the_reason() {
         ),
         ("seen --fence f", 1, "seen cannot be protected: it is not a table"),
         ("invoice --column nothing", 1, "invoice has no column \"nothing\""),
+        ("invoice --fence f --fence-column ledger", 2, "--fence-column"),
         ("invoice --fence a/b", 2, "--fence"),
         ("invoice --fence f --column ledger", 2, "--column"),
         ("invoice", 2, "--fence"),

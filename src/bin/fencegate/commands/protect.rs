@@ -41,12 +41,20 @@ pub struct ProtectCommand {
     #[arg(
         long,
         value_name = "NAME",
-        required_unless_present = "column",
-        conflicts_with = "column"
+        required_unless_present_any = ["fence_column", "column"],
+        conflicts_with_all = ["fence_column", "column"]
     )]
     fence: Option<FenceName>,
     /// The column that names the fence of each row
     #[arg(long, value_name = "COLUMN")]
+    fence_column: Option<String>,
+    /// The same as --fence-column
+    #[arg(
+        long,
+        value_name = "COLUMN",
+        conflicts_with = "fence_column",
+        hide_short_help = true
+    )]
     column: Option<String>,
     /// What precedes the column's value in the fence: with tenant:, the value 7 has the fence tenant:7
     #[arg(long, value_name = "PREFIX", conflicts_with = "fence")]
@@ -93,7 +101,8 @@ impl ProtectCommand {
             Some(name) => name.replace("\"\"", "\""),
             None => name.clone(),
         };
-        let column = self.column.as_ref().map(unquote);
+        let written_column = self.fence_column.as_ref().or(self.column.as_ref());
+        let column = written_column.map(unquote);
         let prefix = self.fence_prefix.as_deref().unwrap_or_default();
         // The first one also works before `migrate`.
         let call = match prefix {
@@ -110,12 +119,15 @@ impl ProtectCommand {
                 .bind(prefix)
         };
         let (table, protected_by) = self.table.execute(protect).await?;
-        let source = describe_source(fence.or(self.column.as_deref()).unwrap_or_default(), prefix);
+        let source = describe_source(
+            fence.or(written_column.map(String::as_str)).unwrap_or_default(),
+            prefix,
+        );
         if let Some(old) = protected_by.filter(|old| *old != source) {
             note(&format!("until now, {table} was protected by {old}"));
         }
         let mut protected = json!({
-            "table": table, "fence": fence, "column": self.column, "mode": mode, "operations": self.operations,
+            "table": table, "fence": fence, "column": written_column, "mode": mode, "operations": self.operations,
         });
         if !prefix.is_empty() {
             protected["fence_prefix"] = prefix.into();

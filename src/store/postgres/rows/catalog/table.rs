@@ -160,7 +160,9 @@ impl TableDefinition {
                 .is_some_and(|column| column.can_name_fence)
         {
             return unusable(&format!(
-                "it has no column {name:?} of type text, varchar, uuid or integer"
+                "it has no column {name:?} of type text, varchar, uuid or integer. For another type, such as \
+                 citext or a domain, add a generated column and name that: fence text generated always as \
+                 (...) stored"
             ));
         }
         Ok(Self {
