@@ -4,6 +4,8 @@
 //! outlives the renewal that has sent it, and further reads follow while it is on its way. Responses then
 //! arrive at short intervals, however long each one takes, and a renewal only waits for the next. Its term
 //! counts from when that read was sent. A gateway that is cut off gets no response, and so renews nothing.
+//!
+//! An acquisition never uses a read that an earlier request has sent.
 
 use std::time::Duration;
 
