@@ -36,6 +36,9 @@ defects! {
     "lift outlasts its transaction" is_lifted:
         "l.at = now() and l.transaction = pg_current_xact_id_if_assigned()" => "true",
         "tables::lifted_protections::lift_covers_one_table_in_one_transaction" fails "left: Ok(0)";
+    "lift covers a partition of another owner" is_lifted: "(l.relation = is_lifted.relation" => "(true",
+        "tables::lifted_protections::lift_covers_a_partition_that_its_transaction_adds"
+        fails "theirs values ('b') left: Ok(0)";
     "disabled trigger goes unnoticed" broken_protections: "and t.tgenabled <> 'A'" => "and false",
         "tables::protected_tables::broken_protections_are_listed"
         fails "disable trigger fencegate_statement left: \"\"";

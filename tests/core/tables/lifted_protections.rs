@@ -127,3 +127,27 @@ async fn lift_in_a_protected_schema_needs_the_token_of_the_schema() {
     owner.enter("migrations", &token).await.unwrap();
     owner.must(&format!("{LIFT}; {WRITE}; commit")).await;
 }
+
+#[tokio::test]
+async fn lift_covers_a_partition_that_its_transaction_adds() {
+    let backend = Backend::postgres().await;
+    let (mut owner, mut app) = owner_and_app(&backend).await;
+    let lift = "select fencegate.lift_protection('tree')";
+    let write = "insert into added values ('a')";
+    owner
+        .must(&format!(
+            "begin; {lift}; create table part partition of tree for values in ('a') partition by list (fence);
+             create table added partition of part default; {write}; insert into tree values ('a');
+             grant insert on added to app; commit"
+        ))
+        .await;
+    assert_fails(&mut owner, write, "ZF003").await;
+    owner.must(&format!("begin; {lift}")).await;
+    assert_fails(&mut app, write, "ZF003").await;
+
+    // The owner could not have lifted this partition.
+    let foreign = "create table theirs (like tree); grant insert on theirs to owner;
+        alter table tree attach partition theirs for values in ('b')";
+    backend.session().await.must(foreign).await;
+    assert_fails(&mut owner, "insert into theirs values ('b')", "ZF003").await;
+}
