@@ -185,6 +185,14 @@ class Reports(unittest.TestCase):
             output = run(program, "migrate", *words, URL, url="")
             self.assertEqual(output.status, 0, (program, words, output.errors))
 
+    def test_migrate_names_the_statement_that_protects_a_table_again(self) -> None:
+        remedy = "select fencegate.protect('public.broken', fence => 'billing', mode => 'enforce');"
+        logins = (URL, URL.replace("postgres@", "reader@"))
+        for program, url in itertools.product((CLI, PYTHON, NODE), logins):
+            output = run(program, "migrate", url=url)
+            warnings = [line for line in output.errors if line.endswith(remedy)]
+            self.assertEqual((output.status, len(warnings)), (0, 1), (program, url, output.errors))
+
     def test_status_of_one_fence(self) -> None:
         lines = self.same("status", "free").lines
         self.assertEqual((lines[2].split()[:3], lines[-2]), (["free", "1", "(free)"], "none"))

@@ -28,6 +28,7 @@ begin
      where p.pronamespace = pg_catalog.to_regnamespace('fencegate') and p.proname = 'revision';
     if installed > revision then
         raise notice 'the schema fencegate is newer than this script: nothing was changed';
+        @file install/warn_of_lost_protections.sql
         return;
     elsif owner is null then
         create schema fencegate;
@@ -44,6 +45,7 @@ begin
     then
         if installed = revision then
             raise notice 'the schema fencegate is current, and belongs to %: nothing was changed', owner;
+            @file install/warn_of_lost_protections.sql
             return;
         end if;
         -- The owner of a schema can replace its functions, which run with the rights of their creator.
@@ -117,7 +119,7 @@ begin
     @file install/revoke.sql
     @grants
     @file install/advance_sequences.sql
-    @file install/follow_tables.sql
+    perform fencegate.follow_tables();
     call fencegate.renew_protections(timeout => '0');
     if dumped is not null then
         @file install/restore_protections.sql

@@ -8,5 +8,9 @@ begin atomic
     select format('the publication %I includes fencegate''s tables. A subscriber that lacks them, or has an '
                   'older version, stops, and WAL piles up on this server. Run `fencegate migrate` on each '
                   'such subscriber, and publish only your own tables', p.pubname)
-      from pg_publication p where p.puballtables;
+      from pg_publication p where p.puballtables
+    union all
+    -- fencegate.renew_protections warns of these.
+    select l.warning from fencegate.lost_protections() l
+     where l.protected_table not in (select o.relation::text from fencegate.outdated_protections() o);
 end;

@@ -42,7 +42,7 @@ begin
             select array[t.name, concat(rtrim(p.fence, '/'), '(in column ' || p.fence_column || ')'),
                          case when t.name in (select b.protected_table from fencegate.broken_protections() b)
                               then 'NOT PROTECTED' else p.mode end]
-              from fencegate.protected_table p, format('%I.%I', p.schema_name, p.table_name) t (name)
+              from fencegate.protections() p, format('%I.%I', p.schema_name, p.table_name) t (name)
              order by t.name);
         if cardinality(cells) > 0 then
             return query select fencegate.format_section('PROTECTED TABLES', '{TABLE,FENCE,MODE}', cells);

@@ -1,12 +1,15 @@
 -- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
--- from an earlier version, or another has taken the name of the table or its fence column. A table that was
--- dropped or renamed is not listed until another one has its name.
+-- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
+-- listed under its new name. A dropped one is not listed until another one has its name.
+--
+-- It takes no lock on the tables, because gateways call it every minute.
 --
 -- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
 create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
-    language sql stable security definer set search_path = pg_catalog, pg_temp
+    language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
 begin atomic
-    with outdated as (select o.relation from fencegate.outdated_protections() o)
+    with outdated as (select o.relation from fencegate.outdated_protections() o),
+         stored as (select * from fencegate.protections())
     select o.relation::text,
            'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
       from outdated o
@@ -24,22 +27,17 @@ begin atomic
             from fencegate.own_triggers(p.relation) t) r (is_renamed, is_disabled)
      -- The last part knows no detached partitions.
      where r.is_renamed or r.is_disabled and not exists (
-               select from fencegate.protected_table s
-                where (s.schema_name, s.table_name) = (n.nspname, c.relname))
+               select from stored s where (s.schema_name, s.table_name) = (n.nspname, c.relname))
     union all
     select format('%I.%I', p.schema_name, p.table_name),
            case when c.oid <> p.relation then 'another table has its name now'
                 else 'a trigger was dropped, disabled or replaced' end
-      from fencegate.protected_table p
+      from stored p
       join pg_namespace n on n.nspname = p.schema_name
       join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
      cross join lateral (
           -- As in pg_trigger.tgargs and tgtype.
-          select (select string_agg(convert_to(a.argument, current_setting('server_encoding')) || '\x00', ''
-                                    order by a.n)
-                    from unnest(case when p.fence_column is null then array['fence', p.fence, p.mode]
-                                     else array['fence_column', p.fence_column::text, p.mode,
-                                                rtrim(p.fence, '/')] end) with ordinality a (argument, n)),
+          select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode),
                  4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
                      + 16 * ('update' = any (p.operations))::int
       ) as expected (arguments, events)
@@ -51,8 +49,8 @@ begin atomic
                       where t.tgname = w.name and t.tgargs = expected.arguments
                         and (t.tgname <> 'fencegate_statement'
                              or t.tgtype = 2 + 32 + expected.events * (p.fence_column is null)::int)))
-            or exists (
-                select from (select c.oid union select part.relid from pg_partition_tree(c.oid) part) part (id)
-                  join pg_trigger t on t.tgrelid = part.id
+            or c.oid in (
+                select part.id from pg_trigger t
+                 cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) part (id)
                  where t.tgname like 'fencegate\_%' and t.tgenabled <> 'A'));
 end;

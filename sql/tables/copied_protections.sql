@@ -10,7 +10,7 @@ begin atomic
            coalesce(s.mode, p.mode), coalesce(s.operations, p.operations)
       from fencegate.present_protections() p
       join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
-      left join fencegate.protected_table s on (s.schema_name, s.table_name) = (n.nspname, c.relname)
+      left join fencegate.protections() s on (s.schema_name, s.table_name) = (n.nspname, c.relname)
      where p.relation in (
            select a.relid from pg_trigger t
             cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) a (relid)

@@ -1,13 +1,13 @@
 -- Lists the tables that have the triggers of an earlier version, with the arguments of their protection.
 create or replace function fencegate.outdated_protections()
     returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
-    language sql stable set search_path = pg_catalog, pg_temp
+    language sql stable set search_path = pg_catalog, pg_temp set jit = off
 begin atomic
     select p.* from fencegate.present_protections() p
      where not exists (select from fencegate.own_triggers(p.relation) t
                         where t.tgname like 'fencegate\_row\_%')
-        -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers locks the
-        -- partitions, so it comes last.
+        -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers is slow, so it
+        -- comes last.
         or case when p.fence_column is not null and 'insert' <> all (p.operations) and exists (
                     select from pg_trigger t
                      where t.tgname ~ '^fencegate_row_update_[1-9]' and t.tgparentid = 0

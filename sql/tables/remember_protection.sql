@@ -17,11 +17,17 @@ begin
        and not pg_has_role(assumed_role, relation.relowner, 'usage') then
         raise exception 'only the owner of % may protect it', target using errcode = 'insufficient_privilege';
     end if;
+    -- A renamed table keeps its row if the target has taken its old name.
+    if exists (select from fencegate.protected_table p, fencegate.own_triggers(p.relation)
+                where (p.schema_name, p.table_name) = (schema, relation.relname) and p.relation <> target) then
+        perform fencegate.follow_tables();
+    end if;
     -- Also under the name that it had before. After a restore another table may have its number.
     delete from fencegate.protected_table p
      where (p.schema_name, p.table_name) = (schema, relation.relname)
         or p.relation = target and not exists (
-               select from pg_class c join pg_namespace n on n.oid = c.relnamespace where (n.nspname, c.relname) = (p.schema_name, p.table_name));
+               select from pg_class c join pg_namespace n on n.oid = c.relnamespace
+                where (n.nspname, c.relname) = (p.schema_name, p.table_name) and c.relkind in ('r', 'p'));
     if mode is not null then
         insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
         values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,

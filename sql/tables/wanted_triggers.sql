@@ -26,11 +26,12 @@ declare
     -- may count as one.
     hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
     is_generated boolean := exists (
-        select from pg_partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
+        select from fencegate.partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
          where a.attname = fence_column and a.attgenerated <> '');
     -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
     has_transition_tables boolean := by_column and not is_generated and not exists (
-        select from pg_partition_tree(target) p join pg_class c on c.oid = p.relid where c.relkind = 'f');
+        select from fencegate.partition_tree(target) p join pg_class c on c.oid = p.relid
+         where c.relkind = 'f');
     part record;
     event text;
     events text[];
@@ -39,8 +40,8 @@ declare
 begin
     for part in
         select c.oid, c.relkind, coalesce(p.level, 0) as level
-          from pg_class c left join pg_partition_tree(target) p on p.relid = c.oid
-         where c.oid = any (target || array(select t.relid from pg_partition_tree(target) t))
+          from pg_class c left join fencegate.partition_tree(target) p on p.relid = c.oid
+         where c.oid = any (target || array(select t.relid from fencegate.partition_tree(target) t))
     loop
         relation := part.oid;
 

@@ -4,6 +4,7 @@ mod connection_tokens;
 mod fence_prefixes;
 mod generated_writes;
 mod lifted_protections;
+mod lost_protections;
 mod protected_tables;
 mod report_mode;
 mod rows_of_statements;

@@ -16,7 +16,7 @@ import org.postgresql.util.PSQLWarning;
 final class Migration {
   private Migration() {}
 
-  /** Returns the server's warnings. */
+  /** Logs the server's warnings, and returns them. */
   static List<String> run(Pool pool) {
     try (Pool.Session session = pool.open();
         Statement statement = session.connection().createStatement()) {
@@ -27,6 +27,7 @@ final class Migration {
       // The script renews only the protections whose tables it can lock at once.
       warnings.removeIf(warning -> warning.contains("renew_protections"));
       warnings.addAll(execute(statement, "call fencegate.renew_protections()"));
+      warnings.forEach(warning -> Errors.LOG.log(System.Logger.Level.WARNING, warning));
       return warnings;
     } catch (SQLException e) {
       throw new FencegateException("could not migrate: " + Errors.message(e), e);

@@ -243,6 +243,23 @@ class LockTest {
   }
 
   @Test
+  void migrateNamesALostProtection() throws Exception {
+    sql("create database %s", fence);
+    var source = new PGSimpleDataSource();
+    source.setUrl(URL);
+    source.setDatabaseName(fence);
+    try (var locks = new Fencegate(source);
+        var connection = source.getConnection();
+        var statement = connection.createStatement()) {
+      locks.migrate();
+      statement.execute(
+          "create table t (); select fencegate.protect('t', 'f'); alter table t disable trigger user");
+      String warnings = locks.migrate().toString();
+      assertTrue(warnings.contains("fencegate.protect('public.t', fence => 'f'"), warnings);
+    }
+  }
+
+  @Test
   void leaseCanBeClosedFromAnyThread() throws Exception {
     Lease lease = LOCKS.lock(fence);
     assertSame(lease, Lease.current().orElseThrow());

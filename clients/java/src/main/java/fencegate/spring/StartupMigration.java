@@ -30,7 +30,7 @@ final class StartupMigration {
     var failures = new ArrayList<String>();
     for (DataSource owner : owners(application, settings)) {
       try (var client = new Fencegate(owner)) {
-        client.migrate().forEach(warning -> LOG.log(Level.WARNING, warning));
+        client.migrate();
         if (owner != application) {
           grantUsage(owner, application);
         }

@@ -1,0 +1,155 @@
+//! Protections that schema changes have renamed or removed, and what `migrate` says about them.
+
+use fencegate::internal::database::schema::migrate;
+use sqlx::PgPool;
+use tracing::instrument::WithSubscriber;
+
+use super::protected_tables::with;
+use crate::support::Backend;
+
+const LOST: &str = "select coalesce(string_agg(protected_table, ' '), '') from fencegate.lost_protections()";
+const KNOWN: &str = "
+    select coalesce(string_agg(format('%s.%s=%s', schema_name, table_name, fence), ' ' order by table_name), '')
+      from fencegate.protections()";
+
+/// What a migration generator writes that does not know the triggers.
+fn drop_triggers(table: &str) -> String {
+    format!(
+        "do $$ declare name name; begin
+             for name in select tgname from fencegate.own_triggers('{table}') loop
+                 execute format('drop trigger %I on {table}', name);
+             end loop;
+         end $$"
+    )
+}
+
+async fn log_of_migrate(url: &str) -> String {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+    // While there is only one subscriber, tracing disables the events that other tests reach first.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let pool = PgPool::connect(url).await.unwrap();
+    migrate(&pool).with_subscriber(subscriber.finish()).await.unwrap();
+    std::fs::read_to_string(log).unwrap()
+}
+
+#[tokio::test]
+async fn remedy_restores_the_same_triggers() {
+    let mut table = with(r#"create table "T" (id int, "Tenant" text)"#).await;
+    let session = &mut table.session;
+    let triggers = r#"select string_agg(pg_get_triggerdef(oid) || tgenabled::text, ';' order by tgname)
+                        from pg_trigger where tgrelid = '"T"'::regclass"#;
+    for arguments in [
+        "fence => 'it''s'",
+        "fence => 'f', mode => 'report', operations => 'update'",
+        "fence_column => 'Tenant'",
+        "fence_column => 'Tenant', fence_prefix => 'tenant:', operations => 'insert, delete'",
+    ] {
+        let protect = format!(r#"select fencegate.protect('"T"', {arguments})"#);
+        session.must(&protect).await;
+        let expected = session.text(triggers).await;
+        session.must(&drop_triggers(r#""T""#)).await;
+        let remedy = session
+            .text("select remedy from fencegate.lost_protections()")
+            .await;
+        session.must(&remedy).await;
+        assert_eq!(session.text(triggers).await, expected, "{remedy}");
+        assert_eq!(session.text(LOST).await, "");
+    }
+}
+
+#[tokio::test]
+async fn migrate_warns_every_role_and_protects_nothing() {
+    let mut table = with(
+        "create table t (id int); select fencegate.protect('t', 'f');
+         create role app login; grant usage on schema fencegate to app",
+    )
+    .await;
+    let url = &table.backend.url;
+    assert!(!log_of_migrate(url).await.contains("not protected"));
+    table.session.must(&drop_triggers("t")).await;
+    for url in [url, &url.replace("postgres@", "app@")] {
+        let log = log_of_migrate(url).await;
+        let remedy = "select fencegate.protect('public.t', fence => 'f', mode => 'enforce');";
+        let warnings = log
+            .lines()
+            .filter(|line| line.contains("WARN") && line.contains(remedy));
+        assert_eq!(warnings.count(), 1, "{url}: {log}");
+    }
+    table.session.must("insert into t values (1)").await;
+}
+
+#[tokio::test]
+async fn protection_follows_its_table() {
+    let mut table = with(
+        "create schema other; create table a (id int); create table b (id int); create table free (id int);
+         select fencegate.protect('a', 'f'), fencegate.protect('b', 'g')",
+    )
+    .await;
+    let session = &mut table.session;
+    let rename = "alter table a rename to c";
+    let renamed = "public.b=g public.c=f";
+    let replace = format!("{rename}; create table a (id int)");
+    let restore = "update fencegate.protected_table set relation = 'free'::regclass";
+    for (change, known, lost) in [
+        (rename, renamed, ""),
+        ("alter table a set schema other", "other.a=f public.b=g", ""),
+        ("alter schema public rename to shop", "shop.a=f shop.b=g", ""),
+        ("drop table a", "public.b=g", ""),
+        (&format!("{rename}; {}", drop_triggers("c")), renamed, "public.c"),
+        (&format!("{rename}; create view a as table c"), renamed, ""),
+        (
+            &format!("{rename}; select fencegate.unprotect('c')"),
+            "public.b=g",
+            "",
+        ),
+        (
+            &format!("{rename}; alter table b rename to a"),
+            "public.a=g public.c=f",
+            "",
+        ),
+        (&replace, "public.a=f public.b=g public.c=f", "public.a"),
+        (
+            &format!("{replace}; select fencegate.protect('a', 'h')"),
+            "public.a=h public.b=g public.c=f",
+            "",
+        ),
+        // After a restore, a stored OID may be that of any table.
+        (restore, "public.a=f public.b=g", ""),
+        (&format!("{restore}; drop table a"), "public.b=g", ""),
+    ] {
+        session.must(&format!("begin; {change}")).await;
+        for step in ["", "select fencegate.follow_tables()"] {
+            session.must(step).await;
+            assert_eq!(session.text(KNOWN).await, known, "{change}; {step}");
+            assert_eq!(session.text(LOST).await, lost, "{change}; {step}");
+        }
+        session.must("rollback").await;
+    }
+}
+
+#[tokio::test]
+async fn check_and_migration_do_not_wait_for_each_other() {
+    let backend = Backend::postgres().await;
+    let (mut migration, mut check) = (backend.session().await, backend.session().await);
+    migration
+        .must(
+            "create table t (id int); create table tree (id int, fence text) partition by range (id);
+             create table part partition of tree default partition by range (id);
+             create table leaf partition of part default;
+             select fencegate.protect('t', 'f'),
+                    fencegate.protect('tree', fence_column => 'fence', operations => 'update, delete');
+             alter table t disable trigger user; alter table leaf disable trigger user",
+        )
+        .await;
+    migration
+        .must("begin; lock t, tree in access exclusive mode")
+        .await;
+    // The check's transaction stays open, and with it any lock that the check has taken.
+    check.must("begin; set local lock_timeout = '1ms'").await;
+    assert_eq!(check.text(LOST).await, "public.t public.tree");
+    check.must("select fencegate.setup_warnings()").await;
+    migration
+        .must("commit; set lock_timeout = '1ms'; drop table t, tree")
+        .await;
+}
