@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use crate::{
     error::Error,
-    fence::{Fence, JobStatus, Listing, NameFilter, TroubledFence},
+    fence::{Fence, JobStatus, Listing, LostProtection, NameFilter, TroubledFence},
     http_api::{FenceInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339},
     lease::Locks,
 };
@@ -27,6 +27,10 @@ pub struct Overview {
     /// The database, and the lock service if that is another server.
     #[serde(default)]
     pub servers: Vec<ServerHealth>,
+    /// The tables that had lost their protection at the gateway's last check, which it makes once a minute.
+    /// Absent if there are none. The query does not filter or limit this list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_protections: Vec<LostProtection>,
     /// The jobs, overdue and failed ones first. Null unless the database is Postgres with the current schema.
     pub jobs: Option<Vec<JobInfo>>,
     /// The number of jobs, including those beyond the limit.
@@ -102,6 +106,7 @@ impl Overview {
         let (jobs, troubles, holders) = lists?;
         Ok(Self {
             servers,
+            lost_protections: Vec::new(),
             job_count: jobs.as_ref().map_or(0, |jobs| jobs.total),
             jobs_by_state: jobs
                 .as_ref()

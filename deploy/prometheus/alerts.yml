@@ -24,6 +24,12 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "Requests fail with {{ $labels.type }}" }
+      - alert: FencegateProtectionLost
+        expr: max by (job) (fencegate_lost_protections) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Tables that have lost their protection: {{ $value }}"
+          description: The gateway's log and dashboard have the statement that protects each table again
       - alert: FencegateOutcomesUnknown
         expr: sum(increase(fencegate_writes_total{outcome="unknown"}[15m])) > 0
         labels: { severity: warning }

@@ -59,3 +59,18 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, fence: nightly }
             exp_annotations: { summary: The job nightly has not succeeded for 25 hours }
+  # Two gateways notice the same lost protection, one after the other. Later the table is protected again.
+  - interval: 1m
+    input_series:
+      - { series: 'fencegate_lost_protections{job="fencegate", instance="a"}', values: "0 1 1 1 0 0" }
+      - { series: 'fencegate_lost_protections{job="fencegate", instance="b"}', values: "0 0 1 1 1 0" }
+    alert_rule_test:
+      - { eval_time: 30s, alertname: FencegateProtectionLost }
+      - eval_time: 2m
+        alertname: FencegateProtectionLost
+        exp_alerts:
+          - exp_labels: { severity: critical, job: fencegate }
+            exp_annotations:
+              summary: "Tables that have lost their protection: 1"
+              description: The gateway's log and dashboard have the statement that protects each table again
+      - { eval_time: 5m, alertname: FencegateProtectionLost }

@@ -413,6 +413,26 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {
         Ok(Vec::new())
     }
+
+    /// Returns the tables that have lost their protection, or `None` if the schema is too old to tell. Takes
+    /// no lock on them.
+    async fn lost_protections(&self) -> Result<Option<Vec<LostProtection>>, Error> {
+        Ok(Some(Vec::new()))
+    }
+}
+
+/// A table that was protected, and is not any more.
+#[derive(Debug, Clone, PartialEq, Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "gateway", derive(utoipa::ToSchema))]
+pub struct LostProtection {
+    /// Its name, with its schema.
+    pub table: String,
+    /// Its fence; null if a column names the fence of each row.
+    pub fence: Option<String>,
+    /// What has happened to the protection.
+    pub problem: String,
+    /// The SQL statement with which the table's owner protects it again.
+    pub remedy: String,
 }
 
 /// A table that accepts writes only with the current token of a fence.

@@ -4,6 +4,7 @@ pub(crate) mod enter_session;
 pub(crate) mod fenced_transaction;
 mod listing;
 pub(crate) mod older_schema;
+mod protections;
 pub(crate) mod schedule;
 
 use std::{fmt, time::Duration};
@@ -21,8 +22,8 @@ use tokio::sync::OnceCell;
 pub use self::fenced_transaction::enter;
 use super::{
     AcquireRequest, Acquisition, Ending, Fence, FenceAdmin, FenceState, Fences, ForceNote, Holding,
-    JobStatus, Jobs, Listing, NameFilter, Outcome, ProtectedTable, Refusal, RefusalReason, Release, RunEnd,
-    RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence,
+    JobStatus, Jobs, Listing, LostProtection, NameFilter, Outcome, ProtectedTable, Refusal, RefusalReason,
+    Release, RunEnd, RunRequest, RunState, ScheduledTime, TakeCondition, TakeRequest, TroubledFence,
     lease_batches::{LeaseBatches, Replacement},
     notifications::Notifications,
     recent_times::{self, TimeOutcome},
@@ -523,28 +524,11 @@ impl FenceAdmin for PostgresFences {
     }
 
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {
-        let rows = database::rows(&self.pool, || {
-            sqlx::query(
-                r#"select format('%I.%I', p.schema_name, p.table_name) as "table", p.fence_column as "column",
-                          case when p.fence_column is null then p.fence end as fence,
-                          case when p.fence_column is not null then rtrim(p.fence, '/') end as fence_prefix,
-                          case when b.problem is null then p.mode else 'NOT PROTECTED' end as mode
-                     from fencegate.protected_table p
-                     left join fencegate.broken_protections() b on b.protected_table = format('%I.%I', p.schema_name, p.table_name)
-                    order by 1"#,
-            )
-        })
-        .await?;
-        let table = |row: &PgRow| {
-            Ok(ProtectedTable {
-                table: row.try_get("table")?,
-                fence: row.try_get("fence")?,
-                column: row.try_get("column")?,
-                fence_prefix: row.try_get("fence_prefix")?,
-                mode: row.try_get("mode")?,
-            })
-        };
-        rows.iter().map(table).collect()
+        protections::all(&self.pool).await
+    }
+
+    async fn lost_protections(&self) -> Result<Option<Vec<LostProtection>>, Error> {
+        protections::lost(&self.pool).await
     }
 }
 

@@ -22,6 +22,7 @@ mod metrics;
 mod middleware;
 mod openapi;
 mod problem;
+mod protection_check;
 mod referenced_file;
 mod server;
 mod telemetry;
@@ -51,6 +52,7 @@ use auth::{AuthenticatedClient, Rights};
 use connection_limit::ConnectionLimit;
 use extract::BodyMemory;
 use middleware::{access_log::AccessLog, origin_check::OwnOrigin};
+use protection_check::LostProtections;
 use telemetry::Telemetry;
 
 /// The state that all requests share.
@@ -72,6 +74,7 @@ struct Gateway {
     telemetry: Telemetry,
     access_log: Arc<AccessLog>,
     health: HealthState,
+    lost_protections: LostProtections,
     /// Writes and releases that go on without their clients.
     tasks: TaskTracker,
 }
@@ -90,6 +93,7 @@ impl Gateway {
             access_log: AccessLog::new(telemetry.metrics.clone(), config.log_lines),
             telemetry,
             health: HealthState::default(),
+            lost_protections: LostProtections::default(),
             tasks: TaskTracker::new(),
             locks,
             store,

@@ -14,7 +14,7 @@ use super::{
     auth::ClientsReload,
     cleanup,
     connection_limit::{self, SlotAcceptor},
-    file_reload, metrics, middleware,
+    file_reload, metrics, middleware, protection_check,
 };
 use crate::{background_release, clock::Moment, lease::Locks, store::Store};
 
@@ -66,11 +66,13 @@ pub async fn serve(
         tokio::spawn(metrics::upkeep(metrics.clone())),
         tokio::spawn(metrics::jobs::monitor(gateway.clone())),
         tokio::spawn(api::monitor_health(gateway.clone())),
+        tokio::spawn(protection_check::monitor(gateway.clone())),
         tokio::spawn(file_reload::watch(clients)),
         tokio::spawn(file_reload::watch(gateway.config.authentication.clone())),
         tokio::spawn(file_reload::watch(gateway.config.tls.clone())),
     ]
     .map(AbortOnDropHandle::new);
+    gateway.lost_protections.wait_for_first_check().await;
 
     let log_accept_error = connection_limit::accept_error_handler(metrics.clone());
     let mut server = Server::<SocketAddr>::from_listener(listener)

@@ -19,6 +19,7 @@
 //! | 0.1.6 | `jobs`, `recent_times` | no list of jobs, and the times are inferred as for SQLite |
 //! | 0.1.6 | `repeat_grant` | a retry finds only a token that was granted since the server started |
 //! | 0.1.7 | a repeatable verdict for jobs without a scheduled time | [`was_released`] |
+//! | 0.1.8 | `protections` | [`with_stored_names`] |
 
 use sqlx::{Executor, PgConnection, Row, postgres::PgPoolOptions};
 
@@ -55,6 +56,11 @@ const IS_MARKED: &str = "
     select case when pg_catalog.pg_advisory_unlock_shared(1717923427, pg_catalog.pg_backend_pid())
                 then pg_catalog.pg_try_advisory_lock_shared(1717923427, pg_catalog.pg_backend_pid())
                 else false end";
+
+/// Makes a query read the protected tables under the names that they had at the last migration.
+pub(crate) fn with_stored_names(query: &str) -> String {
+    query.replace("fencegate.protections()", "fencegate.protected_table")
+}
 
 /// Decides from the latest success, which is the only one that the schema stores.
 pub(super) fn run_state(latest: Option<ScheduledTime>, time: ScheduledTime) -> RunState {

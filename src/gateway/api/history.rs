@@ -105,7 +105,8 @@ pub(super) async fn times(
 ///
 /// Whether a server is down, whether each job has run, and who holds what. `troubles` has the fences with a
 /// failed job, an expired lease, a force release or a refused write in the last 24 hours, each with its
-/// newest trouble. The lists have only fences that the client may read.
+/// newest trouble. The lists have only fences that the client may read. To see the lost protection of a
+/// table with a fence column, a client needs that right on all fences.
 #[utoipa::path(
     get, path = "/v1/troubles", operation_id = "listTroubles", tag = "monitoring",
     params(TroubleQuery),
@@ -120,5 +121,7 @@ pub(super) async fn troubles(
     let limit = page_limit(query.limit.as_deref())?;
     let servers = async { gateway.servers_for(&client, &gateway.check_health().await) };
     let overview = Overview::read(&gateway.locks, &filter, limit, servers);
-    Ok(uncached(gateway.read(overview).await?))
+    let mut overview = gateway.read(overview).await?;
+    overview.lost_protections = gateway.lost_protections.visible_to(&client);
+    Ok(uncached(overview))
 }

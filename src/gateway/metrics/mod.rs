@@ -221,6 +221,10 @@ impl Metrics {
             .record(duration);
     }
 
+    pub(super) fn protections_checked(&self, lost: usize) {
+        self.set(&LOST_PROTECTIONS, &[], lost);
+    }
+
     fn set(&self, gauge: &Metric, values: &[&'static str], value: usize) {
         self.recorder
             .register_gauge(&key(gauge, values), &METRIC_METADATA)

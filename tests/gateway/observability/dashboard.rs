@@ -456,3 +456,19 @@ async fn page_stays_true_while_it_loads_and_after_a_click() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn dashboard_begins_with_a_lost_protection() {
+    let backend = Backend::postgres().await;
+    let lose = "create table invoice (id int); select fencegate.protect('invoice', 'billing');
+                drop trigger fencegate_statement on invoice";
+    backend.session().await.must(lose).await;
+    let gateway = InProcessGateway::start(&backend.url, None, Default::default()).await;
+    let browser = Browser::open(&gateway.client()).await;
+    browser.shows("A table has lost its protection").await;
+    let first = browser
+        .run("return document.querySelector('main > *').innerText")
+        .await;
+    let remedy = "select fencegate.protect('public.invoice', fence => 'billing', mode => 'enforce');";
+    assert!(first.as_str().unwrap().contains(remedy), "{first}");
+}

@@ -3,6 +3,7 @@
 mod dashboard;
 mod events;
 mod history;
+mod lost_protections;
 mod metric_definitions;
 mod metrics;
 mod monitoring;

@@ -173,3 +173,16 @@ async fn altered_table_needs_no_restart(triggers: &str) {
         .exchange([], "GET billing/tables/invoice/7 -> 200")
         .await;
 }
+
+#[tokio::test]
+async fn protected_table_is_served_under_its_new_name() {
+    let rename = "create schema shop; create table bill (id int primary key);
+                  select fencegate.protect('bill', fence => 'billing');
+                  alter table bill rename to invoice; alter table invoice set schema shop";
+    let served = ServedTables::start(&[rename], &["shop.invoice"]).await;
+    let token = served.client.acquire("billing").await;
+    let insert = served
+        .client
+        .request("POST", "/v1/fences/billing/tables/shop.invoice");
+    insert.token(&token).body(r#"{"id": 1}"#).await.expect(201);
+}

@@ -59,6 +59,7 @@ function overviewPage({ main, free, served, troubles }) {
     freeSection(free.body),
   ];
   return [
+    lostProtectionAlerts(main.body),
     filterBar(), sections.some(Boolean) ? sections : emptySection(free.body.fences.length > 0),
     !view.list && !view.search && servedSection('', served),
   ];

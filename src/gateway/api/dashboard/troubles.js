@@ -65,3 +65,15 @@ function troublesSection(troubles, { jobs }) {
     rows: troubles.filter((it) => !isShownAsJob(it)).map(troubleRow), hasMore: troubles.length === view.limit,
   });
 }
+
+function lostProtectionAlerts({ lost_protections: tables = [] }) {
+  if (!tables.length) return null;
+  const title = tables.length === 1 ? 'A table has lost its protection'
+    : `${tables.length} tables have lost their protection`;
+  return make('div', { class: 'alert' },
+    make('strong', { role: 'alert' }, title),
+    make('div', {}, 'Run each statement as the owner of its table. The gateway checks again within a minute.'),
+    tables.slice(0, FIRST_ROWS).map(({ table, problem, remedy }) =>
+      make('p', {}, make('b', {}, table), ': ' + problem, command(remedy))),
+    tables.length > FIRST_ROWS && note('There are more. The command “fencegate migrate” lists all.'));
+}

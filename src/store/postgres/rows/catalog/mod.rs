@@ -6,7 +6,7 @@ mod table;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, OnceLock},
+    sync::{Arc, LazyLock, OnceLock},
     time::Duration,
 };
 
@@ -21,7 +21,8 @@ pub(super) use self::{
 };
 use super::types::Types;
 use crate::{
-    database::postgres as database,
+    database::{DatabaseError, postgres as database},
+    fence::postgres::older_schema,
     store::{
         Function, Served, ServedFinding, ServedOutline, SessionSettings, StoreError, Table,
         postgres::request::request_session::TimeSettings,
@@ -32,6 +33,7 @@ use crate::{
 const DEFINITION_TTL: Duration = Duration::from_secs(1);
 
 const TABLE_QUERY: &str = concat!(include_str!("table.sql"), include_str!("context.sql"));
+static OLDER_TABLE_QUERY: LazyLock<String> = LazyLock::new(|| older_schema::with_stored_names(TABLE_QUERY));
 const FUNCTION_QUERY: &str = concat!(include_str!("function.sql"), include_str!("context.sql"));
 
 /// The definitions of one request, by the names that requests use.
@@ -153,8 +155,13 @@ impl Catalog {
         let others = self.writable.get().into_iter().flatten();
         let others = others.filter(|other| other.name != table.name);
         let others: Vec<_> = others.map(|other| other.sql_name.as_str()).collect();
-        let query = || self.query(TABLE_QUERY, &table.sql_name).bind(&others);
-        let described = self.describe(query).await;
+        let query = |text: &'static str| self.query(text, &table.sql_name).bind(&others);
+        let described = match self.describe(|| query(TABLE_QUERY)).await {
+            Err(StoreError::Database(DatabaseError::NotMigrated(_))) => {
+                self.describe(|| query(&OLDER_TABLE_QUERY)).await
+            }
+            described => described,
+        };
         let definition = described.and_then(|(found, types)| Ok(TableDefinition::new(table, found, types)?));
         self.tables.replace(&table.name, definition)
     }

@@ -126,5 +126,6 @@ with recursive named (name, is_other, oid) as (
                                'can_name_fence', fencegate.is_fence_column(c.oid, a.attname))), '{}')
                       from attribute a)) as json
       from relation c
-      left join fencegate.protected_table p on (p.schema_name, p.table_name) = (c.nspname, c.relname)
+      left join lateral (select * from fencegate.protections() p
+                          where (p.schema_name, p.table_name) = (c.nspname, c.relname) offset 0) p on true
 )

@@ -1,0 +1,58 @@
+//! Lists of the protected tables.
+
+use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
+
+use super::older_schema;
+use crate::{
+    database::{DatabaseError, postgres as database},
+    error::Error,
+    fence::{LostProtection, ProtectedTable},
+};
+
+const ALL_QUERY: &str = r#"
+    select t.name as "table", p.fence_column as "column",
+           case when p.fence_column is null then p.fence end as fence,
+           case when p.fence_column is not null then rtrim(p.fence, '/') end as fence_prefix,
+           case when t.name in (select b.protected_table from fencegate.broken_protections() b)
+                then 'NOT PROTECTED' else p.mode end as mode
+      from fencegate.protections() p, format('%I.%I', p.schema_name, p.table_name) t (name)
+     order by 1"#;
+
+pub(super) async fn all(pool: &database::PrimaryPool) -> Result<Vec<ProtectedTable>, Error> {
+    let rows = match database::rows(pool, || sqlx::query(ALL_QUERY)).await {
+        Err(DatabaseError::NotMigrated(_)) => {
+            let query = || sqlx::query(AssertSqlSafe(older_schema::with_stored_names(ALL_QUERY)));
+            database::rows(pool, query).await?
+        }
+        rows => rows?,
+    };
+    let table = |row: &PgRow| {
+        Ok(ProtectedTable {
+            table: row.try_get("table")?,
+            fence: row.try_get("fence")?,
+            column: row.try_get("column")?,
+            fence_prefix: row.try_get("fence_prefix")?,
+            mode: row.try_get("mode")?,
+        })
+    };
+    rows.iter().map(table).collect()
+}
+
+pub(super) async fn lost(pool: &database::PrimaryPool) -> Result<Option<Vec<LostProtection>>, Error> {
+    // A call that fails on an older schema would put an error into the log of Postgres every minute.
+    let function = || sqlx::query("select to_regproc('fencegate.lost_protections') is not null");
+    if !database::one(pool, function).await?.try_get::<bool, _>(0)? {
+        return Ok(None);
+    }
+    let query = || sqlx::query("select * from fencegate.lost_protections() order by protected_table");
+    let lost = |row: &PgRow| {
+        Ok(LostProtection {
+            table: row.try_get("protected_table")?,
+            fence: row.try_get("fence")?,
+            problem: row.try_get("problem")?,
+            remedy: row.try_get("remedy")?,
+        })
+    };
+    let rows = database::rows(pool, query).await?;
+    rows.iter().map(lost).collect::<Result<_, _>>().map(Some)
+}
