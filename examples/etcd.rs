@@ -2,6 +2,8 @@
 //! refuses the late write. A token's number is the revision at which its lock was created.
 //!
 //!     cargo run --example etcd -- postgres://localhost/app etcd://localhost:2379
+//!
+//! The feature `etcd` needs `protoc` to compile: see docs/install.md.
 
 use std::time::Duration;
 
