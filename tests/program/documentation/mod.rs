@@ -6,6 +6,7 @@ mod external_locks;
 mod how_to;
 mod http;
 mod links;
+mod migrations;
 mod protected_tables;
 mod readme;
 mod recipes;

@@ -62,6 +62,7 @@ async fn every_statement_of_the_how_to_pages_succeeds() {
         include_str!("../../../docs/incidents.md"),
         include_str!("../../../docs/semaphore.md"),
         include_str!("../../../docs/protected-tables.md"),
+        include_str!("../../../docs/migrations.md"),
     ] {
         let statements = statements(page);
         assert!(!statements.is_empty());
