@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import ssl
@@ -15,6 +16,7 @@ from testbed.servers import ROOT, Servers, program
 
 FENCE = "/v1/fences/a"
 WAIT = '{"wait": "5m"}'
+UNAVAILABLE = 'http_requests_total.route="/v1/.*status="503".'
 
 
 class Setup(Production):
@@ -125,7 +127,6 @@ def acquisition_without_a_response_is_not_repeated(setup: Setup) -> None:
 def only_safe_requests_are_repeated_after_a_503(setup: Setup) -> None:
     admin = setup.variables["DATABASE_URL"]
     query(admin, "alter schema fencegate rename to hidden")
-    attempts = 'http_requests_total.route="/v1/.*status="503".'
     for proxy in (setup.nginx, setup.haproxy):
         for method, path, is_repeated in (
             ("POST", "lease", True),
@@ -136,11 +137,27 @@ def only_safe_requests_are_repeated_after_a_503(setup: Setup) -> None:
             ("PUT", "records/v1/fences/a/lease", False),
             ("DELETE", "records/k", False),
         ):
-            before = setup.metric(attempts).total()
+            before = setup.metric(UNAVAILABLE).total()
             response = setup.request(proxy, method, f"{FENCE}/{path}")
             assert (response.status, json.load(response)["status"]) == (503, 503), (method, path)
-            count = setup.metric(attempts).total() - before
+            count = setup.metric(UNAVAILABLE).total() - before
             assert (count > 1) == is_repeated, f"{proxy} sent {method} {path} {count} times"
+    query(admin, "alter schema hidden rename to fencegate")
+
+
+def lease_request_with_a_late_body_is_repeated_after_a_503(setup: Setup) -> None:
+    admin = setup.variables["DATABASE_URL"]
+    query(admin, "alter schema fencegate rename to hidden")
+    for proxy, method in itertools.product((setup.nginx, setup.haproxy), ("POST", "PUT")):
+        before = setup.metric(UNAVAILABLE).total()
+        connection = HTTPSConnection(urlsplit(proxy).netloc, context=setup.tls, timeout=TIMEOUT)
+        headers = setup.headers | {"Content-Length": "2", "Expect": "100-continue"}
+        connection.request(method, f"{FENCE}/lease", headers=headers)
+        # This response shows that the proxy has handled the headers by themselves.
+        assert connection.sock.recv(1024).startswith(b"HTTP/1.1 100 ")
+        connection.send(b"{}")
+        assert connection.getresponse().status == 503
+        assert setup.metric(UNAVAILABLE).total() - before > 1, f"{proxy} did not repeat {method}"
     query(admin, "alter schema hidden rename to fencegate")
 
 
@@ -153,6 +170,7 @@ if __name__ == "__main__":
             renewal_passes_many_waiters,
             acquisition_without_a_response_is_not_repeated,
             only_safe_requests_are_repeated_after_a_503,
+            lease_request_with_a_late_body_is_repeated_after_a_503,
         ):
             test(running)
             print("ok ", test.__name__)
