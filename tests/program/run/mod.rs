@@ -2,6 +2,7 @@
 
 mod leaders;
 mod many_jobs;
+mod pid_1;
 mod scheduled_jobs;
 mod slots;
 mod unchanged_programs;
@@ -156,22 +157,6 @@ fn fence_can_be_named_by_a_flag() {
     assert_eq!(terminal.run(run), "nightly\n");
     terminal.fail(2, "fencegate run nightly --fence other -- true");
     terminal.fail(2, "fencegate run -- true");
-}
-
-/// As PID 1 of a container gets them: here `prctl` makes the process the parent of orphans.
-#[test]
-fn ended_orphans_are_reaped() {
-    let terminal = Terminal::new();
-    let job = "import os, subprocess, time
-subprocess.run(['sh', '-c', 'sleep 0.1 & echo $! > orphan'])
-orphan, end = open('orphan').read().strip(), time.time() + 30
-while os.path.exists('/proc/' + orphan) and time.time() < end: time.sleep(0.05)
-print('zombie' if os.path.exists('/proc/' + orphan) else 'reaped')";
-    std::fs::write(terminal.file("job.py"), job).unwrap();
-    let reaper = "import ctypes, os; ctypes.CDLL(None).prctl(36, 1, 0, 0, 0)
-os.execvp('fencegate', ['fencegate', 'run', 'nightly', '--', 'python3', 'job.py'])";
-    std::fs::write(terminal.file("reaper.py"), reaper).unwrap();
-    assert_eq!(terminal.run("python3 reaper.py"), "reaped\n");
 }
 
 /// The next regular renewal is twenty minutes away.

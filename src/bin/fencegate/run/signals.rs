@@ -5,7 +5,7 @@ use std::{
     process::{ExitCode, ExitStatus},
 };
 
-use rustix::process::Signal;
+use rustix::process::{Signal, getpid};
 use tokio::{
     signal::unix::{self, SignalKind, signal},
     sync::mpsc,
@@ -52,8 +52,9 @@ pub fn signal_stream(kind: Signal) -> std::io::Result<unix::Signal> {
 /// Returns a command's exit status as shells do: 128 and the number of the signal that ended it.
 ///
 /// After SIGINT this process ends by the same signal. Only then does a shell end the loop around it.
+/// PID 1 cannot end by its own signal, and would crash in the attempt, so it exits with 130.
 pub fn exit_code(status: ExitStatus) -> ExitCode {
-    if status.signal() == Some(Signal::INT.as_raw()) {
+    if status.signal() == Some(Signal::INT.as_raw()) && !getpid().is_init() {
         let _ = signal_hook::low_level::emulate_default_handler(Signal::INT.as_raw());
     }
     ExitCode::from(shell_status(status))
