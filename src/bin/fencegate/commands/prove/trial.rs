@@ -289,9 +289,13 @@ impl ProveCommand {
         let mut progress = Progress::None;
         let mut since = started;
         loop {
-            let is_last = started.elapsed() > self.pause;
+            let elapsed = started.elapsed();
             let status = second.child.try_wait()?;
             last_status = status.or(last_status);
+            // Before a handover, the last attempt may exit as the earlier ones have. Otherwise its request for
+            // the lock could be granted while it is suspended, which would keep the new copy out.
+            let awaits_exit = first.can_hand_over_lock() && last_status.is_some() && status.is_none();
+            let is_last = elapsed > self.pause * if awaits_exit { 2 } else { 1 };
             database.receive(&mut commits).await?;
             let current = if has_taken_over(&commits, &first.stopped) {
                 Progress::TookOver
