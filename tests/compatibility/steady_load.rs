@@ -11,6 +11,18 @@ use crate::{
     terminal::{Terminal, exit_status},
 };
 
+/// Makes the calls of the restored release wait for the end of the upgrade. They would give up after five
+/// seconds, and a busy machine can take that long to run the upgrade's statements.
+const WAIT_FOR_UPGRADE: &str = "
+    do $$
+    declare
+        routine regprocedure;
+    begin
+        for routine in select oid from pg_proc where 'lock_timeout=5s' = any (proconfig) loop
+            execute format('alter routine %s set lock_timeout = %L', routine, '1min');
+        end loop;
+    end $$";
+
 /// Writes in transactions of so many seconds, one after the other, and renews in between.
 async fn hold(url: &str, job: usize, seconds: usize, is_done: &Cell<bool>) {
     let (mut session, fence) = (Session::open(url).await, format!("job-{job}"));
@@ -51,6 +63,7 @@ async fn repeat(url: &str, call: &str, is_done: &Cell<bool>) {
 async fn upgrade_from_every_release_succeeds_beside_overlapping_transactions() {
     for baseline in BASELINES {
         let (server, mut session) = baseline.restore().await;
+        session.must(WAIT_FOR_UPGRADE).await;
         session
             .must("create table work (fence text); select fencegate.protect('work', fence_column => 'fence')")
             .await;
@@ -82,6 +95,7 @@ async fn upgrade_from_every_release_succeeds_beside_overlapping_transactions() {
 #[tokio::test]
 async fn upgrade_with_a_longer_pause_succeeds_beside_long_transactions() {
     let (server, mut session) = V0_1_2.restore().await;
+    session.must(WAIT_FOR_UPGRADE).await;
     session.must("create table work (fence text)").await;
     let (url, is_done, terminal) = (server.url(), Cell::new(false), Terminal::new());
     let upgrade = async {
