@@ -8,16 +8,19 @@
 # clients and TLS, or the settings that allow to do without (docs/security.md).
 
 FROM rust:1.94-bookworm AS build
+# Cargo's profile. `dev` compiles in a third of the time, and makes a slower program.
+ARG PROFILE=dist
 WORKDIR /src
 COPY . .
 # The caches keep compiled dependencies between builds.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked --features otel,zookeeper-tls --bin fencegate \
-    && install -s target/dist/fencegate /usr/local/bin/fencegate
+    cargo build --profile "$PROFILE" --locked --features otel,zookeeper-tls --bin fencegate \
+    && if [ "$PROFILE" = dev ]; then folder=debug; else folder=$PROFILE; fi \
+    && install -s "target/$folder/fencegate" /usr/local/bin/fencegate
 
 FROM debian:bookworm-slim
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates curl \
+    && apt-get install -y --no-install-recommends ca-certificates curl tini \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --uid 7411 --no-create-home --shell /usr/sbin/nologin fencegate \
     && install -d -o fencegate /var/lib/fencegate
@@ -26,6 +29,7 @@ COPY deploy/docker/health-check /usr/local/bin/fencegate-health-check
 COPY LICENSE-APACHE LICENSE-MIT /usr/share/doc/fencegate/
 USER 7411
 # For fencegate.db, if no store is named, and for fencegate.toml.
+ENV XDG_DATA_HOME=/var/lib
 WORKDIR /var/lib/fencegate
 EXPOSE 7411
 # The gateway then finishes its requests. Allow it more time than --drain-notice and --drain-timeout together.
@@ -33,5 +37,6 @@ STOPSIGNAL SIGTERM
 # Only the process itself: a restart would not bring a database back. Load balancers ask /readyz.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=20s --retries=3 \
     CMD ["fencegate-health-check"]
-ENTRYPOINT ["fencegate"]
+# As PID 1, a command without a signal handler, such as `status --watch`, would ignore `docker stop`.
+ENTRYPOINT ["tini", "--", "fencegate"]
 CMD ["serve"]

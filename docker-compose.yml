@@ -4,6 +4,10 @@
 #     curl http://127.0.0.1:7411/readyz
 #     psql postgres://fencegate:for-development-only@127.0.0.1:7432/fencegate
 #
+# On two cores, the first start compiles for 5 minutes, and one after a change to the source for 20 seconds.
+# That build is not optimised, so do not measure it. For the fast program, which compiles for 14 minutes, run
+# `docker compose build --build-arg PROFILE=dist`, and then `up` without `--build`.
+#
 # Two workers compete for the fence `demo`, and its holder writes to the table demo_invoice through the gateways.
 # To watch a takeover:
 #
@@ -11,7 +15,12 @@
 #     docker compose pause worker-1             # about five seconds later, worker-2 takes over
 #     docker compose unpause worker-1           # its write is refused: see http://127.0.0.1:7411
 #
-# To serve a table of your own, too: FENCEGATE_TABLE=invoice:fence=billing docker compose up --wait
+# To serve a table of your own, too, create it first. The gateways do not start if it is missing.
+#
+#     docker compose exec postgres psql -U fencegate -c 'create table invoice (id int primary key, paid bool)'
+#     FENCEGATE_TABLE=invoice:fence=billing docker compose up --wait
+#
+# If a container is unhealthy, read a gateway's log: `docker compose logs etcd-gateway-1`.
 #
 # A profile picks the lock service, and the file .env makes etcd the default one. For zookeeper, redis or
 # postgres, stop with `docker compose --profile '*' down`, and start with `--profile zookeeper` before `up`.
@@ -21,7 +30,7 @@
 
 x-gateway: &gateway
   # No `image`: services that build the same tag at the same time fail. They share the cache of the build.
-  build: .
+  build: { context: ., args: { PROFILE: dev } }
   restart: unless-stopped
   # Longer than the drain: 5 s of notice and 25 s to finish.
   stop_grace_period: 40s
@@ -161,6 +170,8 @@ services:
     profiles: [zookeeper]
     environment:
       ZOO_4LW_COMMANDS_WHITELIST: srvr
+      # In hours. By default, this image keeps every log.
+      ZOO_AUTOPURGE_PURGEINTERVAL: "1"
     volumes: ["zookeeper:/data", "zookeeper-log:/datalog"]
     networks: [fencegate]
     healthcheck:

@@ -14,7 +14,7 @@ concurrency:
 
 env:
   # The last release: its public Rust items have to stay.
-  RELEASE: 9b157b6
+  RELEASE: 697daf3
 
 jobs:
   everything:
@@ -62,6 +62,38 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
       - run: tools/with-version postgresql=${{ matrix.postgres }} make test
+
+  docker:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - run: docker compose up --build --wait
+      - name: A paused worker is replaced, and its write is refused
+        timeout-minutes: 3
+        run: |
+          sql() { docker compose exec -T postgres psql -XAt -U fencegate -c "$1"; }
+          payer() { sql 'select paid_by from demo_invoice where paid_by is not null order by id desc limit 1'; }
+          until holder=$(payer) && [ -n "$holder" ]; do sleep 1; done
+          docker compose pause "$holder"
+          until successor=$(payer) && [ "$successor" != "$holder" ]; do sleep 1; done
+          count="select count(*) from demo_invoice where paid_by = '$holder'"
+          paid=$(sql "$count")
+          docker compose unpause "$holder"
+          until docker compose logs "$holder" | grep -q 'is stale'; do sleep 1; done
+          test "$(sql "$count")" = "$paid"
+      - run: docker build --build-arg PROFILE=dev --tag fencegate .
+      - name: The image starts without settings, and stops cleanly
+        timeout-minutes: 3
+        run: |
+          docker run --detach --name gateway fencegate
+          until [ "$(docker inspect --format '{{.State.Health.Status}}' gateway)" = healthy ]; do sleep 1; done
+          docker stop gateway
+          test "$(docker wait gateway)" = 0
+      - if: failure()
+        run: |
+          docker compose logs --tail 100
+          docker logs gateway
 
   dependencies:
     runs-on: ubuntu-24.04

@@ -115,6 +115,19 @@ def pause_the_holder(project: Project, database: str) -> None:
     assert query(database, count) == paid, "the former holder has written"
 
 
+def serve_own_table(project: Project, database: str) -> None:
+    head = (ROOT / "docker-compose.yml").read_text()
+    [(statement, table)] = re.findall(r"'(create table .*)'\n# +FENCEGATE_TABLE=(\S+)", head)
+    query(database, statement)
+    for name in (project.hosts["gateway-1"], project.hosts["gateway-2"]):
+        project.servers.processes[name].kill()
+        project.servers.processes[name].wait()
+        project.services[name]["environment"]["FENCEGATE_TABLE"] += f",{table}"
+        project.start(name)
+    request = b"GET /v1/fences/billing/tables/invoice HTTP/1.0\r\n\r\n"
+    wait_until("the table is served", lambda: answers(project.ports["front", "7411"], request, b" 200 OK"))
+
+
 def main() -> None:
     with Servers() as servers:
         project = Project(servers, json.load(sys.stdin)["services"])
@@ -125,6 +138,7 @@ def main() -> None:
         try:
             project.up()
             pause_the_holder(project, database)
+            serve_own_table(project, database)
         except AssertionError:
             for name in servers.processes:
                 print(f"{name}:\n{project.log(name)[-1500:]}")
