@@ -66,11 +66,16 @@ class Worker:
     """A thread of the operating system, also under gevent, where a blocking driver stops all greenlets.
 
     It calls `step`, which returns the pause until its next call, or None if there is no work. An idle thread
-    ends, and `start` begins another one.
+    calls `on_end` and ends, and `start` begins another one.
     """
 
-    def __init__(self, step: Callable[[], float | None], has_work: Callable[[], object]) -> None:
-        self._step, self._has_work = step, has_work
+    def __init__(
+        self,
+        step: Callable[[], float | None],
+        has_work: Callable[[], object],
+        on_end: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._step, self._has_work, self._on_end = step, has_work, on_end
         self._running = native_lock()
         self._alarm = native_lock()
         self._used = clock()
@@ -91,6 +96,13 @@ class Worker:
             self._alarm.release()
 
     def _run(self) -> None:
+        self._work_until_idle()
+        self._on_end()
+        # gevent gives each thread that uses a socket an event loop, whose files would outlast the thread.
+        if "gevent.monkey" in sys.modules:
+            sys.modules["gevent"].get_hub().destroy(destroy_loop=True)
+
+    def _work_until_idle(self) -> None:
         while True:
             pause = None
             try:
@@ -108,14 +120,15 @@ class Worker:
 class WorkerPool:
     """Runs tasks side by side, each in a Worker. It adds a thread when all are busy, up to the limit.
 
-    The threads stay for as long as `is_needed` says so, because each may keep a connection.
+    The threads stay for as long as `is_needed` says so, because each may keep a connection. Each thread
+    calls `on_end` to close its own.
     """
 
-    def __init__(self, limit: int, is_needed: Callable[[], object]) -> None:
+    def __init__(self, limit: int, is_needed: Callable[[], object], on_end: Callable[[], None]) -> None:
         self._is_needed = is_needed
         self._queue: deque[Callable[[], None]] = deque()
         self._unfinished: set[Callable[[], None]] = set()
-        self._workers = [Worker(self._step, lambda: self._queue) for _ in range(limit)]
+        self._workers = [Worker(self._step, lambda: self._queue, on_end) for _ in range(limit)]
 
     def submit(self, task: Callable[[], None]) -> None:
         self._unfinished.add(task)

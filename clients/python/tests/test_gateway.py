@@ -166,6 +166,32 @@ print(len(deadlines))
     assert python(program).communicate()[0] == "3\n"
 
 
+@pytest.mark.parametrize(
+    "setup", ["", "from gevent import monkey; monkey.patch_all()"], ids=["threads", "gevent"]
+)
+def test_threads_for_renewals_close_their_files(setup: str, gateways: Variables, fence: str) -> None:
+    program = f"""
+{setup}
+import os, time, fencegate
+fencegate._threads.IDLE_THREAD_TIMEOUT = 0.2
+locks = fencegate.Client(gateway={gateways["etcd"]!r})
+def count():
+    return len(os.listdir("/dev/fd"))
+locks.lock("{fence}").acquire().release()
+before = count()
+with locks.lock(*(f"{fence}:{{number}}" for number in range(8)), ttl=6) as lease:
+    first = lease._grant.deadline
+    while lease._grant.deadline == first and not lease.wait(0.05):
+        pass
+    has_grown = count() > before
+end = time.monotonic() + 30
+while count() > before and time.monotonic() < end:
+    time.sleep(0.05)
+print(has_grown, count() - before)
+"""
+    assert python(program).communicate()[0] == "True 0\n"
+
+
 def test_write_after_a_restart_waits_for_a_slow_renewal(gateways: Variables, fence: str, sql: Sql) -> None:
     engine = make_engine()
     with Client(engine, gateway=gateways["etcd"]).lock(fence, ttl=60), psycopg.connect(URL) as blocker:

@@ -203,10 +203,16 @@ class Transport:
     def close(self) -> None:
         self._close_idle(list(self._idle))
 
+    def close_own(self) -> None:
+        """Closes the idle connections that the calling thread could reuse."""
+        caller = self._owner()
+        self._close_idle([idle for idle, (_, owner) in self._idle.copy().items() if owner == caller])
+
     def _close_idle(self, connections: Sequence[http.client.HTTPConnection]) -> None:
         for connection in connections:
             if self._take(connection):
-                connection.close()
+                with suppress(Exception):  # gevent raises an error if the owner's thread has just ended.
+                    connection.close()
 
     def _take(self, idle: http.client.HTTPConnection) -> bool:
         """Returns false if another thread has taken the connection first."""

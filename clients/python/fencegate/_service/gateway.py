@@ -241,6 +241,9 @@ class Gateway(LockService):
             for fence, token in zip(grant.fences, grant.tokens, strict=True)
         ]
 
+    def end_renewal_thread(self) -> None:
+        self._renewals.get().close_own()
+
     def renew_after_restart(self, grant: OwnGrant) -> bool:
         """A gateway does not wait for a slow database, so its renewal may arrive there after its response."""
         is_renewed = super().renew_after_restart(grant)

@@ -31,7 +31,7 @@ class Renewer:
         self._service = service
         self._due: dict[OwnGrant, float] = {}
         self._worker = Worker(self._step, lambda: self._due)
-        self._pool = WorkerPool(MAX_CONCURRENT_RENEWALS, lambda: self._due)
+        self._pool = WorkerPool(MAX_CONCURRENT_RENEWALS, lambda: self._due, self._end_thread)
         # Those whose deadline has passed without a renewal. The log says so once.
         self._overdue: weakref.WeakSet[OwnGrant] = weakref.WeakSet()
         self._next_poll = clock() + takeovers.POLL_INTERVAL
@@ -120,6 +120,10 @@ class Renewer:
             self._failed([grant], errors[0])
         else:
             self._renewed(grant, Term.shortest([result for result in results if isinstance(result, Term)]))
+
+    def _end_thread(self) -> None:
+        with suppress(ReferenceError):  # The program has dropped the client, and so its connections.
+            self._service.end_renewal_thread()
 
     def _poll_for_takeovers(self, grants: Collection[OwnGrant]) -> None:
         external = [grant for grant in grants if grant.ttl == math.inf and grant.state is State.HELD]

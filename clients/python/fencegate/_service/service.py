@@ -180,6 +180,9 @@ class LockService(ABC):
         """The requests of one renewal, if they may run beside all others. They take the place of `renew`."""
         return []
 
+    def end_renewal_thread(self) -> None:
+        """Closes the connections that this thread has kept for `concurrent_renewals`."""
+
     @abstractmethod
     def release(
         self, grant: OwnGrant, *, failed: bool = False, unused: bool = False, at_exit: bool = False
