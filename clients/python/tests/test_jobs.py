@@ -44,11 +44,32 @@ def test_once_passes_errors_of_the_work_on(fence: str, sql: Sql) -> None:
         Client(URL).once(fence + "async", 600, lambda: asyncio.sleep(0))
 
 
-@pytest.mark.parametrize("work", [lambda: sys.exit(0), lambda lease: lease.wait()], ids=["exit", "max_hold"])
-def test_job_that_stops_in_the_middle_has_failed(work: Any, fence: str, sql: Sql) -> None:
-    with pytest.raises((SystemExit, LeaseLost)):
-        Client(URL).once(fence, 600, work, max_hold=0.5)
+def test_job_that_exits_in_the_middle_has_failed(fence: str, sql: Sql) -> None:
+    with pytest.raises(SystemExit):
+        Client(URL).once(fence, 600, lambda: sys.exit(0))
     assert sql(OUTCOMES, fence) == ["failed"]
+
+
+def test_once_that_stops_at_max_hold_has_failed_but_returns(
+    fence: str, sql: Sql, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert Client(URL).once(fence, 600, lambda lease: lease.wait(), max_hold=0.1) == Once(True, True)
+    assert "counts as failed: its lock was held for longer than max_hold" in caplog.text
+    assert sql(OUTCOMES, fence) == ["failed"]
+    assert Client(URL).once(fence, 600, pytest.fail).reason == "failed"
+
+
+def test_max_hold_hides_neither_a_takeover_nor_an_open_write(fence: str, steal: Steal) -> None:
+    engine = make_engine()
+    with pytest.raises(LeaseLost):
+        Client(engine).once(fence, 600, lambda lease: lease.wait() and steal(fence), max_hold=0.1)
+
+    def forget(lease: Lease) -> None:
+        connection.exec_driver_sql("update invoice set paid = paid")
+        lease.wait()
+
+    with engine.connect() as connection, pytest.raises(fencegate.OpenTransaction):
+        Client(engine).once(fence + "open", 600, forget, max_hold=0.1)
 
 
 def test_once_as_a_decorator_of_async_work(fence: str) -> None:

@@ -165,6 +165,71 @@ def test_loss_of_another_lock_begins_a_new_term(fence, steal):
     assert count_terms(Client(URL), fence, fail) == 2
 
 
+def test_loss_of_an_inner_lock_begins_a_new_term_even_if_its_token_was_adopted(fence, steal):
+    def fail(_):
+        with locks.lock(fence + "inner") as inner, ThreadPoolExecutor() as pool:
+            steal(inner.name)
+            pool.submit(pay_with_token, locks, engine, inner).result()
+
+    engine = make_engine()
+    locks = Client(engine)
+    assert count_terms(locks, fence, fail) == 2
+
+
+def test_refusal_of_the_own_token_begins_a_new_term_even_if_it_was_adopted(fence, sql):
+    def fail(lease):
+        sql("select fencegate.force_release(%s)", fence)
+        with fencegate.unguarded():
+            pay_with_token(locks, engine, lease)
+
+    engine = make_engine()
+    locks = Client(engine)
+    assert count_terms(locks, fence, fail) == 2
+
+
+def pay_with_token(locks, engine, lease):
+    with locks.adopt(lease.name, lease.token):
+        pay(engine)
+
+
+@pytest.mark.parametrize("stale", ["adopted", "adopted in asyncio", "outer", "released"])
+def test_refusal_that_a_new_term_would_repeat_is_raised(stale, fence, steal):
+    engine, terms = make_engine(), []
+    locks = Client(engine)
+
+    def work(lease):
+        assert not terms
+        terms.append(lease)
+        if stale == "outer":
+            steal(fence + "other")
+            outer.wrap(pay)(engine)
+        with locks.lock(fence + "former") as former:
+            pass
+        if stale == "released":
+            former.wrap(pay)(engine)
+        pay_with_token(locks, engine, former)
+
+    async def async_work(lease):
+        work(lease)
+
+    outer = locks.lock(fence + "other").acquire()
+    with pytest.raises(LeaseLost):
+        asyncio.run(locks.lead(fence, async_work)) if "asyncio" in stale else locks.lead(fence, work)
+    outer.release()
+
+
+def test_outage_that_the_work_has_recorded_and_quoted_is_an_outage(fence):
+    def fail(_):
+        try:
+            disconnect(engine)
+        except sa.exc.DBAPIError as error:
+            pay(engine)
+            raise RuntimeError(f"the work has failed: {error}") from None
+
+    engine = make_engine()
+    assert count_terms(Client(engine), fence, fail) == 2
+
+
 if sys.version_info >= (3, 11):
 
     def test_task_group_hides_neither_a_loss_nor_an_outage(fence, sql):

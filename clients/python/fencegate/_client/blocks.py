@@ -126,6 +126,8 @@ class Block:
             return
         if error is None and lease._has_completed_outer_job:
             return
+        if is_lost and isinstance(error, LeaseLost):  # The work may have adopted the token of this block.
+            error._held_since = max(error._held_since, lease._began)
         # The server ends the transaction of a former holder: a broken connection has the same cause.
         if is_lost and (error is None or is_database_error(error)):
             raise explain_loss(lease._loss(), error) from error
@@ -207,11 +209,17 @@ class Lock(Block):
 
     def _conclude(self, lease: Lease, error: Raised) -> None:
         is_returned_job = error is None and self._options.is_job
-        if is_returned_job and self._has_verdict(lease):
+        # `once` would skip a retry, so work that was only told to stop gets no error.
+        was_stopped = lease._was_interrupted() and not lease._was_given_back()
+        is_stopped_once = is_returned_job and was_stopped and self._options.once_for is None
+        if is_returned_job and not is_stopped_once and self._has_verdict(lease):
             return self._end_run(lease)
         super()._conclude(lease, error)
         if is_returned_job and lease._was_refused():
             raise lease._loss()
+        if is_stopped_once:
+            cause = "held for longer than max_hold" if lease._is_past_max_hold() else "not renewed in time"
+            logger.warning("the job %r has returned, but counts as failed: its lock was %s", self.name, cause)
 
     def _has_verdict(self, lease: Lease) -> bool:
         """`once` has none for several fences, under `fencegate run`, or after the work's own release."""
@@ -229,8 +237,6 @@ class Lock(Block):
         except OutcomeUnknown as unknown:
             if self._options.once_for is not None:
                 raise
-            if lease._was_refused():
-                raise lease._loss() from None
             logger.warning("%s", unknown)  # An error would not help, because `once` skips a retry.
             return
         if verdict.has_succeeded:

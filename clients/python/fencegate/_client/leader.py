@@ -38,6 +38,7 @@ class _Term(NamedTuple):
 
 
 def lead(lock: Lock, work: Callable[[Lease], Result], all_threads: bool | None) -> Result:
+    began = clock()
     with _leader(all_threads) as leader:
         while True:
             term = None
@@ -51,7 +52,7 @@ def lead(lock: Lock, work: Callable[[Lease], Result], all_threads: bool | None) 
             except Exception as error:
                 if exiting.is_set():  # The exit has released the lock, and this is a daemon thread.
                     raise SystemExit from error
-                if not _campaigns_again(lock, term, error):
+                if not _campaigns_again(lock, began, term, error):
                     raise
             time.sleep(LEADER_PAUSE)
 
@@ -59,6 +60,7 @@ def lead(lock: Lock, work: Callable[[Lease], Result], all_threads: bool | None) 
 async def lead_async(
     lock: Lock, work: Callable[[Lease], Awaitable[Result]], all_threads: bool | None
 ) -> Result:
+    began = clock()
     with _leader(all_threads) as leader:
         while True:
             term = None
@@ -70,7 +72,7 @@ async def lead_async(
                     _require_unbroken(lease)
                 return result
             except Exception as error:
-                if not await wait_in_thread(partial(_campaigns_again, lock, term, error)):
+                if not await wait_in_thread(partial(_campaigns_again, lock, began, term, error)):
                     raise
             await asyncio.sleep(LEADER_PAUSE)
 
@@ -91,11 +93,11 @@ def _require_unbroken(lease: Lease) -> None:
         raise lease._loss()
 
 
-def _campaigns_again(lock: Lock, term: _Term | None, error: Exception) -> bool:
+def _campaigns_again(lock: Lock, began: float, term: _Term | None, error: Exception) -> bool:
     """After a loss, and after an outage. The lease tells of a loss, because the work may wrap its error."""
     if term is None:  # The client's own request has failed.
         is_transient = lost_answer(error) or _may_be_password_rotation(lock._service, error)
-    elif isinstance(error, LeaseLost | CommitOutcomeUnknown):  # Also of a lock that the work has acquired.
+    elif _is_loss_of_lock_acquired_since(began, error):
         is_transient = True
     else:
         outages = (_is_outage(lock._service, term.elected, cause) for cause in with_causes(error))
@@ -103,6 +105,13 @@ def _campaigns_again(lock: Lock, term: _Term | None, error: Exception) -> bool:
     if is_transient:
         logger.warning("campaigning again for %r: %s", lock.name, message(error))
     return is_transient
+
+
+def _is_loss_of_lock_acquired_since(time: float, error: Exception) -> bool:
+    """The next term acquires such a lock again. An adopted token, or an outer lock, would stay stale."""
+    if isinstance(error, LeaseLost):
+        return error._held_since >= time
+    return isinstance(error, CommitOutcomeUnknown)
 
 
 def _may_be_password_rotation(service: LockService, error: BaseException) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import re
 import traceback
 from collections.abc import Iterator, Mapping
@@ -58,6 +59,9 @@ class LeaseLost(Error):
 
     # The names of the locks that were lost.
     fences: tuple[str, ...] = ()
+    # When this process acquired the lease that it has lost. Minus infinity if the refused token was not its
+    # own, or was used after its release. `lead` needs this to tell whether a new term can help.
+    _held_since = math.inf
 
     def __init__(self, *arguments: object, fences: tuple[str, ...] = ()) -> None:
         super().__init__(*arguments)

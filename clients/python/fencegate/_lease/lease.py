@@ -57,6 +57,7 @@ class Lease:
         self._request_rows = request_rows
         self._is_job = is_job
         self._process = os.getpid()
+        self._began = clock()
         self._was_seen_lost = False
         self._has_refused_write = False
         self._has_called_complete = False
@@ -151,7 +152,7 @@ class Lease:
         """Ends the lease because a gateway has refused its token, and returns the error for the caller."""
         self._has_refused_write |= not self._was_given_back()
         self._grant.lose()
-        return LeaseLost(detail, fences=tuple(self.tokens))
+        return self._claim(LeaseLost(detail, fences=tuple(self.tokens)))
 
     def wrap(self, function: Function) -> Function:
         """Returns a function that runs under this lock and the caller's other locks, in any thread."""
@@ -323,7 +324,10 @@ class Lease:
 
     def _was_interrupted(self) -> bool:
         """Whether the work was told to stop. A late renewal may have saved the lease since."""
-        return self._was_seen_lost or self._has_refused_write or clock() >= self._grant.limit
+        return self._was_seen_lost or self._has_refused_write or self._is_past_max_hold()
+
+    def _is_past_max_hold(self) -> bool:
+        return clock() >= self._grant.limit
 
     def _was_cut_short(self) -> bool:
         """Whether the work was told to stop, or the release has found the lease lost or the server down."""
@@ -366,21 +370,27 @@ class Lease:
             if reason.is_final:
                 self._grant.lose()
             remedy = f". {_AFTER_THE_BLOCK}" if self._was_given_back() else ""
-            raise LeaseLost(message(error) + remedy, fences=(fence,)) from error
+            raise self._claim(LeaseLost(message(error) + remedy, fences=(fence,))) from error
 
     def _loss_after_cancellation(self) -> LeaseLost:
         if not self._may_have_written:
             return self._loss()
         text = f"{self._loss()}. A write that was under way may have succeeded"
-        return LeaseLostAndOutcomeUnknown(text, fences=tuple(self.tokens))
+        return self._claim(LeaseLostAndOutcomeUnknown(text, fences=tuple(self.tokens)))
 
     def _loss(self) -> LeaseLost:
         text = f'the lock "{self.name}" was lost'
-        if clock() >= self._grant.limit:
+        if self._is_past_max_hold():
             text += ": it was held for longer than max_hold"
         elif self._was_given_back() and not (self._was_seen_lost or self._has_refused_write):
             text = f'the lock "{self.name}" was released. {_AFTER_THE_BLOCK}'
-        return LeaseLost(text, fences=tuple(self.tokens))
+        return self._claim(LeaseLost(text, fences=tuple(self.tokens)))
+
+    def _claim(self, loss: LeaseLost) -> LeaseLost:
+        """Notes in the error that it is about this lease, and returns it."""
+        has_ended_cleanly = self._was_given_back() and not self._was_cut_short()
+        loss._held_since = self._began if self._is_own() and not has_ended_cleanly else -math.inf
+        return loss
 
 
 @contextmanager
