@@ -104,6 +104,67 @@ test('the history says that a job succeeded only if its work was done', async (t
   }
 })
 
+/** Blocks the event loop, as `execSync` does. */
+const block = (time: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, time)
+
+test('a late renewal fails only the work that has read its signal', async () => {
+  const options = { ttl: 500 }
+  const commitLate = async () => {
+    block(600)
+    return (await pay(1)).rowCount
+  }
+  const stopLate = async ({ signal }: Lease) => (await commitLate()) && signal.aborted
+  const names = [fence(), fence(), fence(), fence(), fence(), fence()] as const
+  assert.equal((await locks.once(names[0], 60_000, options, commitLate)).value, 1)
+  assert.equal((await locks.onceFor(names[1], '2026-12-26', options, commitLate)).value, 1)
+  await locks.lock(names[2], { ...options, once: 60_000 }, () => block(600))
+  // This signal is not aborted before the work returns.
+  await locks.onceFor(names[3], '2026-12-26', options, ({ signal }) => signal.aborted || block(600))
+  await assert.rejects(locks.onceFor(names[4], '2026-12-26', options, stopLate), /not renewed in time/)
+  assert.equal((await locks.once(names[5], 60_000, options, stopLate)).value, true)
+  const histories = []
+  for (const name of names) histories.push(...(await outcomes(name)))
+  assert.deepEqual(histories, ['released', 'released', 'released', 'released', 'failed', 'failed'])
+})
+
+test('a late renewal neither repeats the work of a leader nor hides its open write', async () => {
+  let terms = 0
+  assert.equal(await locks.lead(fence(), { ttl: 500 }, () => ++terms > 1 || block(600)), 'timed-out')
+  const client = await pool.connect()
+  const forget = async () => {
+    await client.query('begin; update invoice set paid = true')
+    block(600)
+  }
+  await assert.rejects(locks.lead(fence(), { ttl: 500 }, forget), /still open/)
+  client.release(true)
+})
+
+test('once returns at maxHold, unless it has lost its lock or a write', async (t) => {
+  const warnings = warningsOf(t)
+  const client = await pool.connect()
+  const run = (name: string, step: () => Promise<unknown>) =>
+    locks.once(name, 60_000, { maxHold: 100 }, async ({ signal }) => {
+      await step()
+      await until(() => signal.aborted)
+      return 7
+    })
+  const [committed, stolen] = [fence(), fence()]
+  assert.deepEqual(await run(committed, () => pay(1)), { ran: true, value: 7 })
+  await until(() => warnings.join().includes('counts as failed: its lock was held for longer than maxHold'))
+  assert.deepEqual(await outcomes(committed), ['failed'])
+  assert.equal((await run(fence(), () => client.query('begin; select 1'))).value, 7)
+  await client.query('commit')
+  await assert.rejects(
+    run(stolen, () => steal(stolen)),
+    LeaseLost,
+  )
+  await assert.rejects(
+    run(fence(), () => client.query('begin; update invoice set paid = true')),
+    /still open/,
+  )
+  client.release(true)
+})
+
 test('a leader whose release failed in an outage does not wait for its own lease', async (t) => {
   const proxy = await startProxy(t, url)
   const remote = new pg.Pool({ connectionString: proxy.url })
@@ -148,6 +209,25 @@ test('a leader that logs a broken connection and passes its error on comes back'
     })
   })
   assert.equal(terms, 2)
+})
+
+test('a leader that logs a broken connection comes back only if its error quotes that one', async () => {
+  const lead = (reword: (error: pg.DatabaseError) => unknown) => {
+    let terms = 0
+    return locks.lead(fence(), async () => {
+      if (++terms > 1) return 'again'
+      return pool.query('select pg_terminate_backend(pg_backend_pid())').catch(async (error: unknown) => {
+        await pay(1)
+        throw reword(error as pg.DatabaseError)
+      })
+    })
+  }
+  assert.equal(await lead(({ message }) => new Error(`the sync has failed: ${message}`)), 'again')
+  assert.equal(await lead(({ code }) => new Error('failed', { cause: `code ${code}` })), 'again')
+  await assert.rejects(
+    lead(() => new Error('no such customer')),
+    /no such customer/,
+  )
 })
 
 test("pool.query gets the server's fatal error, even if the socket closes during the lease's check", async () => {

@@ -56,7 +56,7 @@ async function release<T>(lease: Lease, outcome: PromiseSettledResult<T>): Promi
     if (!(error instanceof OpenTransactionError)) {
       warn(`could not release the lock "${lease.name}" yet: ${String(error)}`)
     } else if (outcome.status === 'fulfilled') throw error
-    return !lease.signal.aborted
+    return !lease.ownSignal.aborted
   })
   if (outcome.status === 'fulfilled' && lease.hasCompletedOuterJob) return outcome.value
   const error: unknown = outcome.status === 'rejected' ? outcome.reason : undefined
@@ -106,14 +106,16 @@ async function serve<T>(
       if (signal?.aborted) return undefined
       try {
         const value = await work(lease)
-        if (lease.signal.aborted) return undefined
+        if (lease.wasToldToStop) return undefined
+        // Past its deadline, the release would not check for a write that is left open.
+        if (lease.state === 'held' && lease.mayBeLost && !(await lease.renew())) return undefined
         lease.transactions.countAborted()
         return { value }
       } catch (error) {
         // A leader that was asked to stop has not failed.
         if (signal?.aborted) return undefined
         wasCutShort =
-          lease.signal.aborted ||
+          lease.ownSignal.aborted ||
           lease.interruptions.mayHaveCaused(error) ||
           isOutage(error) ||
           !(await election.isHealthy(lease))

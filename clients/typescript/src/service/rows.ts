@@ -92,7 +92,10 @@ export class RowExchange {
     const lock = `the lock "${(lost ?? this.#lease).name}"`
     if (this.#doubts.length === 0 && !isTransient(last)) return last
     for (const lease of this.#leases) lease.interruptions.note(last)
-    if (this.#doubts.length === 0) return lost ? new LeaseLost(`${lock} may be lost`, last) : last
+    const loss = lost && new LeaseLost(`${lock} may be lost`, last)
+    // The work may give up for this error, even if a late renewal saves the lease.
+    lost?.stop(loss)
+    if (this.#doubts.length === 0) return loss ?? last
     const mayStillCommit = this.#doubts.some(({ details }) => details['may_still_commit'] !== false)
     const remedy = mayStillCommit ? 'acquire the lock again, then read the data' : 'read the data'
     const message = `a write under ${lock} may have happened: ${remedy} to find out (${last.message})`
