@@ -187,7 +187,7 @@ public final class Fencegate implements AutoCloseable {
    * the database. Otherwise it returns or throws when the job does. To resign, interrupt the
    * caller, or close this client.
    *
-   * @throws FencegateException if the job returns without committing a write
+   * @throws FencegateException if the job returns, and has left a write in an aborted transaction
    */
   public <E extends Exception> void lead(String name, Job<E> job) throws E, InterruptedException {
     lead(name, LockOptions.defaults(), job);

@@ -5,6 +5,7 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicReference;
@@ -40,8 +41,8 @@ final class Grant {
     /** Whether the work under this grant has begun it, and not the caller of that work. */
     boolean wasBegunUnder(Grant grant);
 
-    /** Whether this thread has got its connection from the data source. */
-    boolean isBorrowedByThisThread();
+    /** Its id in Postgres, or null unless it is open and has written. Only for its own thread. */
+    String writerId();
 
     /**
      * Whether it has written. Once it is aborted, only a write that the guard has seen counts. Only
@@ -317,6 +318,21 @@ final class Grant {
       }
     }
     return hasLostWrite;
+  }
+
+  /**
+   * Has the work count as failed unless the writes commit that it has begun in this thread, and has
+   * left open. Returns whether there are any.
+   */
+  boolean dependOnOpenWrites() {
+    List<String> ids =
+        transactions.keySet().stream()
+            .filter(open -> isOwn(open, own -> own.wasBegunUnder(this)))
+            .map(open -> ((Transaction) open).writerId())
+            .filter(Objects::nonNull)
+            .toList();
+    ids.forEach(outcome::dependOn);
+    return !ids.isEmpty();
   }
 
   /** An aborted transaction fails the work only if its guard has seen it write. */

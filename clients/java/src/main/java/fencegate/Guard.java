@@ -129,8 +129,12 @@ final class Guard implements Grant.Transaction {
   }
 
   @Override
-  public boolean isBorrowedByThisThread() {
-    return siblings == BORROWED.get();
+  public String writerId() {
+    try {
+      return connection.isInTransaction() ? connection.writerId() : null;
+    } catch (SQLException e) {
+      return null;
+    }
   }
 
   @Override

@@ -126,20 +126,26 @@ final class Jobs {
         () -> {
           Context.replace(Context.current().withAcquired(lease));
           job.run(lease);
-          lease.grants().forEach(Jobs::requireCommitted);
+          lease.grants().forEach(Jobs::judgeOpenTransactions);
           return null;
         });
   }
 
-  /** The leader's thread ends here. Its caller may still commit on a connection of its own. */
-  private static void requireCommitted(Grant grant) {
-    if (grant.dropAbortedTransactions()
-        || grant.isKeptBy(
-            own -> own.isBorrowedByThisThread() && own.wasBegunUnder(grant) && own.hasWritten())) {
+  /**
+   * Only an aborted write is certainly lost. The caller may still commit an open one, even if the
+   * job has begun it: a lazy connection borrows the real one at its first statement.
+   */
+  private static void judgeOpenTransactions(Grant grant) {
+    if (grant.dropAbortedTransactions()) {
       throw new FencegateException(
           "the leader of \"%s\" left a transaction open that had written: commit before it returns"
               .formatted(grant.token.fence()),
           null);
+    }
+    if (grant.dependOnOpenWrites()) {
+      Errors.LOG.log(
+          System.Logger.Level.WARNING,
+          "leader left a write open, and fails unless that commits: " + grant.token);
     }
   }
 

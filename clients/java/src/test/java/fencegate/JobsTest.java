@@ -19,9 +19,11 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** What the history says of a job, and when a leader campaigns again. */
@@ -164,6 +166,24 @@ class JobsTest {
     }
     assertEquals(List.of(1), paid(table));
     assertNotEquals(List.of("failed"), history(fence));
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void leaderLeavesAWriteOnALazyConnectionToTheCaller(boolean commits) throws Exception {
+    String table = invoices();
+    try (var connection = new LazyConnectionDataSourceProxy(source).getConnection()) {
+      connection.setAutoCommit(false);
+      LOCKS.lead(fence, lease -> pay(connection, table, 1));
+      if (commits) {
+        connection.commit();
+      } else {
+        connection.rollback();
+      }
+    }
+    eventually(() -> !isHeld(fence));
+    assertEquals(commits ? List.of(1) : List.of(), paid(table));
+    assertEquals(!commits, List.of("failed").equals(history(fence)));
   }
 
   @Test
