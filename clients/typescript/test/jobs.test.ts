@@ -119,7 +119,7 @@ test('a late renewal fails only the work that has read its signal', async () => 
   assert.equal((await locks.onceFor(names[1], '2026-12-26', options, commitLate)).value, 1)
   await locks.lock(names[2], { ...options, once: 60_000 }, () => block(600))
   // This signal is not aborted before the work returns.
-  await locks.onceFor(names[3], '2026-12-26', options, ({ signal }) => signal.aborted || block(600))
+  await locks.onceFor(names[3], '2026-12-26', { ttl: 2000 }, ({ signal }) => signal.aborted || block(2100))
   await assert.rejects(locks.onceFor(names[4], '2026-12-26', options, stopLate), /not renewed in time/)
   assert.equal((await locks.once(names[5], 60_000, options, stopLate)).value, true)
   const histories = []
