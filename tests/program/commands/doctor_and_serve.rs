@@ -1,11 +1,12 @@
-//! `fencegate doctor` fails if `serve` cannot start with the same settings.
+//! `fencegate doctor` fails if `serve` cannot start with the same settings, and warns if that depends on the
+//! machine.
 
 use std::net::TcpListener;
 
 use sqlx::{Connection, Executor, SqliteConnection};
 
 use crate::{
-    support::{Postgres, Session},
+    support::{Postgres, Session, certificates::write_certificates},
     terminal::Terminal,
 };
 
@@ -22,7 +23,7 @@ fn assert_both_fail(terminal: &Terminal, settings: &str, cause: &str) {
 #[tokio::test]
 async fn invalid_settings_and_files_fail_both() {
     let terminal = Terminal::new();
-    terminal.run("fencegate migrate --store sqlite:newer.db");
+    terminal.run("echo junk > junk; fencegate migrate --store sqlite:newer.db");
     let url = format!("sqlite:{}", terminal.file("newer.db").display());
     let mut newer = SqliteConnection::connect(&url).await.unwrap();
     newer
@@ -30,19 +31,110 @@ async fn invalid_settings_and_files_fail_both() {
         .await
         .unwrap();
     for (settings, cause) in [
-        ("clients = 'missing.toml'", "missing.toml"),
-        ("tls_certificate = 'missing.pem'\ntls_key = 'a'", "missing.pem"),
+        ("clients = 'junk'", "junk"),
+        ("tls_certificate = 'junk'\ntls_key = 'junk'", "junk"),
+        // A file that is missing hides no mistake.
+        ("clients = 'junk'\ntls_certificate = 'a'\ntls_key = 'b'", "junk"),
+        (
+            "clients = 'a'\njwt_algorithm = 'RS256'\njwt_keys = ['b', 'junk']",
+            "junk",
+        ),
+        ("clients = 'a'\ntls_key = 'b'", "needed together"),
+        ("clients = 'a'\nlisten = '0.0.0.0:0'", "TLS"),
         ("jwt_algorithm = 'RS256'", "JWTs need a key"),
         ("advertise = 'nonsense'", "--advertise"),
         ("listen = '0.0.0.0:0'", "there is no authentication"),
-        // No machine can bind a link-local address without its interface.
-        ("listen = '[fe80::1]:0'", "cannot listen"),
         ("table = 'invoice'", "needs Postgres"),
-        ("store = 'sqlite:missing/a.db'", "cannot be written"),
         ("store = 'sqlite:newer.db'", "newer than this program"),
     ] {
         assert_both_fail(&terminal, settings, cause);
     }
+}
+
+#[tokio::test]
+async fn what_cannot_be_read_or_checked_here_is_a_warning() {
+    let terminal = Terminal::new();
+    write_certificates(&terminal.file(""));
+    let public = "listen = '0.0.0.0:0'\nclients = 'no.toml'\ntls_certificate = 'no.pem'\ntls_key = 'no.key'";
+    let jwts = "listen = '0.0.0.0:0'\nallow_plaintext = true\njwt_algorithm = 'RS256'\njwt_keys = ['no.pem']";
+    let client_ca = "tls_certificate = 'server.pem'\ntls_key = 'server.key'\ntls_client_ca = 'no.pem'\n\
+                     tls_require_client_certificate = true";
+    let postgres = "store = 'postgres://127.0.0.1:1/app?sslmode=verify-full";
+    for (settings, causes) in [
+        (public, "no.toml,no.pem,no.key"),
+        (jwts, "no.pem"),
+        (client_ca, "no.pem"),
+        ("tls_certificate = 'server.pem'\ntls_key = 'no.key'", "no.key"),
+        (
+            "store = 'file:no.url'\nlocks = 'file:no.locks'\ntable = 'invoice'",
+            "no.url,no.locks",
+        ),
+        ("store = 'file:no.url'\nlocks = 'postgres'", "no.url"),
+        (&format!("{postgres}&sslrootcert=no.pem'"), "no.pem"),
+        (
+            &format!("{postgres}&sslcert=no.pem&sslkey=no.key'"),
+            "no.pem,no.key",
+        ),
+        (
+            "store = 'sqlite:a.db'\nlocks = 'etcds://127.0.0.1:1?ca=no.pem'",
+            "no.pem",
+        ),
+        (
+            "store = 'sqlite:a.db'\nlocks = 'rediss://127.0.0.1:1?cert=no.pem&key=no.key'",
+            "no.pem,no.key",
+        ),
+        (
+            "store = 'sqlite:a.db'\nlocks = 'zookeepers://127.0.0.1:1?ca=no.pem'",
+            "no.pem",
+        ),
+        ("store = 'sqlite:missing/a.db'", "cannot be written"),
+        // No machine can bind a link-local address without its interface.
+        (
+            "listen = '[fe80::1]:0'\nallow_unauthenticated = true\nallow_plaintext = true",
+            "cannot listen",
+        ),
+    ] {
+        std::fs::write(terminal.file("fencegate.toml"), settings).unwrap();
+        let report = terminal.fail(3, "fencegate doctor >&2");
+        for cause in causes.split(',') {
+            let names_cause = |line: &str| line.contains("WARNING") && line.contains(cause);
+            assert!(report.lines().any(names_cause), "{settings}: {report}");
+        }
+    }
+    terminal.fail(
+        3,
+        "FENCEGATE_STORE=file:no.url fencegate doctor --config /dev/null >&2",
+    );
+    terminal.fail(2, "touch empty.url; fencegate doctor --store file:empty.url");
+    terminal.fail(
+        2,
+        "echo \"store = 'file:no.url'\" > fencegate.toml; fencegate serve",
+    );
+}
+
+#[tokio::test]
+async fn missing_schema_is_no_failure_if_the_gateway_can_migrate() {
+    let server = Postgres::builder().durable().start().await;
+    let mut session = Session::open(&server.url()).await;
+    session.must("create role gateway login").await;
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &server.url().replace("postgres@", "gateway@"));
+    assert_both_fail(&terminal, "migrate = true", "may not migrate");
+    for grant in [
+        "grant create on database postgres to gateway",
+        "revoke create on database postgres from gateway; create schema fencegate authorization gateway",
+    ] {
+        session.must(grant).await;
+        assert!(
+            terminal
+                .run("fencegate doctor")
+                .contains("migrates when it starts")
+        );
+    }
+    terminal.fail(69, "fencegate doctor --migrate=false >&2");
+    let report = terminal.fail(3, "fencegate doctor --table invoice:fence=f >&2");
+    assert!(report.contains("cannot be checked yet"), "{report}");
+    terminal.run("fencegate migrate && fencegate doctor");
 }
 
 #[tokio::test]

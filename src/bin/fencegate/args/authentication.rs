@@ -84,11 +84,42 @@ impl AuthenticationArgs {
         let mut credentials = Credentials::default();
         credentials.clients.clone_from(&self.clients);
         credentials.jwt = self.jwt()?;
+        let tls_files = self.tls_files()?;
         if credentials.clients.is_some() || credentials.jwt.is_some() {
             config.authentication = Some(Authentication::load(credentials)?);
         }
-        config.tls = self.tls()?;
+        config.tls = tls_files.map(Tls::load).transpose()?;
         Ok(())
+    }
+
+    /// Removes the settings whose files cannot be read, and returns the error for each file. The other
+    /// settings can then be checked as if those files were valid.
+    pub fn remove_unreadable_files(&mut self) -> Vec<String> {
+        let mut errors = Vec::new();
+        // Settings that contradict each other are wrong on every machine.
+        if self.jwt().is_err() || self.tls_files().is_err() {
+            return errors;
+        }
+        let mut is_unreadable =
+            |path: &mut PathBuf| values::read_error(path).map(|error| errors.push(error)).is_some();
+        if self.clients.take_if(&mut is_unreadable).is_some() {
+            self.allow_unauthenticated = true;
+        }
+        if self.jwt_keys.extract_if(.., &mut is_unreadable).count() > 0 && self.jwt_keys.is_empty() {
+            self.jwt_algorithm = None;
+            self.allow_unauthenticated = true;
+        }
+        let identity =
+            [&mut self.tls_certificate, &mut self.tls_key].map(|file| file.take_if(&mut is_unreadable));
+        self.tls_client_ca.take_if(&mut is_unreadable);
+        if identity.iter().any(Option::is_some) {
+            self.tls_certificate = None;
+            self.tls_key = None;
+            self.tls_client_ca = None;
+            self.allow_plaintext = true;
+        }
+        self.tls_require_client_certificate &= self.tls_client_ca.is_some();
+        errors
     }
 
     fn jwt(&self) -> anyhow::Result<Option<Jwt>> {
@@ -107,7 +138,7 @@ impl AuthenticationArgs {
         Ok(Some(jwt))
     }
 
-    fn tls(&self) -> anyhow::Result<Option<Tls>> {
+    fn tls_files(&self) -> anyhow::Result<Option<TlsFiles>> {
         let has_client_settings = self.tls_client_ca.is_some() || self.tls_require_client_certificate;
         match (&self.tls_certificate, &self.tls_key) {
             (Some(_), Some(_)) if self.tls_require_client_certificate && self.tls_client_ca.is_none() => {
@@ -117,7 +148,7 @@ impl AuthenticationArgs {
                 let mut files = TlsFiles::new(certificate, key);
                 files.client_ca.clone_from(&self.tls_client_ca);
                 files.require_client_certificate = self.tls_require_client_certificate;
-                Ok(Some(Tls::load(files)?))
+                Ok(Some(files))
             }
             (None, None) if has_client_settings => {
                 bail!("client certificates need TLS: set tls_certificate and tls_key")

@@ -35,6 +35,15 @@ pub fn url_source(text: &str) -> Result<UrlSource, String> {
     }
 }
 
+/// Returns why this user cannot read a file, if that is so. Opens no pipe, which can be read only once.
+pub fn read_error(path: &Path) -> Option<String> {
+    let error = match path.metadata() {
+        Ok(metadata) if metadata.is_file() => std::fs::File::open(path).err(),
+        other => other.err(),
+    }?;
+    Some(format!("{} cannot be read: {error}", path.display()))
+}
+
 /// Parses `10s`, `1m 30s`, `500ms`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     match text::parse_duration(text)? {

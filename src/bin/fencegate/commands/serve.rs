@@ -48,7 +48,7 @@ pub struct ServeCommand {
     advertise: Option<String>,
     /// Create or upgrade fencegate's schema before starting
     #[arg(long, env)]
-    migrate: bool,
+    pub migrate: bool,
     /// Export the time of this job's last success as a metric; repeat it for more jobs
     #[arg(long, value_name = "FENCE,...", env, value_delimiter = ',')]
     monitor_job: Vec<FenceName>,
@@ -86,7 +86,7 @@ pub struct ServeCommand {
           value_parser = in_range(STORE_CONNECTIONS, number, format_number))]
     store_connections: u32,
     #[command(flatten)]
-    authentication: AuthenticationArgs,
+    pub authentication: AuthenticationArgs,
     #[command(flatten)]
     limits: LimitArgs,
 }

@@ -12,15 +12,16 @@ use clap::{
 use fencegate::internal::text;
 use toml::{Table, Value};
 
-use super::{GivenValues, all_settings, is_list, key};
+use super::{GivenValues, is_list, key};
 
 const DEFAULT_PATH: &str = "fencegate.toml";
 
 /// How similar a key has to be to be suggested, from 0 to 1.
 const MIN_SIMILARITY: f64 = 0.7;
 
-/// Reads the named file, or the default one if it exists. Returns its path, and its values by key.
-pub fn read(path: Option<PathBuf>, command: &Command) -> Result<Option<(PathBuf, GivenValues)>, String> {
+/// Reads the named file, or the default one if it exists. Returns its path, and its values by key. The first
+/// of the `settings` that has a key checks its value.
+pub fn read(path: Option<PathBuf>, settings: &[&Arg]) -> Result<Option<(PathBuf, GivenValues)>, String> {
     let path = match path {
         Some(path) => path,
         None if Path::new(DEFAULT_PATH).exists() => DEFAULT_PATH.into(),
@@ -29,12 +30,12 @@ pub fn read(path: Option<PathBuf>, command: &Command) -> Result<Option<(PathBuf,
     let source = path.display().to_string();
     let text = text::read_file(&path)
         .map_err(|error| format!("the settings file {source} cannot be read: {error}"))?;
-    let values = parse(&text, command, &source).map_err(|error| format!("{source}: {error}"))?;
+    let values = parse(&text, settings, &source).map_err(|error| format!("{source}: {error}"))?;
     Ok(Some((path, values)))
 }
 
 /// Parses a settings file. Errors show keys and never values, which may be secret.
-fn parse(text: &str, command: &Command, source: &str) -> Result<GivenValues, String> {
+fn parse(text: &str, settings: &[&Arg], source: &str) -> Result<GivenValues, String> {
     let table: Table = toml::from_str(text).map_err(|error| {
         let before = error
             .span()
@@ -46,13 +47,12 @@ fn parse(text: &str, command: &Command, source: &str) -> Result<GivenValues, Str
         let hint = if is_quoted { "" } else { " (put text in quotes)" };
         format!("line {}: {}{hint}", line + 1, error.message().replace('\n', " "))
     })?;
-    let settings = all_settings(command);
     let mut given = GivenValues::new();
     for (name, value) in table {
         let Some(arg) = settings.iter().find(|arg| key(arg) == name) else {
             return Err(format!(
                 "there is no setting {name:?}{}",
-                suggest(&name, &settings)
+                suggest(&name, settings)
             ));
         };
         let texts: Option<Vec<_>> = match value {

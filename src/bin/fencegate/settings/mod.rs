@@ -68,7 +68,9 @@ impl Settings {
                 let path = matches
                     .get_one::<PathBuf>(CONFIG_FLAG)
                     .filter(|path| !path.as_os_str().is_empty());
-                let found = file::read(path.cloned(), &command).map_err(|error| invalid(&error))?;
+                // This verb's own come first, because `doctor` accepts more values than `serve`.
+                let settings = [all_settings(verb), all_settings(&command)].concat();
+                let found = file::read(path.cloned(), &settings).map_err(|error| invalid(&error))?;
                 if let Some((path, values)) = found {
                     (file, given) = (Some(path), values);
                 }

@@ -6,6 +6,8 @@ mod etcd_quota;
 mod gateway;
 mod lock_services;
 #[cfg(feature = "postgres")]
+mod migration;
+#[cfg(feature = "postgres")]
 mod misplaced_objects;
 #[cfg(feature = "postgres")]
 mod pgpool;
@@ -21,11 +23,12 @@ mod serve_settings;
 mod served_tables;
 mod server_version;
 mod sqlite;
+mod unreadable_files;
 
 use std::process::ExitCode;
 
 use clap::{Arg, Args, Command};
-use fencegate::internal::connect;
+use fencegate::{ConnectError, internal::connect};
 
 use self::report::{Report, Severity};
 use super::serve::ServeCommand;
@@ -35,8 +38,8 @@ use crate::{args::GatewayArgs, exit_status::ExitStatus, output::OutputArgs};
 #[command(
     after_help = "doctor also takes all flags and settings of `serve`, and checks that a gateway can start \
         with them.\n\nExit status: 0 without problems, 3 with warnings, 4 if something is unsafe, 69 if a \
-        server does not answer or a gateway cannot start.",
-    mut_args = shorten_help()
+        server does not answer or a gateway cannot start. A file that cannot be read here is a warning.",
+    mut_args = adapt_flags()
 )]
 pub struct DoctorCommand {
     #[command(flatten)]
@@ -47,11 +50,12 @@ pub struct DoctorCommand {
     gateway: GatewayArgs,
 }
 
-/// Leaves most flags of `serve` to its own help.
-fn shorten_help() -> impl Fn(Arg) -> Arg {
+/// Leaves most flags of `serve` to its own help, and accepts a URL whose file cannot be read.
+fn adapt_flags() -> impl Fn(Arg) -> Arg {
     let serve = ServeCommand::augment_args(Command::new("serve"));
     move |arg| match arg.get_id().as_str() {
-        "config" | "store" | "locks" => arg,
+        "config" => arg,
+        "store" | "locks" => arg.value_parser(unreadable_files::parse_url),
         "table" => arg
             .help("Also check these tables, which a gateway serves")
             .long_help(None),
@@ -64,7 +68,7 @@ fn shorten_help() -> impl Fn(Arg) -> Arg {
 }
 
 impl DoctorCommand {
-    pub async fn run(self) -> anyhow::Result<ExitCode> {
+    pub async fn run(mut self) -> anyhow::Result<ExitCode> {
         let mut report = Report::default();
         let client = self.gateway.client()?;
         for client in client.iter().flat_map(fencegate::client::Client::each_gateway) {
@@ -72,7 +76,7 @@ impl DoctorCommand {
         }
         if self.serve.servers.are_given() || client.is_none() {
             self.check_servers(&mut report).await?;
-            serve_settings::check(&mut report, &self.serve);
+            serve_settings::check(&mut report, &mut self.serve);
         }
         self.output.print(&report, || report.to_string())?;
         Ok(match report.worst() {
@@ -85,8 +89,20 @@ impl DoctorCommand {
 
     async fn check_servers(&self, report: &mut Report) -> anyhow::Result<()> {
         let (store, locks) = self.serve.servers.urls()?;
-        connect::check(&store, locks.as_deref()).await?;
+        let has_store = accept_url(report, "database", &store, connect::check(&store, None).await)?.is_some();
+        let service = match connect::open_lock_service(locks.as_deref(), &store).await {
+            // It may well be the database whose URL is not known here.
+            Err(ConnectError::OtherDatabase) if !has_store => None,
+            opened => accept_url(
+                report,
+                "lock service",
+                locks.as_deref().unwrap_or_default(),
+                opened,
+            )?
+            .flatten(),
+        };
         match connect::sqlite_file(&store) {
+            _ if !has_store => {}
             Some(file) => sqlite::check(report, &file, !self.serve.servers.are_given()).await,
             #[cfg(feature = "postgres")]
             None => postgres::check(report, &store, &self.serve).await?,
@@ -102,7 +118,7 @@ impl DoctorCommand {
                         --config",
                 );
         }
-        if let Some(service) = connect::open_lock_service(locks.as_deref(), &store).await? {
+        if let Some(service) = service {
             let mut servers = service.servers().await;
             for server in &mut servers {
                 etcd_quota::add_from_metrics(server).await;
@@ -114,5 +130,19 @@ impl DoctorCommand {
             }
         }
         Ok(())
+    }
+}
+
+/// Returns what a server's URL has opened, or `None` after a warning if the URL needs an unreadable file.
+fn accept_url<T>(
+    report: &mut Report,
+    server: &str,
+    url: &str,
+    opened: Result<T, ConnectError>,
+) -> Result<Option<T>, ConnectError> {
+    report.server(server);
+    match opened {
+        Err(_) if unreadable_files::warn(report, "the server", unreadable_files::in_url(url)) => Ok(None),
+        opened => opened.map(Some),
     }
 }

@@ -15,13 +15,14 @@ use sqlx::{
 };
 
 use super::{
-    citus, misplaced_objects, pgpool, publications,
+    citus, migration, misplaced_objects, pgpool, publications,
     report::{
         Report,
         Severity::{Down, Note, Unsafe, Warning},
     },
     roles, served_tables,
     server_version::{KnownBug, check_version},
+    unreadable_files,
 };
 use crate::{
     commands::{migrate::outdated_protections, serve::ServeCommand},
@@ -103,6 +104,9 @@ pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyh
         options.get_database().unwrap_or_default()
     ));
     if let Some(error) = pool.problem().await {
+        if unreadable_files::warn(report, "the server", unreadable_files::in_url(url)) {
+            return Ok(());
+        }
         let remedy = match &error {
             DatabaseError::Url(_) => "name another server in --store, or change its URL".into(),
             DatabaseError::Unavailable(_) if pool.names_standby().await => {
@@ -171,6 +175,9 @@ async fn check_schema(
                 return vec![may_go_on.map(drop)];
             }
             vec![check_protections_as_application(report, pool).await]
+        }
+        Err(DatabaseError::NotMigrated(_)) if serve.migrate => {
+            return vec![migration::check_by_gateway(report, pool, serve).await];
         }
         Err(error) => {
             report

@@ -2,9 +2,12 @@
 
 use std::io::ErrorKind;
 
-use super::report::{
-    Report,
-    Severity::{Down, Note},
+use super::{
+    report::{
+        Report,
+        Severity::{Down, Note, Warning},
+    },
+    unreadable_files,
 };
 use crate::{
     commands::serve::{ServeCommand, bind},
@@ -13,8 +16,13 @@ use crate::{
 
 pub const NO_START: &str = "a gateway with these settings does not start";
 
-pub fn check(report: &mut Report, serve: &ServeCommand) {
+pub fn check(report: &mut Report, serve: &mut ServeCommand) {
     report.server("settings of fencegate serve");
+    unreadable_files::warn(
+        report,
+        "its setting",
+        serve.authentication.remove_unreadable_files(),
+    );
     if let Err(error) = serve.config() {
         report.add(Down, describe(&error)).why(NO_START).remedy(
             "correct the setting, or run doctor with the gateway's flags, user and working directory",
@@ -29,8 +37,8 @@ pub fn check(report: &mut Report, serve: &ServeCommand) {
                 .why("no other gateway can start on this address");
         }
         Err(error) => report
-            .add(Down, format!("cannot listen on {address}: {error}"))
-            .why(NO_START)
-            .remedy("correct --listen, or run doctor on the gateway's machine and with its privileges"),
+            .add(Warning, format!("cannot listen on {address}: {error}"))
+            .why("a gateway does not start on this machine and as this user")
+            .remedy(unreadable_files::REMEDY),
     }
 }

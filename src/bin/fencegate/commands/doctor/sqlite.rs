@@ -5,22 +5,29 @@ use std::{fs::File, io, path::Path};
 use fencegate::internal::database::sqlite::migrations;
 use sqlx::{Connection, SqliteConnection, sqlite::SqliteConnectOptions};
 
-use super::report::{
-    Report,
-    Severity::{Down, Note, Unsafe},
+use super::{
+    report::{
+        Report,
+        Severity::{Down, Note, Unsafe, Warning},
+    },
+    unreadable_files,
 };
+use crate::args::values::read_error;
 
 pub async fn check(report: &mut Report, file: &Path, is_default: bool) {
     report.server(format!("database: sqlite file {}", file.display()));
     if let Err(error) = check_writable(file, is_default) {
         report
-            .add(Down, format!("the file cannot be written: {error}"))
-            .why("no lease is granted, and no gateway starts")
+            .add(Warning, format!("the file cannot be written: {error}"))
+            .why("on this machine, this user gets no lease and cannot start a gateway")
             .remedy("check that its folder exists, and that this user may write to both");
     }
     if !file.exists() {
         let missing = report.add(Note, "the file does not exist yet");
         missing.why("the first lease creates it");
+        return;
+    }
+    if unreadable_files::warn(report, "the database", read_error(file).into_iter().collect()) {
         return;
     }
     match check_integrity(file).await {
