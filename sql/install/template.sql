@@ -55,6 +55,7 @@ begin
     set local search_path = pg_catalog, pg_temp;
     set local client_min_messages = warning;
 
+    @file install/reject_mixed_schemas.sql
     is_upgrade := installed is distinct from revision;
     @file install/schema_objects.sql
     select string_agg(o.kind || ' ' || o.identity, ', ' order by o.identity) into conflicts

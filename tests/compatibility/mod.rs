@@ -18,6 +18,7 @@
 mod command_lines;
 mod functions;
 mod openapi;
+mod restores;
 mod scheduled_times;
 mod steady_load;
 mod stored_data;

@@ -42,7 +42,8 @@ pub fn source_file(path: &str) -> &'static str {
 ///
 /// # Errors
 /// [`DatabaseError::Refused`] if the schema belongs to another role, was made by a version from before
-/// the first release, or contains an object of the user's whose name fencegate needs.
+/// the first release, is a mix of two versions, or contains an object of the user's whose name fencegate
+/// needs.
 pub async fn migrate(pool: impl Into<PrimaryPool>) -> Result<(), DatabaseError> {
     migrate_with(&pool.into(), None).await
 }

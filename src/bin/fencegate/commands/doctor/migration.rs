@@ -1,6 +1,10 @@
 //! Checks of whether a migration can succeed.
 
-use fencegate::internal::database::postgres::{PrimaryPool, begin_to_read};
+use fencegate::internal::database::{
+    SqlState,
+    postgres::{PrimaryPool, begin_to_read},
+    schema::source_file,
+};
 
 use super::{
     report::{
@@ -20,6 +24,26 @@ const MAY_MIGRATE_QUERY: &str = "
       left join pg_namespace n on n.nspname = 'fencegate'
       left join pg_class c on c.relnamespace = n.oid and c.relname = 'migration'
      where r.rolname = current_user";
+
+/// Reports a schema that a restore has mixed with an older one. Returns whether the schema is of one version.
+pub async fn check_one_version(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<bool> {
+    let check = sqlx::raw_sql(source_file("install/reject_mixed_schemas.sql"));
+    let error = match check.execute(&mut *begin_to_read(pool).await?).await {
+        Ok(_) => return Ok(true),
+        Err(error) => error,
+    };
+    let raised = error
+        .as_database_error()
+        .filter(|_| SqlState::RaiseException.matches(&error));
+    let Some((finding, remedy)) = raised.and_then(|raised| raised.message().split_once(". ")) else {
+        return Err(error.into());
+    };
+    report
+        .add(Down, finding)
+        .why("jobs can fail, and no migration repairs this")
+        .remedy(remedy);
+    Ok(false)
+}
 
 /// Checks a missing or older schema for a gateway that migrates at its start.
 pub async fn check_by_gateway(

@@ -158,7 +158,14 @@ async fn check_schema(
     url: &str,
     serve: &ServeCommand,
 ) -> Vec<anyhow::Result<()>> {
-    let may_go_on = roles::check_lease_functions(report, pool).await;
+    let may_go_on = async {
+        if !migration::check_one_version(report, pool).await? {
+            return Ok(false);
+        }
+        roles::check_public_privileges(report, pool).await?;
+        roles::check_lease_functions(report, pool).await
+    };
+    let may_go_on = may_go_on.await;
     if !matches!(may_go_on, Ok(true)) {
         return vec![may_go_on.map(drop)];
     }

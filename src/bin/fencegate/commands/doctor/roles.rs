@@ -13,9 +13,31 @@ use super::report::{
     Severity::{Down, Note, Unsafe, Warning},
 };
 
-/// This role, the owner of the schema, and whether this role may use the schema.
+/// Functions for operators. Every migration revokes them from `public`.
+const OPERATOR_FUNCTIONS: [&str; 3] = ["delete_idle_fences", "force_release", "reopen"];
+
+/// Those of the functions `$1` that every role may call.
+const PUBLIC_FUNCTIONS_QUERY: &str = "
+    select string_agg(distinct p.proname::text, ', ') from pg_proc p
+     where p.pronamespace = to_regnamespace('fencegate') and p.proname = any ($1)
+       and has_function_privilege('public', p.oid, 'execute')";
+
+/// This role, the owner of the schema, whether this role may use the schema, and what it may do there that an
+/// application may not. Only a security definer lets a role do more than its own privileges allow.
 const ROLES_QUERY: &str = "
-    select quote_ident(current_user), n.nspowner::regrole::text, has_schema_privilege(n.oid, 'usage')
+    select quote_ident(current_user), n.nspowner::regrole::text, has_schema_privilege(n.oid, 'usage'), array(
+               select 'call ' || p.proname from pg_proc p
+                where p.pronamespace = n.oid and p.prosecdef and has_function_privilege(p.oid, 'execute')
+                  and (p.proname = any ($1) or not has_function_privilege('public', p.oid, 'execute'))
+                union
+               select access.verb || ' the table ' || c.relname
+                 from pg_class c,
+                      (values ('read', 'select'), ('change', 'insert, update, delete, truncate'))
+                          access (verb, privileges)
+                where c.relnamespace = n.oid and c.relkind = 'r'
+                  and has_table_privilege(c.oid, access.privileges)
+                  and not has_table_privilege('public', c.oid, access.privileges)
+                order by 1)
       from pg_namespace n where n.nspname = 'fencegate'";
 
 /// The grant that lets the owner disconnect any writer, whether the logins need it, and the grant that lets
@@ -30,6 +52,27 @@ const DISCONNECTION_QUERY: &str = "
 const TRIAL_LEASE: &str = "
     with fence as materialized (select 'fencegate:health:' || gen_random_uuid() as name)
     select fencegate.renew(name, fencegate.acquire(name, '1 min')) from fence";
+
+/// Checks that the schema has not lost its privileges. Postgres then lets every role call every function.
+pub async fn check_public_privileges(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let query = sqlx::query_scalar(PUBLIC_FUNCTIONS_QUERY).bind(OPERATOR_FUNCTIONS);
+    if let Some::<String>(functions) = query.fetch_one(&mut *begin_to_read(pool).await?).await? {
+        report
+            .add(
+                Warning,
+                format!("every role that may use fencegate may also call {functions}"),
+            )
+            .why(
+                "an application can end the lease of any job. `pg_restore --no-acl` causes this, and also \
+                 drops your own grants",
+            )
+            .remedy(
+                "fencegate migrate, as the owner of the schema fencegate. After such a restore, also repeat \
+                 your grants, including those that served functions and triggers need",
+            );
+    }
+    Ok(())
+}
 
 /// Returns whether this role may call the functions that leases need. Scripts that harden a database revoke
 /// them.
@@ -55,8 +98,8 @@ pub async fn check_limited_role(
     error: &str,
     is_gateway: bool,
 ) -> anyhow::Result<bool> {
-    let query = sqlx::query_as(ROLES_QUERY);
-    let (role, owner, may_use): (String, String, bool) =
+    let query = sqlx::query_as(ROLES_QUERY).bind(OPERATOR_FUNCTIONS);
+    let (role, owner, may_use, others): (String, String, bool, Vec<String>) =
         query.fetch_one(&mut *begin_to_read(pool).await?).await?;
     let membership = format!("grant {owner} to {role}");
     if is_gateway {
@@ -68,8 +111,12 @@ pub async fn check_limited_role(
             )
             .remedy(membership);
     } else if may_use {
-        let finding =
-            format!("the role {role} may acquire leases and write to protected tables, but nothing else");
+        let others = if others.is_empty() {
+            "but nothing else".to_owned()
+        } else {
+            format!("and also {}", others.join(", "))
+        };
+        let finding = format!("the role {role} may acquire leases and write to protected tables, {others}");
         report
             .add(Note, finding)
             .why("gateways, records and rejections need the privileges of the schema's owner")

@@ -23,7 +23,7 @@ pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyh
     for finding in findings {
         let (severity, reason) = match finding.effect {
             FindingEffect::Unusable => (Down, NO_START),
-            FindingEffect::FailingRequests => (Warning, "requests for this table fail, or miss rows"),
+            FindingEffect::FailingRequests => (Warning, "requests for it fail, or miss rows"),
             FindingEffect::LimitedWrites => (Note, "such requests are rejected, which you may intend"),
             FindingEffect::OtherTimeZone => (
                 Note,

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use sqlx::{AssertSqlSafe, Row};
 
-use super::{Catalog, TableDefinition};
+use super::{Catalog, FunctionDefinition, TableDefinition};
 use crate::{
     database::{DatabaseError, postgres as database},
     store::{FindingEffect, Function, ServedFinding, StoreError, Table},
@@ -45,6 +45,7 @@ impl Catalog {
         for function in functions {
             match self.function(function, Duration::ZERO).await {
                 Ok(definition) => {
+                    findings.extend(self.check_function_privileges(function, &definition).await?);
                     suspected_time_zone.clone_from(&definition.types.locale.suspected_time_zone)
                 }
                 Err(StoreError::Row(error)) => findings.push(error.into()),
@@ -114,6 +115,30 @@ impl Catalog {
             });
         }
         Ok(findings)
+    }
+
+    /// Returns what keeps the gateway's role from calling a function that can be served.
+    async fn check_function_privileges(
+        &self,
+        function: &Function,
+        definition: &FunctionDefinition,
+    ) -> Result<Option<ServedFinding>, DatabaseError> {
+        let query = || {
+            sqlx::query(include_str!("function_privileges.sql"))
+                .bind(&definition.schema)
+                .bind(&definition.identifier)
+        };
+        let Some(row) = database::optional(&self.pool, query).await? else {
+            return Ok(None);
+        };
+        Ok(Some(ServedFinding {
+            effect: FindingEffect::FailingRequests,
+            problem: format!(
+                "the gateway's database role may not call the function {}",
+                function.name
+            ),
+            remedy: row.try_get(0)?,
+        }))
     }
 
     async fn has_visible_row(&self, table: &TableDefinition) -> bool {

@@ -1,0 +1,198 @@
+//! Restores of dumps, as docs/operations.md describes them.
+
+use super::{BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6};
+use crate::{
+    support::{Postgres, Session, postgres},
+    terminal::Terminal,
+};
+
+const MIX: &str = "a mix of two versions";
+const REMEDY: &str = "Restore the backup into an empty database";
+const NEW_JOB: &str = "fencegate run --once-for 2026-12-30 restored -- true";
+
+fn terminal_for(server: &Postgres) -> Terminal {
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &server.url());
+    terminal.set("AS_APP", &server.url().replace("postgres@", "app@"));
+    terminal
+}
+
+fn back_up(terminal: &Terminal, flags: &[&str]) {
+    let mut dump = postgres::command("pg_dump");
+    dump.args(["--format=custom", terminal.variable("DATABASE_URL")])
+        .args(flags);
+    let output = dump.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    std::fs::write(terminal.file("backup"), output.stdout).unwrap();
+}
+
+/// Returns whether `pg_restore` had no errors. It goes on after each of them.
+fn restore(terminal: &Terminal, flags: &[&str]) -> bool {
+    let mut restore = postgres::command("pg_restore");
+    restore
+        .args(["--dbname", terminal.variable("DATABASE_URL")])
+        .args(flags);
+    restore.stdin(std::fs::File::open(terminal.file("backup")).unwrap());
+    restore.output().unwrap().status.success()
+}
+
+/// Restores a release's backup over its upgraded database. `change` runs before the backup.
+async fn restore_after_upgrade(baseline: Baseline, change: &str) -> (Postgres, Session, Terminal) {
+    let (server, mut session) = baseline.restore().await;
+    session.must(change).await;
+    let terminal = terminal_for(&server);
+    back_up(&terminal, &[]);
+    assert!(
+        !terminal.fail(69, "fencegate doctor >&2").contains(MIX),
+        "{baseline:?}"
+    );
+    terminal.run("fencegate migrate");
+    restore(&terminal, &["--clean", "--if-exists"]);
+    (server, session, terminal)
+}
+
+#[track_caller]
+fn assert_mix_is_named(terminal: &Terminal, doctors: &[&str]) {
+    let error = terminal.fail(1, "fencegate migrate");
+    assert!(error.contains(MIX) && error.contains(REMEDY), "{error}");
+    for flags in doctors {
+        let report = terminal.fail(69, &format!("fencegate doctor {flags} >&2"));
+        assert!(report.contains(MIX) && report.contains(REMEDY), "{report}");
+        assert!(!report.contains("fencegate migrate"), "{report}");
+    }
+}
+
+fn remedies(report: &str) -> impl Iterator<Item = &str> {
+    report
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("do   "))
+}
+
+/// Returns the script of the manual, for a `pg_dump` of the server's version.
+fn way_out() -> String {
+    let page = include_str!("../../docs/operations.md");
+    let section = page.split("### Restore\n").nth(1).unwrap();
+    let script = section.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
+    let pg_dump = postgres::command("pg_dump");
+    script.replace("pg_dump", pg_dump.get_program().to_str().unwrap())
+}
+
+#[tokio::test]
+async fn clean_restore_of_each_release_is_named() {
+    for baseline in BASELINES {
+        let (_server, _, terminal) = restore_after_upgrade(baseline, "").await;
+        assert_mix_is_named(&terminal, &["--migrate"]);
+    }
+}
+
+#[tokio::test]
+async fn script_of_the_manual_repairs_a_mix_and_keeps_the_data() {
+    for baseline in [V0_1_3, V0_1_6] {
+        let (_server, mut session, terminal) = restore_after_upgrade(baseline, "").await;
+        let rows = "select concat_ws(' ', (select count(*) from invoice),
+                                     (select count(distinct (fence, key)) from fencegate.record))";
+        let before = session.text(rows).await;
+        terminal.run(&way_out());
+        let report = terminal.fail(4, "fencegate doctor >&2");
+        for remedy in remedies(&report).filter(|remedy| remedy.starts_with("fencegate protect")) {
+            terminal.run(remedy.split(';').next().unwrap());
+        }
+        // The baselines grant the privilege TRIGGER.
+        terminal.run(&format!("(fencegate doctor || test $? = 3) && {NEW_JOB}"));
+        assert_eq!(session.text(rows).await, before, "{baseline:?}");
+        assert_eq!(session.run("delete from invoice").await, Err("ZF003".into()));
+        let done = "select (fencegate.done_for('daily') at time zone 'UTC')::date::text";
+        assert_eq!(session.text(done).await, "2026-12-26");
+    }
+}
+
+/// Without rows, each table gets its key back.
+#[tokio::test]
+async fn mix_without_duplicate_rows_is_named_to_any_role() {
+    let tables = "fencegate.current_token, fencegate.protected_table";
+    for (baseline, others) in [(V0_1_1, ""), (V0_1_6, ", fencegate.latest_run")] {
+        let (_server, _, terminal) =
+            restore_after_upgrade(baseline, &format!("truncate {tables}{others}")).await;
+        assert_mix_is_named(&terminal, &["", "--store $AS_APP"]);
+    }
+}
+
+#[tokio::test]
+async fn dump_without_data_is_no_mix() {
+    for baseline in BASELINES {
+        let (server, _) = baseline.restore().await;
+        let mut terminal = terminal_for(&server);
+        back_up(&terminal, &["--schema-only"]);
+        terminal.set("DATABASE_URL", &server.create_database().await);
+        assert!(restore(&terminal, &[]));
+        terminal.run(&format!(
+            "fencegate doctor --migrate && fencegate migrate && {NEW_JOB}"
+        ));
+    }
+}
+
+#[tokio::test]
+async fn privileges_are_reported_as_they_are_after_a_restore_without_them() {
+    let server = Postgres::builder().durable().start().await;
+    let terminal = terminal_for(&server);
+    terminal.run("fencegate migrate");
+    let mut session = Session::open(&server.url()).await;
+    let create = "
+        create role app login; create role gateway login;
+        grant usage on schema fencegate to app;
+        create table invoice (id int primary key); grant all on invoice to gateway;
+        create schema billing; grant usage on schema billing to gateway;
+        create function billing.pay() returns int return 1";
+    session.must(create).await;
+    back_up(&terminal, &[]);
+    assert!(restore(&terminal, &["--clean", "--no-acl"]));
+    session.must("grant usage on schema fencegate to app").await;
+
+    let public = "every role that may use fencegate may also call delete_idle_fences, force_release, reopen";
+    let report = terminal.fail(3, "fencegate doctor >&2");
+    assert!(
+        report.contains(public) && report.contains("fencegate migrate"),
+        "{report}"
+    );
+    let as_app = "fencegate doctor --store $AS_APP";
+    let report = terminal.fail(3, &format!("{as_app} >&2"));
+    assert!(
+        report.contains("call force_release") && !report.contains("nothing else"),
+        "{report}"
+    );
+    assert!(
+        terminal
+            .run(&format!("fencegate migrate && {as_app}"))
+            .contains("but nothing else")
+    );
+
+    // A grant on purpose is no problem.
+    let grant = "grant execute on function fencegate.reopen to app; grant update on fencegate.record to app";
+    session.must(grant).await;
+    let report = terminal.run(as_app);
+    assert!(
+        report.contains("and also call reopen, change the table record\n"),
+        "{report}"
+    );
+
+    let grant = "grant usage on schema fencegate to gateway;
+                 grant all on all tables in schema fencegate to gateway;
+                 grant execute on all routines in schema fencegate to gateway;
+                 revoke execute on function billing.pay from public";
+    session.must(grant).await;
+    let as_gateway = format!(
+        "fencegate doctor --store {} --table invoice:fence=f --function billing.pay:fence=f",
+        server.url().replace("postgres@", "gateway@")
+    );
+    let report = terminal.fail(3, &format!("{as_gateway} >&2"));
+    for lack in [
+        "may not read the table invoice",
+        "may not call the function billing.pay",
+    ] {
+        assert!(report.contains(lack), "{report}");
+    }
+    for grant in remedies(&report) {
+        session.must(grant).await;
+    }
+    terminal.run(&as_gateway);
+}
