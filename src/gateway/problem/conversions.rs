@@ -138,6 +138,12 @@ impl From<RowError> for ApiError {
                     format!("{error}: start the gateway with a larger --max-value"),
                 );
             }
+            RowError::UnknownSetting(_) => {
+                let detail = "a row security policy, a default or a function reads a setting that the \
+                    gateway does not set: its log has the name. Limit such a policy to other roles, and add \
+                    a policy for the gateway's database role";
+                return Self::new(INTERNAL, detail).cause(error);
+            }
             RowError::ReadOnly => NOT_ALLOWED,
             RowError::Absent => ROW_NOT_FOUND,
             RowError::Condition { .. } => VERSION_MISMATCH,

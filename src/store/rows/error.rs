@@ -48,6 +48,9 @@ pub enum RowError {
     /// A grant or a policy does not let the gateway's role do this.
     #[error("{0}: the table's owner must grant this access to the gateway's database role")]
     Forbidden(Box<Violation>),
+    /// The user's SQL reads a setting that the session does not have. This is Postgres' message.
+    #[error("{0}")]
+    UnknownSetting(String),
     /// The relation has no primary key, and is served with a key that the operator has named.
     #[error("this view or table is served for reading only: write to a table with a primary key")]
     ReadOnly,

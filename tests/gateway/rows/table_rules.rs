@@ -7,6 +7,7 @@ use super::{ServedTables, on_both_paths, serve};
 on_both_paths! {
     violated_constraint_is_named
     grants_and_policies_apply_to_the_role_of_the_gateway
+    policy_that_reads_an_unknown_setting_is_named_with_a_remedy
 }
 
 async fn violated_constraint_is_named(triggers: &str) {
@@ -93,6 +94,31 @@ async fn grants_and_policies_apply_to_the_role_of_the_gateway(triggers: &str) {
         served.rows("invoice").await,
         "(7,f,kind) (8,f,hidden) (9,t,closed)"
     );
+}
+
+async fn policy_that_reads_an_unknown_setting_is_named_with_a_remedy(triggers: &str) {
+    let create = "
+        create role gateway login; grant usage on schema fencegate to gateway;
+        grant all on all tables in schema fencegate, public to gateway;
+        grant execute on all routines in schema fencegate to gateway;
+        alter table invoice enable row level security;
+        create policy tenant on invoice using (id = current_setting('app.tenant')::int);";
+    let mut served = ServedTables::invoices(&format!("{create}{triggers}")).await;
+    let url = served.backend.url.replace("postgres@", "gateway@");
+    served.client = serve(&url, &["invoice:fence=billing"], Config::default()).await;
+    let token = served.client.acquire("billing").await;
+    let requests = r#"
+        GET billing/tables/invoice
+        POST billing/tables/invoice | token: $t | ({"id": 8}|[{"id": 8}, {"id": 9}])
+        (GET|PUT|PATCH|DELETE) billing/tables/invoice/7 | token: $t | {"note": "x"}
+        -> 500 internal | {"detail": "*policy*reads a setting*add a policy*"}
+    "#;
+    served.client.exchange([("t", &token)], requests).await;
+    let remedy = "alter policy tenant on invoice to postgres;
+                  create policy gateway on invoice to gateway using (true)";
+    served.sql.must(remedy).await;
+    let request = r#"PATCH billing/tables/invoice/7 | token: $t | {"note": "x"} -> 200"#;
+    served.client.exchange([("t", &token)], request).await;
 }
 
 #[tokio::test]

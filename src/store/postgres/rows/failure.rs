@@ -20,6 +20,9 @@ use crate::{
 /// The server's function that reports the errors of PL/pgSQL's `raise`.
 const RAISE_ROUTINE: &str = "exec_stmt_raise";
 
+/// The server's file that reports an unknown setting. Other missing objects have the same code.
+const SETTINGS_FILE: &str = "guc.c";
+
 fn of_postgres(error: &sqlx::Error) -> Option<&PgDatabaseError> {
     error.as_database_error()?.try_downcast_ref()
 }
@@ -87,6 +90,11 @@ pub(super) fn classify(error: sqlx::Error) -> StoreError {
         (SqlClass::Fencegate, _) => RowError::OtherFence(violation),
         // Whatever a trigger or a function raises is meant for the caller, unless it asks for a retry.
         _ if is_raised(&error) && class != SqlClass::TransactionRollback => RowError::Constraint(violation),
+        (_, Some(SqlState::UndefinedObject))
+            if of_postgres(&error).and_then(PgDatabaseError::file) == Some(SETTINGS_FILE) =>
+        {
+            RowError::UnknownSetting(violation.message)
+        }
         // A missing table, column or function is not one of fencegate's.
         (SqlClass::SchemaName | SqlClass::SyntaxOrAccess | SqlClass::Internal, _) => {
             return DatabaseError::Refused(violation.message).into();
