@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 61;
+    revision constant int := 62;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -95,6 +95,60 @@ $file$;
     set local search_path = pg_catalog, pg_temp;
     set local client_min_messages = warning;
 
+
+-- sql/install/reject_mixed_schemas.sql
+execute $file$
+-- `pg_restore --clean` drops only what its backup has. With a backup from before an upgrade, the newer
+-- objects stay, and a migration that creates one of them fails. The tables that they depend on stay, too.
+-- Such a table gets the backup's rows beside its own, and so loses its primary key.
+--
+-- `fencegate doctor` runs this file too, with any role. A mix that has neither sign can be migrated.
+do $$
+declare
+    migration oid := (select c.oid from pg_class c
+                       where c.relnamespace = to_regnamespace('fencegate') and c.relname = 'migration');
+    -- For a dump without data, and for a role that may not read the rows.
+    migrated bigint := substring(obj_description(migration, 'pg_class') from '[0-9]{14}');
+    sign text;
+begin
+    if has_table_privilege(migration, 'select')
+       and has_schema_privilege(to_regnamespace('fencegate'), 'usage') then
+        select coalesce(max(m.version), migrated) into migrated from fencegate.migration m;
+    end if;
+    select min(found.sign) into sign from (
+        select case when t.version > migrated then format('the table %s is newer than the rest', t.name)
+                    when t.needs_key and not exists (select from pg_index i
+                                                      where i.indrelid = c.oid and i.indisunique
+                                                        and i.indkey[0] = 1)
+                    then format('the table %s has lost its primary key', t.name) end
+          -- A table of each release, and those whose key the functions need.
+          -- The column tells each table from one of the user's with the same name.
+          from (values ('current_token', 'holder', null, true),
+                       ('record', 'fence', null, true),
+                       ('protected_table', 'fence', null, true),
+                       ('waiter', 'nonce', 20261226000050, true),
+                       ('ended_lease', 'fence', 20261227000001, false),
+                       ('schedule', 'begun_for', 20261229000000, true),
+                       ('scheduled_run', 'fence', 20261230000000, true),
+                       ('fenced_session', 'server_start', 20261231000100, false),
+                       ('latest_run', 'exactly_once', 20261231000200, true)
+               ) t (name, own_column, version, needs_key)
+          join pg_class c on c.relnamespace = to_regnamespace('fencegate') and c.relname = t.name
+          join pg_attribute a on a.attrelid = c.oid and a.attname = t.own_column
+        union all
+        select format('the function %s is newer than the rest', f.name)
+          from (values ('protect_v1', 20270101000000), ('protect_v2', 20270102000000)) f (name, version)
+          join pg_proc p on p.pronamespace = to_regnamespace('fencegate') and p.proname = f.name
+         where f.version > migrated
+    ) found (sign);
+    if sign is not null then
+        raise exception 'the schema fencegate is a mix of two versions, which `pg_restore --clean` of an '
+                        'older backup leaves: %. Restore the backup into an empty database, and migrate '
+                        'that. If you cannot, see docs/operations.md#restore', sign;
+    end if;
+end;
+$$;
+$file$;
     is_upgrade := installed is distinct from revision;
 
 -- sql/install/schema_objects.sql
@@ -231,6 +285,7 @@ as $$
         ('overdue_report', 'fence,period'),
         ('own_triggers', 'relation'),
         ('partition_tree', 'target'),
+        ('pattern_warning', 'fence_or_prefix'),
         ('prepare_handover', ''),
         ('present_protections', ''),
         ('printable', 'content'),
@@ -1119,7 +1174,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 61$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 62$$;
 
 
 -- sql/fences/clock.sql
@@ -1392,6 +1447,19 @@ create or replace function fencegate.is_reserved(seen fencegate.current_token, n
     language sql volatile
     return fencegate.reserved_until(seen) > clock_timestamp()
            and fencegate.is_granted_to(seen, nonce) is not true;
+$file$;
+
+-- sql/fences/pattern_warning.sql
+execute $file$
+-- Returns a warning if a fence or a prefix looks like a pattern, such as tenant:* or tenant:{id}.
+--
+-- Such a name is valid, so this is never an error. Redis' hash tags also have braces, but they usually come
+-- first, as in {billing}:daily, or contain a value, as in lock:{user:7}.
+create or replace function fencegate.pattern_warning(fence_or_prefix text) returns text
+    language sql stable parallel safe
+    return case when fence_or_prefix ~* '[*]|%[sd]?$|<[a-z_]+>|[{]([a-z_]*id)?[}]|[{][a-z_]+[}]$' then format(
+        '"%s" looks like a pattern, but fences and prefixes are taken literally. For the fences tenant:1, '
+        'tenant:2 and so on, use a fence column or argument with the prefix "tenant:"', fence_or_prefix) end;
 $file$;
 
 -- sql/fences/read_fence.sql
@@ -5047,6 +5115,10 @@ begin
        and not exists (select from pg_inherits i where i.inhrelid = target) then
         raise warning '%', fencegate.takeover_warning();
     end if;
+    if fencegate.pattern_warning(fence_or_prefix) is not null
+       and not exists (select from pg_inherits i where i.inhrelid = target) then
+        raise warning '%', fencegate.pattern_warning(fence_or_prefix);
+    end if;
     for role in
         select distinct a.grantee from aclexplode(relation.relacl) a
          where a.privilege_type = 'TRIGGER' and a.grantee <> relation.relowner
@@ -7006,7 +7078,8 @@ grant select on fencegate.fences to public;
 
 -- Public functions and views call these with the program's own rights.
 grant execute on function
-    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.reserved_until
+    fencegate.clock, fencegate.is_held, fencegate.lease_end, fencegate.pattern_warning,
+    fencegate.reserved_until
 to public;
 $file$;
 

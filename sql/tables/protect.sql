@@ -86,6 +86,10 @@ begin
        and not exists (select from pg_inherits i where i.inhrelid = target) then
         raise warning '%', fencegate.takeover_warning();
     end if;
+    if fencegate.pattern_warning(fence_or_prefix) is not null
+       and not exists (select from pg_inherits i where i.inhrelid = target) then
+        raise warning '%', fencegate.pattern_warning(fence_or_prefix);
+    end if;
     for role in
         select distinct a.grantee from aclexplode(relation.relacl) a
          where a.privilege_type = 'TRIGGER' and a.grantee <> relation.relowner

@@ -26,6 +26,8 @@ pub enum FindingEffect {
     LimitedWrites,
     /// Writes may use another time zone than those of other clients.
     OtherTimeZone,
+    /// A fence or a prefix looks like a pattern, which may be intended.
+    LiteralPattern,
 }
 
 impl ServedFinding {

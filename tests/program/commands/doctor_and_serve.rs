@@ -6,7 +6,9 @@ use std::net::TcpListener;
 use sqlx::{Connection, Executor, SqliteConnection};
 
 use crate::{
-    support::{Postgres, Session, certificates::write_certificates},
+    support::{
+        Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
+    },
     terminal::Terminal,
 };
 
@@ -166,6 +168,57 @@ async fn what_postgres_rejects_fails_both() {
         "function = 'mistyped:fence=f'",
         "may not run a gateway",
     );
+}
+
+#[tokio::test]
+async fn fence_that_looks_like_a_pattern_is_named_and_changes_no_exit_status() {
+    let server = Postgres::builder().durable().start().await;
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &server.url());
+    terminal.set("FENCEGATE_LISTEN", "127.0.0.1:0");
+    terminal.run("fencegate migrate");
+    let mut session = Session::open(&server.url()).await;
+    let create = "create table invoice (id int primary key); create table job (id int primary key);
+                  create function pay(id int) returns int return 1";
+    session.must(create).await;
+    for (names, is_pattern) in [
+        (
+            "* tenant:* tenant:{id} tenant:{} {tenantId}:jobs tenant:${name} tenant:<id> tenant:%s",
+            "true",
+        ),
+        (
+            "billing tenant: {billing}:daily lock:{user:7} tenant:{7} {42} top-5%-sale",
+            "false",
+        ),
+    ] {
+        for name in names.split(' ') {
+            let query = format!("select (fencegate.pattern_warning('{name}') is not null)::text");
+            assert_eq!(session.text(&query).await, is_pattern, "{name}");
+        }
+    }
+
+    let count = |output: &str, name: &str| {
+        output
+            .replace('\\', "")
+            .matches(&format!("{name}\" looks like a pattern"))
+            .count()
+    };
+    let output = terminal.run("fencegate protect invoice --fence 'tenant:*' 2>&1");
+    assert_eq!(count(&output, "tenant:*"), 1, "{output}");
+    let output = terminal.run("fencegate protect invoice --column id --fence-prefix 'tenant:{id}' 2>&1");
+    assert_eq!(count(&output, "tenant:{id}"), 1, "{output}");
+    assert_eq!(count(&terminal.run("fencegate doctor"), "tenant:{id}"), 1);
+
+    let served = "--table 'invoice,job:fence=job:*' --function 'pay:fence-argument=id:fence-prefix=pay:*'";
+    let report = terminal.run(&format!("fencegate doctor {served}"));
+    let _gateway = terminal.start(&format!("fencegate serve {served} > out 2> log"));
+    let read = |file| std::fs::read_to_string(terminal.file(file)).unwrap_or_default();
+    eventually(CONDITION_TIMEOUT, async || read("out").contains("listening")).await;
+    for output in [report, read("log")] {
+        for name in ["tenant:{id}", "job:*", "pay:*"] {
+            assert_eq!(count(&output, name), 1, "{name}: {output}");
+        }
+    }
 }
 
 #[test]

@@ -10,6 +10,8 @@ mod migration;
 #[cfg(feature = "postgres")]
 mod misplaced_objects;
 #[cfg(feature = "postgres")]
+mod patterns;
+#[cfg(feature = "postgres")]
 mod pgpool;
 #[cfg(feature = "postgres")]
 mod postgres;

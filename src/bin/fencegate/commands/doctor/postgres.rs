@@ -15,7 +15,7 @@ use sqlx::{
 };
 
 use super::{
-    citus, migration, misplaced_objects, pgpool, publications,
+    citus, migration, misplaced_objects, patterns, pgpool, publications,
     report::{
         Report,
         Severity::{Down, Note, Unsafe, Warning},
@@ -195,6 +195,7 @@ async fn check_schema(
         }
     };
     results.extend([
+        patterns::check_protections(report, pool).await,
         check_functions_and_triggers(report, pool).await,
         roles::check_disconnection(report, pool).await,
         roles::check_trial_lease(report, pool).await,

@@ -3,6 +3,7 @@
 use fencegate::internal::{connect, store::FindingEffect};
 
 use super::{
+    patterns,
     report::{
         Report,
         Severity::{Down, Note, Warning},
@@ -25,6 +26,10 @@ pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyh
             FindingEffect::Unusable => (Down, NO_START),
             FindingEffect::FailingRequests => (Warning, "requests for it fail, or miss rows"),
             FindingEffect::LimitedWrites => (Note, "such requests are rejected, which you may intend"),
+            FindingEffect::LiteralPattern => {
+                patterns::note_once(report, finding.problem);
+                continue;
+            }
             FindingEffect::OtherTimeZone => (
                 Note,
                 "a gateway without --time-zone may write other times than psql",

@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Row};
 use super::{Catalog, FunctionDefinition, TableDefinition};
 use crate::{
     database::{DatabaseError, postgres as database},
-    store::{FindingEffect, Function, ServedFinding, StoreError, Table},
+    store::{FindingEffect, Function, FunctionFence, ServedFinding, StoreError, Table, TableFence},
 };
 
 impl Catalog {
@@ -24,6 +24,7 @@ impl Catalog {
 
         let mut findings = Vec::new();
         let mut suspected_time_zone = None;
+        let mut fences_and_prefixes = Vec::new();
         for table in tables {
             if let Some(grant) = schema_grants.get(&table.sql_name) {
                 let error = table.unusable("the gateway's database role may not use its schema");
@@ -36,6 +37,10 @@ impl Catalog {
             match self.read_table(table).await {
                 Ok(definition) => {
                     findings.extend(self.check_privileges(table, &definition).await?);
+                    fences_and_prefixes.push(match &definition.fence {
+                        TableFence::Fixed(fence) => fence.as_str().to_owned(),
+                        TableFence::Column(source) => source.prefix.clone(),
+                    });
                     suspected_time_zone.clone_from(&definition.types.locale.suspected_time_zone);
                 }
                 Err(StoreError::Row(error)) => findings.push(error.into()),
@@ -43,6 +48,10 @@ impl Catalog {
             }
         }
         for function in functions {
+            fences_and_prefixes.push(match &function.fence {
+                FunctionFence::Fixed(fence) => fence.as_str().to_owned(),
+                FunctionFence::Argument(source) => source.prefix.clone(),
+            });
             match self.function(function, Duration::ZERO).await {
                 Ok(definition) => {
                     findings.extend(self.check_function_privileges(function, &definition).await?);
@@ -52,6 +61,7 @@ impl Catalog {
                 Err(error) => return Err(error),
             }
         }
+        findings.extend(self.find_patterns(&fences_and_prefixes).await);
         findings.extend(suspected_time_zone.map(|zone: String| ServedFinding {
             effect: FindingEffect::OtherTimeZone,
             problem: format!("defaults and triggers run in UTC, but the server writes its log in {zone}"),
@@ -60,6 +70,26 @@ impl Catalog {
             )),
         }));
         Ok(findings)
+    }
+
+    /// Returns none if the database cannot tell, as with an older schema, so that a hint stops no gateway.
+    async fn find_patterns(&self, fences_and_prefixes: &[String]) -> Vec<ServedFinding> {
+        if fences_and_prefixes.is_empty() {
+            return Vec::new();
+        }
+        let query = || {
+            sqlx::query("select distinct fencegate.pattern_warning(name) from unnest($1::text[]) name")
+                .bind(fences_and_prefixes)
+        };
+        let rows = database::rows(&self.pool, query).await.unwrap_or_default();
+        rows.iter()
+            .filter_map(|row| row.try_get(0).ok())
+            .map(|problem| ServedFinding {
+                effect: FindingEffect::LiteralPattern,
+                problem,
+                remedy: None,
+            })
+            .collect()
     }
 
     /// Returns the grant for each table whose schema the role may not use, by the table's name in SQL.
