@@ -10,7 +10,9 @@ begin atomic
                                      relation, key)
     select record_rejections.source, clock_timestamp() - r.age_ms * interval '1 ms', left(r.client, 200), left(r.fence, 200),
            left(r.reason, 40), r.presented, r.current,
-           fencegate.lateness(r.fence, r.presented, r.current, clock_timestamp() - r.age_ms * interval '1 ms'),
+           case when r.reason <> 'other-fence'
+                then fencegate.lateness(r.fence, r.presented, r.current,
+                                        clock_timestamp() - r.age_ms * interval '1 ms') end,
            r.count, fencegate.printable(r.relation), fencegate.printable(r.key)
       from unnest(client, fence, reason, presented, current, age_ms, count, relation, key)
            as r (client, fence, reason, presented, current, age_ms, count, relation, key);

@@ -6,6 +6,7 @@ grant execute on function
     fencegate.is_guarded(text),
     fencegate.try_enter(text, text),
     fencegate.refusal(text, bytea),
+    fencegate.fence_of_token(bytea),
     fencegate.require_fence_name(text),
     fencegate.is_fence_name(text),
     fencegate.server_run(),

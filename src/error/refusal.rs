@@ -97,6 +97,13 @@ impl fmt::Display for Refusal {
                     "token {presented} of {fence} is stale: it was released, or belongs to another fence; acquire the fence again"
                 )
             }
+            (RefusalReason::Stale, Some(current)) if current < *presented => {
+                write!(
+                    f,
+                    "token {presented} of {fence} is stale: the current token is {current}, which is lower, so yours \
+                     may belong to another fence or database; acquire the fence again"
+                )
+            }
             (RefusalReason::Stale, Some(current)) => {
                 write!(
                     f,

@@ -10,6 +10,7 @@ mod history;
 #[cfg(feature = "postgres-base")]
 mod lease_batches;
 mod listing;
+mod misplaced_token;
 #[cfg(feature = "postgres-base")]
 mod notifications;
 #[cfg(feature = "postgres-base")]
@@ -31,6 +32,7 @@ use time::OffsetDateTime;
 pub use self::fenced_transaction::{Database, FencedTransaction, Isolation};
 pub use history::{Ending, ForceNote, Holding, Outcome, TroubledFence};
 pub use listing::{JobStatus, Listing, NameFilter};
+pub use misplaced_token::MisplacedToken;
 pub use run::{JobTransaction, RunEnd, RunRequest, RunState, Verdict};
 pub use scheduled_time::{ScheduledTime, ScheduledTimeError};
 
@@ -373,6 +375,9 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
     /// Deletes free fences that were last acquired longer ago than `idle`, and returns their number. Deletes a part of them only, if there are
     /// many: repeat it until it returns 0. Old tokens stay refused.
     async fn delete_idle(&self, idle: Duration) -> Result<u64, Error>;
+
+    /// Returns the fence whose current token this is.
+    async fn fence_of_token(&self, token: &TokenDigest) -> Result<Option<FenceName>, Error>;
 
     /// Stores refusals. The oldest ones are deleted when there are too many.
     async fn store_rejections(&self, rejections: &[Rejection]) -> Result<(), Error>;

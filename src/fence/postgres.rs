@@ -455,6 +455,12 @@ impl FenceAdmin for PostgresFences {
         Ok(deleted.unsigned_abs())
     }
 
+    async fn fence_of_token(&self, token: &TokenDigest) -> Result<Option<FenceName>, Error> {
+        let query = "select name from fencegate.fence_of_token($1) name where name is not null";
+        let row = database::optional(&self.pool, || sqlx::query(query).bind(&token.hash[..]));
+        row.await?.map(|row| read_name(&row, "name")).transpose()
+    }
+
     async fn store_rejections(&self, rejections: &[Rejection]) -> Result<(), Error> {
         super::rejections::store_in_postgres(&self.pool, rejections).await
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use sqlx::{Row, postgres::PgRow};
 use time::OffsetDateTime;
 
-use super::{Fences, Refusal, RefusalReason};
+use super::{Fences, MisplacedToken, Refusal};
 use crate::name::FenceName;
 #[cfg(feature = "postgres-base")]
 use crate::{
@@ -66,8 +66,8 @@ pub struct Rejection {
     pub client: String,
     /// The fence.
     pub fence: FenceName,
-    /// Why.
-    pub reason: RefusalReason,
+    /// Why: see [`rejection_reason`].
+    pub reason: &'static str,
     /// Number of the refused token.
     pub presented: i64,
     /// Number of the current token.
@@ -80,6 +80,11 @@ pub struct Rejection {
     pub target: Option<WriteTarget>,
 }
 
+/// Returns the reason that operators see for a refusal.
+pub fn rejection_reason(refusal: &Refusal, misplaced: Option<&MisplacedToken>) -> &'static str {
+    misplaced.map_or(refusal.reason.as_str(), |_| "other-fence")
+}
+
 /// A stored rejection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredRejection {
@@ -89,7 +94,7 @@ pub struct StoredRejection {
     pub at: OffsetDateTime,
     /// The fence; empty if a row of a protected table names none.
     pub fence: String,
-    /// A [`RefusalReason`], or a reason of protected tables, such as `missing`.
+    /// A [`rejection_reason`], or a reason of protected tables, such as `missing`.
     pub reason: String,
     /// Number of the refused token.
     pub presented: Option<i64>,
@@ -126,8 +131,8 @@ struct SharedLog {
 
 #[derive(Debug, Default)]
 struct CollectedRejections {
-    /// By fence and number of the refused token.
-    rejections: HashMap<(FenceName, i64), Rejection>,
+    /// By fence, number of the refused token, and reason. Tokens of different fences may have the same number.
+    rejections: HashMap<(FenceName, i64, &'static str), Rejection>,
     /// Whether the background task runs.
     is_storing: bool,
 }
@@ -147,16 +152,22 @@ impl RejectionLog {
 
     /// Adds a refusal, and returns at once. Outside a Tokio runtime it is stored by [`RejectionLog::flush`].
     pub fn record(&self, refusal: &Refusal, client: &str) {
-        self.record_write(refusal, client, None);
+        self.record_write(refusal, rejection_reason(refusal, None), client, None);
     }
 
-    /// Like [`RejectionLog::record`], for a caller that may know the target of the write.
-    pub fn record_write(&self, refusal: &Refusal, client: &str, target: Option<WriteTarget>) {
+    /// Like [`RejectionLog::record`], for a caller that may know more about the reason and the target.
+    pub fn record_write(
+        &self,
+        refusal: &Refusal,
+        reason: &'static str,
+        client: &str,
+        target: Option<WriteTarget>,
+    ) {
         let mut collected = self.shared.collected.lock();
         let is_full = collected.rejections.len() >= MAX_COLLECTED;
         match collected
             .rejections
-            .entry((refusal.fence.clone(), refusal.presented))
+            .entry((refusal.fence.clone(), refusal.presented, reason))
         {
             Entry::Occupied(mut entry) => {
                 let rejection = entry.get_mut();
@@ -174,7 +185,7 @@ impl RejectionLog {
                     source: self.shared.source,
                     client: client.to_owned(),
                     fence: refusal.fence.clone(),
-                    reason: refusal.reason,
+                    reason,
                     presented: refusal.presented,
                     current: refusal.current,
                     at: OffsetDateTime::now_utc(),
@@ -258,9 +269,7 @@ async fn store_with(
             rejection.client.as_str()
         }))
         .bind(database::column(rejections, |rejection| rejection.fence.as_str()))
-        .bind(database::column(rejections, |rejection| {
-            rejection.reason.as_str()
-        }))
+        .bind(database::column(rejections, |rejection| rejection.reason))
         .bind(database::column(rejections, |rejection| rejection.presented))
         .bind(database::column(rejections, |rejection| rejection.current))
         .bind(database::column(rejections, |rejection| {

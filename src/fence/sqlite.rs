@@ -596,21 +596,29 @@ impl FenceAdmin for SqliteFences {
         Ok(numbers.len() as u64)
     }
 
+    async fn fence_of_token(&self, token: &TokenDigest) -> Result<Option<FenceName>, Error> {
+        let name: Option<String> = sqlx::query_scalar("select name from current_token where holder = $1")
+            .bind(&token.hash[..])
+            .fetch_optional(self.file.pool())
+            .await?;
+        Ok(name.map(|name| name.parse()).transpose()?)
+    }
+
     async fn store_rejections(&self, rejections: &[Rejection]) -> Result<(), Error> {
         let mut transaction = self.file.begin().await?;
         for rejection in rejections {
             sqlx::query(
                 "insert into rejection (at, fence, reason, presented, current, late, source, client, count)
                  values ($1, $2, $3, $4, $5,
-                         $1 - coalesce(
+                         case when $3 <> 'other-fence' then $1 end - coalesce(
                             (select max(ended_at) from history where fence = $2 and number = $4 and $4 <= $5),
                             (select granted_at from current_token
-                              where name = $2 and number = $5 and (holder is null or $4 <> $5))),
+                              where name = $2 and number = $5 and ($4 < $5 or $4 = $5 and holder is null))),
                          $6, $7, $8)",
             )
             .bind(milliseconds_since_1970(rejection.at))
             .bind(rejection.fence.as_str())
-            .bind(rejection.reason.as_str())
+            .bind(rejection.reason)
             .bind(rejection.presented)
             .bind(rejection.current)
             .bind(rejection.source.as_str())

@@ -17,7 +17,7 @@ use super::{
     problem::{ApiError, types::OUTCOME_UNKNOWN},
 };
 use crate::{
-    error::{Error, Refusal, RefusalReason},
+    error::{Error, RefusalReason},
     name::FenceName,
     store::{
         Change, Condition, IdempotencyKey, Operation, Resolution, RowChange, StoreError, Transaction,
@@ -134,7 +134,7 @@ impl Gateway {
         }
         match checked {
             Ok(()) => Ok(usable),
-            Err(error) => Err(self.token_error(client, error, &[])),
+            Err(error) => Err(self.token_error(client, error, Some(&digest), &[]).await),
         }
     }
 
@@ -161,11 +161,14 @@ impl Gateway {
             self.renew_leases(client, [(fence, token)]).await?;
             result = self.read_to_completion(read(digest)).await?;
         }
-        result.map_err(|error| match error {
-            StoreError::Refused(refusal) => self.token_error(client, Error::Refused(refusal), &[]),
-            StoreError::TimedOut => ApiError::timed_out("--read-timeout"),
-            error => error.into(),
-        })
+        match result {
+            Err(StoreError::Refused(refusal)) => {
+                let error = Error::Refused(refusal);
+                Err(self.token_error(client, error, digest.as_ref(), &[]).await)
+            }
+            Err(StoreError::TimedOut) => Err(ApiError::timed_out("--read-timeout")),
+            result => Ok(result?),
+        }
     }
 
     /// A read of rows has its own timeout. It goes on if the client disconnects, because its statement would,
@@ -190,8 +193,10 @@ impl Gateway {
             // The exchange replaces the current token, which is no matter of reading.
             client.require(&[Right::Write], fence)?;
         }
-        let usable = self.exchange_token(client, fence, token).await;
-        usable.map_err(|error| self.token_error(client, error, &[]))
+        match self.exchange_token(client, fence, token).await {
+            Ok(usable) => Ok(usable),
+            Err(error) => Err(self.token_error(client, error, None, &[]).await),
+        }
     }
 
     /// Executes writes. They go on if the client disconnects. At their timeout the store cancels them.
@@ -239,7 +244,11 @@ impl Gateway {
                         hash: [0; 32],
                     }
                 }
-                (Err(error), _) => return Err(self.token_error(client, error, &transaction.operations)),
+                (Err(error), _) => {
+                    return Err(self
+                        .token_error(client, error, None, &transaction.operations)
+                        .await);
+                }
             };
             transaction.tokens.insert(fence.clone(), digest);
         }
@@ -258,14 +267,21 @@ impl Gateway {
             }
         }
         self.telemetry.write_ended(client, kind, &transaction, &result);
-        renewal?;
-        let outcome = match (result, exchange_error) {
-            (Ok(outcome), _) => outcome,
-            (Err(StoreError::Refused(_)), Some(error)) => return Err(ApiError::of_lease(error)),
-            (Err(StoreError::Operation { error, .. }), _) if !request.is_transaction => {
+        let outcome = match result {
+            Ok(outcome) => outcome,
+            Err(StoreError::Refused(refusal)) => {
+                let token = transaction.tokens.get(&refusal.fence);
+                let error = Error::Refused(refusal);
+                let refused = self
+                    .token_error(client, error, token, &transaction.operations)
+                    .await;
+                renewal?;
+                return Err(exchange_error.map_or(refused, ApiError::of_lease));
+            }
+            Err(StoreError::Operation { error, .. }) if !request.is_transaction => {
                 return Err((*error).into());
             }
-            (Err(error), _) => return Err(error.into()),
+            Err(error) => return Err(error.into()),
         };
         Ok(WriteOutcome {
             results: transaction.operations.into_iter().zip(outcome.written).collect(),
@@ -331,36 +347,17 @@ impl Gateway {
             if let FencingToken::Lease(token) = token {
                 let renewal = self.locks.renew_after_restart(fence, token);
                 let renewal = self.lock_request(renewal).await;
-                self.telemetry.lease_renewed(client, fence, token, &renewal);
-                match renewal {
-                    Err(error) if error.is_lost() => return Err(ApiError::from(error).fence(fence)),
-                    Err(error) => {
-                        tracing::debug!(%fence, %error, "lease not renewed after a restart of the database server")
-                    }
-                    Ok(_) => {}
+                let is_lost = renewal.as_ref().is_err_and(Error::is_lost);
+                if !is_lost && let Err(error) = &renewal {
+                    tracing::debug!(%fence, %error, "lease not renewed after a restart of the database server");
+                }
+                match self.renewal_ended(client, fence, token, renewal).await {
+                    Err(error) if is_lost => return Err(error.fence(fence)),
+                    _ => {}
                 }
             }
         }
         Ok(())
-    }
-
-    /// Reports a refused token, and returns the error for the client.
-    fn token_error(&self, client: &Principal, error: Error, operations: &[Operation]) -> ApiError {
-        match &error {
-            Error::Refused(refusal) => self.telemetry.token_refused(client, refusal, operations),
-            Error::ExternalLockNotHeld { fence, number } => {
-                let (reason, fence) = (RefusalReason::Stale, fence.clone());
-                let refusal = Refusal {
-                    reason,
-                    fence,
-                    presented: *number,
-                    current: None,
-                };
-                self.telemetry.token_refused(client, &refusal, operations);
-            }
-            _ => {}
-        }
-        ApiError::of_lease(error)
     }
 
     /// Runs a future to its end, even if the client disconnects. After

@@ -24,6 +24,7 @@ mod openapi;
 mod problem;
 mod protection_check;
 mod referenced_file;
+mod refused_tokens;
 mod server;
 mod telemetry;
 pub mod tls;
@@ -69,6 +70,8 @@ struct Gateway {
     closing: CancellationToken,
     /// One permit for each lease request that waits.
     lease_waiters: Semaphore,
+    /// One permit, so that a crowd of refused tokens takes only one connection from the leases.
+    token_lookups: Semaphore,
     body_memory: BodyMemory,
     connections: Arc<ConnectionLimit>,
     telemetry: Telemetry,
@@ -88,6 +91,7 @@ impl Gateway {
             draining: CancellationToken::new(),
             closing: CancellationToken::new(),
             lease_waiters: Semaphore::new(config.max_waiting.min(Semaphore::MAX_PERMITS)),
+            token_lookups: Semaphore::new(1),
             body_memory: BodyMemory::new(&config),
             connections: ConnectionLimit::new(config.max_connections),
             access_log: AccessLog::new(telemetry.metrics.clone(), config.log_lines),

@@ -107,19 +107,26 @@ impl Telemetry {
         self.events.publish(EventKind::ForceReleased, fence, || data);
     }
 
-    pub(super) fn token_refused(&self, client: &Principal, refusal: &Refusal, operations: &[Operation]) {
+    pub(super) fn token_refused(
+        &self,
+        client: &Principal,
+        refusal: &Refusal,
+        reason: &'static str,
+        operations: &[Operation],
+    ) {
         self.metrics.refused(refusal.reason);
         let target = operations
             .iter()
             .filter(|operation| *operation.fence() == refusal.fence)
             .find_map(write_target);
-        self.rejections.record_write(refusal, client.name(), target);
+        self.rejections
+            .record_write(refusal, reason, client.name(), target);
         let (client, refused) = (client.clone(), refusal.clone());
         self.events.publish(EventKind::Refused, &refusal.fence, move || {
             json!({
                 "token": refused.presented.to_string(),
                 "client": client.name(),
-                "reason": refused.reason.as_str(),
+                "reason": reason,
                 "current": refused.current.map(|number| number.to_string()),
             })
         });
@@ -141,18 +148,16 @@ impl Telemetry {
             Err(_) => "failed",
         };
         self.metrics.writes.increment(&[kind, outcome]);
-        match result {
-            Ok(outcome) if !outcome.is_replayed => {
-                for (operation, written) in transaction.operations.iter().zip(&outcome.written) {
-                    let token = transaction
-                        .tokens
-                        .get(operation.fence())
-                        .map(|token| token.number);
-                    self.publish_write(client, token, operation, written);
-                }
+        if let Ok(outcome) = result
+            && !outcome.is_replayed
+        {
+            for (operation, written) in transaction.operations.iter().zip(&outcome.written) {
+                let token = transaction
+                    .tokens
+                    .get(operation.fence())
+                    .map(|token| token.number);
+                self.publish_write(client, token, operation, written);
             }
-            Err(StoreError::Refused(refusal)) => self.token_refused(client, refusal, &transaction.operations),
-            _ => {}
         }
     }
 

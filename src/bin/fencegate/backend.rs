@@ -10,8 +10,8 @@ use fencegate::{
     },
     internal::{
         fence::{
-            ForceNote, NameFilter, ProtectedTable, Verdict,
-            rejections::{RejectionLog, RejectionSource},
+            ForceNote, MisplacedToken, NameFilter, ProtectedTable, Verdict,
+            rejections::{RejectionLog, RejectionSource, rejection_reason},
         },
         lease::{LeaseGrant, LeaseKind, LeaseProvider},
         lock::Term,
@@ -21,7 +21,7 @@ use fencegate::{
 };
 use futures::{StreamExt, TryFutureExt, TryStreamExt, future::ready};
 
-use crate::exit_status::{ExitStatus, database_error};
+use crate::exit_status::{ExitStatus, Failure, database_error};
 
 /// Entries that are read from the database at once.
 pub const PAGE_SIZE: u32 = 1000;
@@ -105,7 +105,10 @@ impl Backend {
     pub async fn renew(&self, fence: &FenceName, token: &Token) -> anyhow::Result<Duration> {
         match self {
             Self::Gateway(client) => Ok(client.renew(fence, token).await?.term.ttl),
-            Self::Servers { locks, .. } => Ok(self.answer(locks.renew(fence, token)).await?.ttl),
+            Self::Servers { locks, .. } => Ok(self
+                .answer_to_token(fence, token, locks.renew(fence, token))
+                .await?
+                .ttl),
         }
     }
 
@@ -189,7 +192,11 @@ impl Backend {
     pub async fn check(&self, fence: &FenceName, token: &Token) -> anyhow::Result<()> {
         match self {
             Self::Gateway(client) => Ok(client.check(fence, token).await?),
-            Self::Servers { locks, .. } => self.answer(locks.fences().check(fence, &token.digest())).await,
+            Self::Servers { locks, .. } => {
+                let digest = token.digest();
+                self.answer_to_token(fence, token, locks.fences().check(fence, &digest))
+                    .await
+            }
         }
     }
 
@@ -362,7 +369,7 @@ impl Backend {
             StoreError::Operation { error, .. } => *error,
             error => error,
         });
-        let outcome = self.answer(written).await?;
+        let outcome = self.answer_to_token(fence, token, written).await?;
         Ok(outcome.written.first().and_then(|written| written.version))
     }
 
@@ -415,14 +422,37 @@ impl Backend {
         }
     }
 
-    /// Returns what the servers answer. Stores a refusal, as a gateway would.
+    /// Looks up a token that is not the fence's current one. A gateway does that itself.
+    pub async fn find_misplaced(&self, fence: &FenceName, token: &Token) -> Option<MisplacedToken> {
+        let Self::Servers { locks, .. } = self else {
+            return None;
+        };
+        MisplacedToken::find(&**locks.fences(), fence, &token.digest()).await
+    }
+
+    /// Returns what the servers answer.
     async fn answer<T, E: Into<anyhow::Error>>(
         &self,
         answer: impl Future<Output = Result<T, E>>,
     ) -> anyhow::Result<T> {
-        let error = match answer.await {
+        answer.await.map_err(|error| self.name_database(error.into()))
+    }
+
+    /// The same for a request with a token. Explains and stores a refusal, as a gateway would.
+    async fn answer_to_token<T, E: Into<anyhow::Error>>(
+        &self,
+        fence: &FenceName,
+        token: &Token,
+        answer: impl Future<Output = Result<T, E>>,
+    ) -> anyhow::Result<T> {
+        let error = match self.answer(answer).await {
             Ok(answer) => return Ok(answer),
-            Err(error) => error.into(),
+            Err(error) => error,
+        };
+        let status = ExitStatus::of(&error);
+        let misplaced = match status {
+            ExitStatus::Refused | ExitStatus::LeaseLost => self.find_misplaced(fence, token).await,
+            _ => None,
         };
         let refusal = match (error.downcast_ref(), error.downcast_ref()) {
             (Some(Error::Refused(refusal)), _) | (_, Some(StoreError::Refused(refusal))) => Some(refusal),
@@ -430,10 +460,11 @@ impl Backend {
         };
         if let (Some(refusal), Self::Servers { locks, .. }) = (refusal, self) {
             let log = RejectionLog::new(locks.fences().clone(), RejectionSource::Guard);
-            log.record(refusal, &crate::user_and_host());
+            let reason = rejection_reason(refusal, misplaced.as_ref());
+            log.record_write(refusal, reason, &crate::user_and_host(), None);
             log.flush().await;
         }
-        Err(self.name_database(error))
+        Err(misplaced.map_or(error, |token| Failure::error(status, token.to_string())))
     }
 
     /// Adds the address to errors of the database.

@@ -303,15 +303,9 @@ pub(super) async fn renew(
         }
     };
     let renewal = gateway.lock_request(renewal).await;
-    gateway.telemetry.lease_renewed(&client, &fence, &token, &renewal);
-    match renewal {
-        Ok(term) => Ok(lease_response(
-            &gateway,
-            &LeaseGrant { fence, token, term },
-            StatusCode::OK,
-        )),
-        Err(error) => Err(ApiError::of_lease(error)),
-    }
+    let term = gateway.renewal_ended(&client, &fence, &token, renewal).await?;
+    let grant = LeaseGrant { fence, token, term };
+    Ok(lease_response(&gateway, &grant, StatusCode::OK))
 }
 
 /// Release a lease

@@ -11,7 +11,10 @@ use std::fmt;
 
 use axum::http::HeaderName;
 
-use crate::{error::LockHolder, http_api::FailedLine, lease::SkipReason, name::FenceName, store::Violation};
+use crate::{
+    error::LockHolder, fence::MisplacedToken, http_api::FailedLine, lease::SkipReason, name::FenceName,
+    store::Violation,
+};
 pub(super) use types::ProblemType;
 
 /// An error of a request. Boxed, because every handler returns it.
@@ -92,6 +95,14 @@ impl ApiError {
     /// Names the fence, if the path does not.
     pub(super) fn fence(mut self, fence: &FenceName) -> Self {
         self.0.fence = Some(fence.to_string());
+        self
+    }
+
+    /// Replaces the detail if the token belongs to another fence.
+    pub(super) fn misplaced(mut self, token: Option<MisplacedToken>) -> Self {
+        if let Some(token) = token {
+            self.0.detail = token.to_string();
+        }
         self
     }
 

@@ -2,6 +2,7 @@
 
 mod caller_token;
 mod external_locks;
+mod misplaced_tokens;
 mod slots;
 pub mod tokens;
 mod zookeeper_leases;

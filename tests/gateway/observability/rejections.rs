@@ -144,7 +144,7 @@ async fn pages_are_complete_while_rejections_are_stored(backend: GatewayBackend)
             source: RejectionSource::Guard,
             client: "a program".into(),
             fence: fence.parse().unwrap(),
-            reason: RefusalReason::Stale,
+            reason: RefusalReason::Stale.as_str(),
             presented,
             current: Some(9),
             at: time::OffsetDateTime::now_utc(),

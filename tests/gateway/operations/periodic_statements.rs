@@ -37,7 +37,7 @@ async fn run_timers(backend: &Backend) -> u64 {
         source: RejectionSource::Gateway,
         client: "worker".into(),
         fence: name("77"),
-        reason: RefusalReason::Stale,
+        reason: RefusalReason::Stale.as_str(),
         presented: 1,
         current: Some(2),
         at: OffsetDateTime::now_utc(),

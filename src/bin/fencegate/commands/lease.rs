@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::status::format_fences;
 use crate::{
     args::{BackendArgs, NO_TOKEN, TokenArgs, values},
+    backend::Backend,
     exit_status::{ExitStatus, Failure, is_outcome_unknown},
     output::{OutputArgs, describe_holder, fields, format_milliseconds, format_time, note, write_stdout},
     run::acquisition::RELEASE_TIMEOUT,
@@ -249,7 +250,13 @@ impl ReleaseCommand {
         let Some(token) = token else {
             usage_error(&format!("{NO_TOKEN}{hint}"))
         };
-        let message = format!("the lease of {fence} with token {token} was over already{hint}");
+        let over = format!("the lease of {fence} with token {token} was over already");
+        let message = match (backend.find_misplaced(fence, &token).await, &backend) {
+            (Some(misplaced), _) => misplaced.to_string(),
+            // A gateway answers a release in the same way for any token.
+            (None, Backend::Gateway(_)) => format!("{over}, or the token belongs to another fence{hint}"),
+            (None, Backend::Servers { .. }) => format!("{over}{hint}"),
+        };
         Err(Failure::error(ExitStatus::LeaseLost, message))
     }
 

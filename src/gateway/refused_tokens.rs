@@ -1,0 +1,84 @@
+//! Refused tokens: what the client is told, and what operators see.
+//!
+//! The database calls every token stale that is not the fence's current one. Only after that refusal does the
+//! gateway ask whether the token belongs to another fence, so a successful request pays nothing for it.
+
+use super::{
+    Gateway,
+    auth::{Principal, Right},
+    problem::ApiError,
+};
+use crate::{
+    error::{Error, Refusal, RefusalReason},
+    fence::{MisplacedToken, rejections::rejection_reason},
+    lock::Term,
+    name::FenceName,
+    store::Operation,
+    token::{Token, TokenDigest},
+};
+
+impl Gateway {
+    /// Reports the token of a read or a write that has failed, if it was refused, and returns the error for the
+    /// client. `token` is `None` for the number of an external lock.
+    pub(super) async fn token_error(
+        &self,
+        client: &Principal,
+        error: Error,
+        token: Option<&TokenDigest>,
+        operations: &[Operation],
+    ) -> ApiError {
+        let refusal = match &error {
+            Error::Refused(refusal) => Refusal::clone(refusal),
+            Error::ExternalLockNotHeld { fence, number } => Refusal {
+                reason: RefusalReason::Stale,
+                fence: fence.clone(),
+                presented: *number,
+                current: None,
+            },
+            _ => return ApiError::of_lease(error),
+        };
+        let misplaced = match token.filter(|_| error.is_stale()) {
+            Some(token) => self.find_misplaced(client, &refusal.fence, token).await,
+            None => None,
+        };
+        let reason = rejection_reason(&refusal, misplaced.as_ref());
+        self.telemetry.token_refused(client, &refusal, reason, operations);
+        ApiError::of_lease(error).misplaced(misplaced)
+    }
+
+    /// Reports a renewal, and returns its result for the client.
+    pub(super) async fn renewal_ended(
+        &self,
+        client: &Principal,
+        fence: &FenceName,
+        token: &Token,
+        renewal: Result<Term, Error>,
+    ) -> Result<Term, ApiError> {
+        let misplaced = match &renewal {
+            Err(error) if error.is_lost() => self.find_misplaced(client, fence, &token.digest()).await,
+            _ => None,
+        };
+        // With the token of another fence, no lease was lost.
+        if misplaced.is_none() {
+            self.telemetry.lease_renewed(client, fence, token, &renewal);
+        }
+        renewal.map_err(|error| ApiError::of_lease(error).misplaced(misplaced))
+    }
+
+    /// Names the other fence only if the client may read it.
+    async fn find_misplaced(
+        &self,
+        client: &Principal,
+        fence: &FenceName,
+        token: &TokenDigest,
+    ) -> Option<MisplacedToken> {
+        let lookup = async {
+            let _permit = self.token_lookups.acquire().await;
+            MisplacedToken::find(&**self.locks.fences(), fence, token).await
+        };
+        let lookup = tokio::time::timeout(self.config.probe_timeout, Box::pin(lookup));
+        let mut misplaced = lookup.await.ok()??;
+        misplaced.owner.take_if(|owner| !client.has(Right::Read, owner));
+        Some(misplaced)
+    }
+}
