@@ -6,15 +6,17 @@ use clap::{Arg, ArgAction, Command, builder::Styles};
 
 use crate::output::table;
 
-/// Commands that protect a table, in order.
+/// Commands that protect a table, in order. Clap wraps longer lines than the terminal has, and a wrapped command
+/// cannot be copied. So all examples fit into 80 columns.
 pub const FIRST_STEPS: &str = "  \
-  fencegate migrate                            prepare the Postgres in DATABASE_URL
-  fencegate protect invoice --fence billing    only the holder of `billing` writes to `invoice`
-  fencegate run billing -- ./bill.sh           run a program as the holder of `billing`";
+  fencegate migrate                          # sets up Postgres at DATABASE_URL
+  fencegate protect invoice --fence billing  # only its holder writes to invoice
+  fencegate run billing -- ./bill.sh         # runs a program as that holder";
 
 const GATEWAY_STEPS: &str = "\
 First steps, with the Postgres in DATABASE_URL and locks in etcd:
-  fencegate serve --migrate --locks etcd://localhost:2379 --table invoice:fence=billing";
+  fencegate serve --migrate --locks etcd://localhost:2379 \\
+    --table invoice:fence=billing";
 
 const VERB_GROUPS: [(&str, &[&str]); 6] = [
     ("Gateway", &["serve", "config", "key"]),

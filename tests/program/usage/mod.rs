@@ -3,5 +3,6 @@
 mod completions_and_pipes;
 mod error_messages;
 mod file_limits;
+mod help;
 mod pasted_text;
 mod settings;
