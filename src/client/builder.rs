@@ -104,7 +104,7 @@ impl ClientBuilder {
             // If the application enables HTTP/2 in reqwest, a list's header `Link` is limited to 16 KiB.
             .http1_only();
         http = self.configure_tls(http)?;
-        if gateways.are_loopback {
+        if gateways.proxies.is_none() {
             http = http.no_proxy();
         }
         if let Some(token) = &self.bearer_token {

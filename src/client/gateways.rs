@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use hyper_util::client::proxy::matcher::Matcher;
 use url::Url;
 
 use super::{ClientError, redirect};
@@ -12,7 +13,8 @@ pub(super) struct Gateways {
     urls: Vec<String>,
     /// The index of the gateway in use.
     current: AtomicUsize,
-    pub(super) are_loopback: bool,
+    /// The proxies that the environment names. `None` if all gateways are on this machine.
+    pub(super) proxies: Option<Matcher>,
 }
 
 impl Gateways {
@@ -27,7 +29,7 @@ impl Gateways {
             text.split(',').map(parse_url).collect::<Result<_, _>>()?
         };
         Ok(Self {
-            are_loopback: urls.iter().all(is_loopback),
+            proxies: (!urls.iter().all(is_loopback)).then(Matcher::from_system),
             urls: urls
                 .iter()
                 .map(|url| url.as_str().trim_end_matches('/').to_owned())
@@ -81,6 +83,20 @@ impl Gateways {
         let serves = |gateway: &&String| url.as_str().starts_with(&format!("{gateway}/"));
         let gateway = self.urls.iter().find(serves).cloned();
         gateway.unwrap_or_else(|| redirect::origin(url))
+    }
+
+    /// Adds the proxy that a request for this URL goes through to the cause of its failure.
+    pub(super) fn with_proxy(&self, url: &Url, cause: String) -> String {
+        let proxy = || {
+            self.proxies
+                .as_ref()?
+                .intercept(&redirect::origin(url).parse().ok()?)
+        };
+        match proxy() {
+            // Its address has no credentials.
+            Some(proxy) => format!("{cause}, on the way through the proxy {}", proxy.uri()),
+            None => cause,
+        }
     }
 }
 

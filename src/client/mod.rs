@@ -102,7 +102,7 @@ impl Client {
 
     /// Returns whether requests stay on this machine.
     pub fn is_loopback(&self) -> bool {
-        self.gateways.are_loopback
+        self.gateways.proxies.is_none()
     }
 
     /// Returns a client for each of the gateways.

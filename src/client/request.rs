@@ -179,7 +179,7 @@ impl Client {
             let timeout = request.timeout().copied().unwrap_or(REQUEST_TIMEOUT);
             request.headers_mut().extend(self.authorization(timeout).await?);
         }
-        let gateway = self.gateways.name(request.url());
+        let url = request.url().clone();
         let http = self.http.clone();
         let answer = async move {
             let response = http.execute(request).await?;
@@ -190,7 +190,8 @@ impl Client {
         let answer = crate::background_release::run_on(Some(crate::runtime::own()), answer);
         answer.await.map_err(|error: reqwest::Error| {
             let is_connect = error.is_connect();
-            let detail = describe(&error.without_url());
+            let gateway = self.gateways.name(&url);
+            let detail = self.gateways.with_proxy(&url, describe(&error.without_url()));
             match is_connect {
                 true => ClientError::Unreachable { gateway, detail },
                 false => ClientError::NoAnswer { gateway, detail },
@@ -214,12 +215,14 @@ impl Client {
             _ if is_of_proxy(status) => {
                 return ClientError::NoAnswer {
                     gateway: self.gateways.name(url),
-                    detail: format!("a proxy in between answers {status}"),
+                    detail: self
+                        .gateways
+                        .with_proxy(url, format!("a proxy in between answers {status}")),
                 };
             }
             _ => {
                 let detail = format!("it has the status {status}, and no problem details");
-                return ClientError::Unexpected(detail);
+                return ClientError::Unexpected(self.gateways.with_proxy(url, detail));
             }
         };
         let retry_after = headers

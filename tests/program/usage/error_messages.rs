@@ -1,7 +1,7 @@
 //! Messages and exit statuses after a mistake, or when a server is away.
 
 use crate::{
-    support::{Backend, gateway::Authority},
+    support::{Backend, gateway::Authority, ports::Port},
     terminal::{Terminal, side_by_side},
 };
 
@@ -205,4 +205,35 @@ async fn error_names_the_missing_privilege() {
         let error = Terminal::new().fail(1, &format!("fencegate {command} '{url}'"));
         assert!(error.contains(advice), "{error}");
     }
+}
+
+#[tokio::test]
+async fn proxy_that_is_down_is_named() {
+    let terminal = Terminal::with_gateway(&[]).await;
+    // The CLI does not take this form of the gateway's address for loopback.
+    let gateway = terminal
+        .variable("FENCEGATE_GATEWAY")
+        .replace("127.0.0.1", "[::ffff:127.0.0.1]");
+    let unused = Port::reserve();
+    let proxy = format!("127.0.0.1:{}", unused.number());
+    let list = |gateway: &str, direct: &str| {
+        format!(
+            "unset HTTP_PROXY NO_PROXY; http_proxy=http://me:hunter2@{proxy} no_proxy={direct} \
+             fencegate lease list --gateway '{gateway}'"
+        )
+    };
+    let error = terminal.fail(69, &list(&gateway, ""));
+    assert!(
+        error.contains(&format!("through the proxy http://{proxy}")),
+        "{error}"
+    );
+    assert!(
+        error.contains("no_proxy") && !error.contains("hunter2"),
+        "{error}"
+    );
+
+    terminal.run(&list(&gateway, "::ffff:7f00:1"));
+    let stopped = format!("http://[::ffff:127.0.0.1]:{}", unused.number());
+    let error = terminal.fail(69, &list(&stopped, "::ffff:7f00:1"));
+    assert!(!error.contains("proxy"), "{error}");
 }
