@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use axum::{extract::State, response::Response};
 use serde::Serialize;
+use tokio::time::{Instant, timeout_at};
 use utoipa::ToSchema;
 
 use super::fences::uncached;
 use crate::{
     gateway::{Gateway, auth::*, extract::*, openapi::*},
     name::FenceName,
-    store::{FunctionFence, TableFence},
+    store::{FenceSource, FunctionFence, Served, Table, TableFence},
 };
 
 #[derive(Serialize, ToSchema)]
@@ -19,7 +20,7 @@ struct ServedList {
     functions: Vec<ServedFunction>,
 }
 
-/// Without `fence` and `fence_column`, the table's protection names its fence.
+/// Without `fence` and `fence_column`, the table's protection names its fence, and could not be read.
 #[derive(Serialize, ToSchema)]
 struct ServedTable {
     /// Its name in paths.
@@ -30,6 +31,9 @@ struct ServedTable {
     /// The column that names the fence of each row.
     #[serde(skip_serializing_if = "Option::is_none")]
     fence_column: Option<String>,
+    /// What precedes the column's value in the fence: with `tenant:`, the value 7 has the fence `tenant:7`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fence_prefix: Option<String>,
     /// Whether it is served for reading only.
     read_only: bool,
 }
@@ -43,6 +47,9 @@ struct ServedFunction {
     /// The argument that gets the fence of the path.
     #[serde(skip_serializing_if = "Option::is_none")]
     fence_argument: Option<String>,
+    /// What precedes the argument's value in the fence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fence_prefix: Option<String>,
 }
 
 /// List the served tables and functions
@@ -61,32 +68,60 @@ pub(super) async fn list(
         Some(fence) => client.has(Right::Read, fence),
         None => client.require_on_all(Right::Read).is_ok(),
     };
-    let tables = gateway.config.tables.iter().filter_map(|table| {
-        let (fence, fence_column) = match &table.fence {
-            Some(TableFence::Fixed(fence)) => (Some(fence), None),
-            Some(TableFence::Column(source)) => (None, Some(source.name.clone())),
-            None => (None, None),
-        };
-        may_see(fence).then(|| ServedTable {
-            name: table.name.clone(),
-            fence: fence.map(FenceName::to_string),
-            fence_column,
-            read_only: table.key.is_some(),
-        })
-    });
+    let deadline = Instant::now() + gateway.config.probe_timeout;
+    let mut tables = Vec::new();
+    for table in &gateway.config.tables {
+        if may_see(split(table.fence.as_ref()).0) {
+            let table_fence = fence_of(&gateway, table, deadline).await;
+            let (fence, source) = split(table_fence.as_ref());
+            tables.push(ServedTable {
+                name: table.name.clone(),
+                fence: fence.map(FenceName::to_string),
+                fence_column: source.map(|source| source.name.clone()),
+                fence_prefix: source.and_then(prefix),
+                read_only: table.key.is_some(),
+            });
+        }
+    }
     let functions = gateway.config.functions.iter().filter_map(|function| {
-        let (fence, fence_argument) = match &function.fence {
+        let (fence, source) = match &function.fence {
             FunctionFence::Fixed(fence) => (Some(fence), None),
-            FunctionFence::Argument(source) => (None, Some(source.name.clone())),
+            FunctionFence::Argument(source) => (None, Some(source)),
         };
         may_see(fence).then(|| ServedFunction {
             name: function.name.clone(),
             fence: fence.map(FenceName::to_string).unwrap_or_default(),
-            fence_argument,
+            fence_argument: source.map(|source| source.name.clone()),
+            fence_prefix: source.and_then(prefix),
         })
     });
     uncached(ServedList {
-        tables: tables.collect(),
+        tables,
         functions: functions.collect(),
     })
+}
+
+/// Returns the fence of a table. Its protection supplies what `--table` leaves out, if the database answers.
+async fn fence_of(gateway: &Gateway, table: &Table, deadline: Instant) -> Option<TableFence> {
+    let (fence, source) = split(table.fence.as_ref());
+    let is_complete = fence.is_some() || source.and_then(prefix).is_some();
+    if !is_complete
+        && Instant::now() < deadline
+        && let Ok(Ok(outline)) = timeout_at(deadline, gateway.store.outline(Served::Table(table))).await
+    {
+        return outline.fence;
+    }
+    table.fence.clone()
+}
+
+fn split(fence: Option<&TableFence>) -> (Option<&FenceName>, Option<&FenceSource>) {
+    match fence {
+        Some(TableFence::Fixed(fence)) => (Some(fence), None),
+        Some(TableFence::Column(source)) => (None, Some(source)),
+        None => (None, None),
+    }
+}
+
+fn prefix(source: &FenceSource) -> Option<String> {
+    (!source.prefix.is_empty()).then(|| source.prefix.clone())
 }

@@ -49,11 +49,13 @@ impl Served<'_> {
     }
 }
 
-/// What the gateway has to know about a table or a function to check the headers of a request.
+/// What the gateway has to know about a table or a function, to list it and to check the headers of a request.
 #[derive(Debug, Default)]
 pub struct ServedOutline {
     /// The name of its schema.
     pub schema: String,
+    /// A table's fence, which may come from its protection.
+    pub fence: Option<TableFence>,
     /// The columns of a table's key.
     pub key: Vec<String>,
     /// The time zone of defaults and triggers.

@@ -107,3 +107,16 @@ async fn fence_that_no_row_can_have_is_rejected(triggers: &str) {
         assert_eq!(served.rows(table).await, "(1,7,) (2,8,) (3,,)", "{table}");
     }
 }
+
+#[tokio::test]
+async fn prefix_is_listed_also_if_only_the_protection_has_it() {
+    let requests = r#"
+        GET /v1/served -> 200 | {"tables": [
+            {"name": "shared", "fence_column": "tenant", "fence_prefix": "tenant:"},
+            {"name": "enforced", "fence_column": "tenant", "fence_prefix": "tenant:"},
+            {"name": "reported", "fence_column": "tenant", "fence_prefix": "tenant:"},
+            {"name": "bare", "fence_prefix": null}, {"name": "by_uuid"}, {"name": "by_name"}],
+            "functions": [{"name": "echo", "fence_argument": "tenant", "fence_prefix": "tenant:"}]}
+    "#;
+    start("").await.client.exchange([], requests).await;
+}

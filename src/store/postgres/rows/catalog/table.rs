@@ -216,6 +216,7 @@ impl TableDefinition {
         let types = &self.types;
         ServedOutline {
             schema: self.schema.clone(),
+            fence: Some(self.fence.clone()),
             key: self.key.clone(),
             time_zone: types.locale.time_settings.zone_name().to_owned(),
             zoned: names(&|column| types.has_time_zone(column.type_oid)),
