@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use crate::{
     error::LockHolder,
     fence::{Fence, Holding, ScheduledTime, recent_times::TimeOutcome, rejections::StoredRejection},
+    lease::DescribedFence,
     lock::LockStatus,
     store::{Operation, RecordInfo, Version, WriteResult},
 };
@@ -67,13 +68,16 @@ pub struct FenceInfo {
     pub granted_at: Option<String>,
     /// Milliseconds until the lease expires, unless it is renewed; null if the lock service does not tell.
     pub expires_in_ms: Option<u64>,
-    /// Number of waiting clients, if the lock service has a queue.
+    /// Number of waiting clients, if that is known. Those at another gateway may count as one.
     pub waiting: Option<u64>,
     /// Milliseconds for which no other client can acquire the fence, even if its lease ends earlier; null if it is
     /// free after its lease.
     pub reserved_for_ms: Option<u64>,
     /// The scheduled time of the run that holds the fence, as RFC 3339.
     pub scheduled_for: Option<String>,
+    /// Whether the lock's holder uses another database with the same lock prefix. Left out if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held_for_other_database: bool,
 }
 
 /// A fence, and the state of its lock.
@@ -543,6 +547,7 @@ impl From<Fence> for FenceInfo {
             waiting: fence.waiting,
             reserved_for_ms: fence.reserved_for.map(milliseconds),
             scheduled_for: scheduled_for.map(|time| time.to_string()),
+            held_for_other_database: fence.is_held_for_other_database,
         }
     }
 }
@@ -565,12 +570,22 @@ impl FenceStatus {
         if let Some(lock) = &lock {
             fence.update_lock(lock.holder.as_ref(), lock.waiting);
         }
-        Self {
+        Self::from(DescribedFence {
             holder_lacks_token: fence.is_held && !has_token,
-            info: fence.into(),
-            lock_service_answers: lock.is_some(),
+            fence,
+            lock,
+        })
+    }
+}
+
+impl From<DescribedFence> for FenceStatus {
+    fn from(described: DescribedFence) -> Self {
+        Self {
+            info: described.fence.into(),
+            lock_service_answers: described.lock.is_some(),
+            holder: described.lock.and_then(|lock| Some(lock.holder.as_ref()?.into())),
+            holder_lacks_token: described.holder_lacks_token,
             may_force_release: false,
-            holder: lock.and_then(|lock| Some(lock.holder.as_ref()?.into())),
         }
     }
 }

@@ -127,9 +127,8 @@ async fn read_holders(locks: &Locks, filter: &NameFilter, limit: u32) -> Result<
     let mut holders = locks.fences().longest_held(filter, searched).await?;
     let fences = &mut holders.first;
     let not_searched = holders.total.saturating_sub(count_held(fences));
-    let queried = fences.len().min(limit.max(MAX_QUERIED_LOCKS) as usize);
-    locks.update_locks(&mut fences[..queried]).await;
-    locks.add_local_waiters(fences);
+    let max_queried = limit.max(MAX_QUERIED_LOCKS) as usize;
+    locks.describe_fences(fences, max_queried).await;
     holders.total = count_held(fences) + not_searched;
 
     fences.retain(|fence| fence.is_held || fence.reserved_for.is_some());

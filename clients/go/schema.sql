@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 62;
+    revision constant int := 63;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -208,6 +208,7 @@ as $$
         ('enter_session', 'fence,token'),
         ('exit_lock', ''),
         ('fence_nonce', 'nonce,fence'),
+        ('fence_of_token', 'hash'),
         ('fence_state', 'fence'),
         ('fenced_session', null),
         ('fences', null),
@@ -1174,7 +1175,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 62$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 63$$;
 
 
 -- sql/fences/clock.sql
@@ -2091,7 +2092,8 @@ $file$;
 -- sql/history/lateness.sql
 execute $file$
 -- Returns how long before `at` the lease of a refused token ended, or null if that is unknown. For a lease that
--- the history does not have, it counts from the grant of the fence's last one.
+-- the history does not have, it counts from the grant of the fence's last one. A token with a higher number
+-- than that one was never this fence's, so it is not late.
 create or replace function fencegate.lateness(fence text, presented bigint, current bigint, at timestamptz)
     returns interval
     language sql stable
@@ -2100,7 +2102,7 @@ create or replace function fencegate.lateness(fence text, presented bigint, curr
           where e.fence = lateness.fence collate "C" and e.number = presented and presented <= current),
         (select t.granted_at from fencegate.current_token t
           where t.name = lateness.fence collate "C" and t.number = current
-            and (t.holder is null or presented <> current)));
+            and (presented < current or presented = current and t.holder is null)));
 $file$;
 
 -- sql/history/printable.sql
@@ -2358,7 +2360,9 @@ begin atomic
                                      relation, key)
     select record_rejections.source, clock_timestamp() - r.age_ms * interval '1 ms', left(r.client, 200), left(r.fence, 200),
            left(r.reason, 40), r.presented, r.current,
-           fencegate.lateness(r.fence, r.presented, r.current, clock_timestamp() - r.age_ms * interval '1 ms'),
+           case when r.reason <> 'other-fence'
+                then fencegate.lateness(r.fence, r.presented, r.current,
+                                        clock_timestamp() - r.age_ms * interval '1 ms') end,
            r.count, fencegate.printable(r.relation), fencegate.printable(r.key)
       from unnest(client, fence, reason, presented, current, age_ms, count, relation, key)
            as r (client, fence, reason, presented, current, age_ms, count, relation, key);
@@ -4392,6 +4396,9 @@ begin
     end if;
     return query select fencegate.format_section('JOBS', t.titles, t.cells)
                    from fencegate.drop_empty_column('{JOB,STATE,LAST SUCCESS,TIMES}', cells[:max_jobs], 4) t;
+    if exists (select from unnest(cells[:max_jobs][4:4]) strip where strip <> '') then
+        return next '(oldest time first: . succeeded, X failed, > running, ? missing)';
+    end if;
     if array_length(cells, 1) > max_jobs then
         return next format('(the first %s)', max_jobs);
     end if;
@@ -6459,6 +6466,18 @@ end;
 $$;
 $file$;
 
+-- sql/tokens/fence_of_token.sql
+execute $file$
+-- Returns the fence whose current token has this SHA-256, or null.
+create or replace function fencegate.fence_of_token(hash bytea) returns text
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
+as $$
+begin
+    return (select t.name from fencegate.current_token t where t.holder = hash limit 1);
+end;
+$$;
+$file$;
+
 -- sql/tokens/is_fence_name.sql
 execute $file$
 -- Returns whether a text can be the name of a fence: 1 to 200 bytes without slashes and control characters, and not `.` or `..`.
@@ -6521,20 +6540,17 @@ $file$;
 
 -- sql/tokens/other_fence.sql
 execute $file$
--- Of the tokens of a refused write, separated by spaces, returns the number of the one to name, and the fence that it belongs to, if all of them
--- belong to other fences. To tell that takes a search, which is left out where there are thousands of fences.
+-- Of the tokens of a refused write, separated by spaces, returns the number of the one to name, and the fence
+-- that it belongs to, if all of them belong to other fences.
 create or replace function fencegate.other_fence(tokens text, out number text, out name text)
     language plpgsql stable
 as $$
 begin
-    number := split_part(tokens, '-', 1);
-    if pg_relation_size('fencegate.current_token') < 1000000 then
-        select split_part(token, '-', 1), t.name into number, name
-          from unnest(string_to_array(tokens, ' ')) token
-          left join fencegate.current_token t on t.holder = fencegate.token_hash(token)
-         where fencegate.is_token(token)
-         order by t.name is not null limit 1;
-    end if;
+    select split_part(token, '-', 1), fence into number, name
+      from unnest(string_to_array(tokens, ' ')) token,
+           fencegate.fence_of_token(fencegate.token_hash(token)) fence
+     where fencegate.is_token(token)
+     order by fence is not null limit 1;
 end;
 $$;
 $file$;
@@ -7256,6 +7272,7 @@ grant execute on function
     fencegate.is_guarded(text),
     fencegate.try_enter(text, text),
     fencegate.refusal(text, bytea),
+    fencegate.fence_of_token(bytea),
     fencegate.require_fence_name(text),
     fencegate.is_fence_name(text),
     fencegate.server_run(),

@@ -18,6 +18,9 @@ begin
     end if;
     return query select fencegate.format_section('JOBS', t.titles, t.cells)
                    from fencegate.drop_empty_column('{JOB,STATE,LAST SUCCESS,TIMES}', cells[:max_jobs], 4) t;
+    if exists (select from unnest(cells[:max_jobs][4:4]) strip where strip <> '') then
+        return next '(oldest time first: . succeeded, X failed, > running, ? missing)';
+    end if;
     if array_length(cells, 1) > max_jobs then
         return next format('(the first %s)', max_jobs);
     end if;

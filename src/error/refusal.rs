@@ -100,8 +100,8 @@ impl fmt::Display for Refusal {
             (RefusalReason::Stale, Some(current)) if current < *presented => {
                 write!(
                     f,
-                    "token {presented} of {fence} is stale: the current token is {current}, which is lower, so yours \
-                     may belong to another fence or database; acquire the fence again"
+                    "token {presented} of {fence} is stale: the current token is {current}, which is lower, \
+                     so yours may belong to another fence or database; acquire the fence again"
                 )
             }
             (RefusalReason::Stale, Some(current)) => {

@@ -68,9 +68,28 @@ pub struct Fence {
     pub reserved_for: Option<Duration>,
     /// The scheduled time of the run that holds the fence.
     pub scheduled_for: Option<ScheduledTime>,
+    /// Whether the lock's holder uses another database. Only the lock service knows that.
+    pub is_held_for_other_database: bool,
 }
 
 impl Fence {
+    /// Returns a fence that this database has never granted. Its lock may be held all the same.
+    pub(crate) fn never_acquired(name: FenceName, service: &str) -> Self {
+        Self {
+            name,
+            number: 0,
+            is_held: false,
+            service: service.into(),
+            label: String::new(),
+            granted_at: None,
+            expires_in: None,
+            waiting: None,
+            reserved_for: None,
+            scheduled_for: None,
+            is_held_for_other_database: false,
+        }
+    }
+
     /// Returns what keeps other clients from acquiring the fence, even if its lease is over.
     pub(crate) fn reservation(&self) -> Option<LockHolder> {
         let reserved_for = self.reserved_for?;
@@ -371,6 +390,11 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
     /// Returns the held fences, the longest held first, and then the reserved ones. The total counts only the
     /// held ones.
     async fn longest_held(&self, filter: &NameFilter, limit: u32) -> Result<Listing<Fence>, Error>;
+
+    /// Returns the length of the database's own queue for each of these fences, if it has such queues.
+    async fn count_waiters(&self, fences: &[&str]) -> Result<Vec<Option<u64>>, Error> {
+        Ok(vec![None; fences.len()])
+    }
 
     /// Deletes free fences that were last acquired longer ago than `idle`, and returns their number. Deletes a part of them only, if there are
     /// many: repeat it until it returns 0. Old tokens stay refused.

@@ -447,6 +447,10 @@ impl FenceAdmin for PostgresFences {
         listing::longest_held(&self.pool, filter, limit).await
     }
 
+    async fn count_waiters(&self, fences: &[&str]) -> Result<Vec<Option<u64>>, Error> {
+        listing::count_waiters(&self.pool, fences).await
+    }
+
     async fn delete_idle(&self, idle: Duration) -> Result<u64, Error> {
         let row = database::run_alone(&self.pool, || {
             sqlx::query("select fencegate.delete_idle_fences($1)").bind(idle)
@@ -652,6 +656,7 @@ fn read_fence(row: &PgRow) -> Result<Fence, Error> {
         label: row.try_get::<Option<_>, _>("label")?.unwrap_or_default(),
         granted_at: read_time(row, "granted_at")?,
         waiting: None,
+        is_held_for_other_database: false,
         expires_in: time_left("expires_in")?,
         reserved_for: time_left("reserved_for")?.filter(|left| !left.is_zero()),
         scheduled_for: schedule::read_scheduled_time(row, "scheduled_for")?,

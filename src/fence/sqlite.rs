@@ -749,6 +749,7 @@ fn read_fence(row: &SqliteRow, run: &str) -> Result<Fence, Error> {
         label: row.try_get("label")?,
         granted_at: granted_at.map(read_time).transpose()?,
         waiting: None,
+        is_held_for_other_database: false,
         expires_in: expires_at
             .map(|expires_at| Duration::from_millis((expires_at - boot_clock()).max(0).unsigned_abs())),
         reserved_for: reserved_for(row)?,

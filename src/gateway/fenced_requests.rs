@@ -349,7 +349,9 @@ impl Gateway {
                 let renewal = self.lock_request(renewal).await;
                 let is_lost = renewal.as_ref().is_err_and(Error::is_lost);
                 if !is_lost && let Err(error) = &renewal {
-                    tracing::debug!(%fence, %error, "lease not renewed after a restart of the database server");
+                    tracing::debug!(
+                        %fence, %error, "lease not renewed after a restart of the database server"
+                    );
                 }
                 match self.renewal_ended(client, fence, token, renewal).await {
                     Err(error) if is_lost => return Err(error.fence(fence)),

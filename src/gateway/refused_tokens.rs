@@ -18,8 +18,8 @@ use crate::{
 };
 
 impl Gateway {
-    /// Reports the token of a read or a write that has failed, if it was refused, and returns the error for the
-    /// client. `token` is `None` for the number of an external lock.
+    /// Reports the token of a read or a write that has failed, if it was refused, and returns the error
+    /// for the client. `token` is `None` for the number of an external lock.
     pub(super) async fn token_error(
         &self,
         client: &Principal,

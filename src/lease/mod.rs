@@ -48,6 +48,7 @@ pub use outer_leases::{LEASES_VARIABLE, OuterLeases};
 pub use renewal::LeaseProvider;
 use renewal::RenewedLease;
 pub use slots::MAX_SLOTS;
+pub use status::DescribedFence;
 
 use crate::{
     background_release,

@@ -1,4 +1,7 @@
 //! Who holds a fence. The lock service knows its own locks, and the fence's row the leases of all others.
+//!
+//! Whatever shows a fence to people gets it from [`Locks::describe_fence`] or [`Locks::describe_fences`],
+//! which take the same two steps: ask the lock service, then count the waiters.
 
 use std::time::Duration;
 
@@ -19,6 +22,17 @@ const MAX_STATUS_REQUESTS: usize = 32;
 
 /// How long a status waits for the database. While that is down, the answer of the lock service counts.
 const DATABASE_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A fence, and the holder of its lock.
+#[derive(Debug)]
+pub struct DescribedFence {
+    /// The fence, as far as the lock service agrees.
+    pub fence: Fence,
+    /// `None` if the lock service did not answer.
+    pub lock: Option<LockStatus>,
+    /// Whether the holder has the lock, but no token of this database.
+    pub holder_lacks_token: bool,
+}
 
 impl Locks {
     /// Returns the holder of a fence, or `None` if it is free. The holder may change at any moment, so use the
@@ -78,8 +92,41 @@ impl Locks {
             .await
     }
 
+    /// Completes what the database has `stored` of a fence. Returns `None` if the fence was never acquired and
+    /// its lock is free.
+    #[doc(hidden)]
+    pub async fn describe_fence(
+        &self,
+        name: &FenceName,
+        stored: Option<Fence>,
+        lock_timeout: Duration,
+    ) -> Option<DescribedFence> {
+        let is_stored = stored.is_some();
+        let mut fence = stored.unwrap_or_else(|| Fence::never_acquired(name.clone(), self.service_name()));
+        let has_token = fence.is_held || fence.expires_in.is_some();
+        let lock = timeout(lock_timeout, self.update_lock(&mut fence)).await;
+        let lock = lock.ok().and_then(Result::ok);
+        if !is_stored && lock.as_ref().is_some_and(|lock| lock.holder.is_none()) {
+            return None;
+        }
+        self.add_waiters(std::slice::from_mut(&mut fence)).await;
+        Some(DescribedFence {
+            holder_lacks_token: fence.is_held && !has_token || fence.is_held_for_other_database,
+            fence,
+            lock,
+        })
+    }
+
+    /// The same for a list. The lock service is asked only about the first `max_queried` fences.
+    #[doc(hidden)]
+    pub async fn describe_fences(&self, fences: &mut [Fence], max_queried: usize) {
+        let queried = fences.len().min(max_queried);
+        self.update_locks(&mut fences[..queried]).await;
+        self.add_waiters(fences).await;
+    }
+
     /// Updates the holders of these fences, and the numbers of waiting clients, by the answers of the lock
-    /// service. It knows better than the database when its locks end. Without an answer, a fence stays as it is.
+    /// service. Without an answer, a fence stays as it is.
     #[doc(hidden)]
     pub async fn update_locks(&self, fences: &mut [Fence]) {
         let Some(service) = &self.service else {
@@ -92,11 +139,51 @@ impl Locks {
         };
         let asked: Vec<_> = fences.iter_mut().filter(may_be_locked).collect();
         let update = stream::iter(asked).for_each_concurrent(MAX_STATUS_REQUESTS, |fence| async {
-            if let Ok(lock) = service.status(&fence.name).await {
-                fence.update_lock(lock.holder.as_ref(), lock.waiting);
-            }
+            let _ = self.update_lock(fence).await;
         });
         let _ = timeout(LIST_TIMEOUT, update).await;
+    }
+
+    /// Asks the lock service, which knows better than the database when its locks end, and returns its answer.
+    async fn update_lock(&self, fence: &mut Fence) -> Result<LockStatus, Error> {
+        let stored = LockStatus {
+            holder: fence.holder(),
+            waiting: None,
+        };
+        let Some(service) = &self.service else {
+            return Ok(stored);
+        };
+        let lock = service.status(&fence.name).await?;
+        if fence.holder_outside(service.name()).is_some() {
+            return Ok(stored);
+        }
+        if !fence.is_held && lock.holder.as_ref().is_some_and(|holder| !holder.is_external) {
+            let theirs = service.holder_database(&fence.name).await?;
+            let ours = self.fences.database_id().await.unwrap_or_default();
+            fence.is_held_for_other_database = theirs.differs_from(&ours);
+        }
+        fence.update_lock(lock.holder.as_ref(), lock.waiting);
+        Ok(lock)
+    }
+
+    /// Counts the waiters that the lock service does not know: those in the database, and in this process.
+    async fn add_waiters(&self, fences: &mut [Fence]) {
+        let waits_in_database = |fence: &&mut Fence| {
+            fence.service == self.fences.service_name()
+                && fence.waiting.is_none()
+                && (fence.is_held || fence.reserved_for.is_some())
+        };
+        let queued: Vec<_> = fences.iter_mut().filter(waits_in_database).collect();
+        let names: Vec<_> = queued.iter().map(|fence| fence.name.as_str()).collect();
+        // The oldest schemas have no queue.
+        if !names.is_empty()
+            && let Ok(Ok(counts)) = timeout(LIST_TIMEOUT, self.fences.count_waiters(&names)).await
+        {
+            for (fence, count) in queued.into_iter().zip(counts) {
+                fence.waiting = count;
+            }
+        }
+        self.add_local_waiters(fences);
     }
 
     /// Adds the clients that wait in this process. The lock service has counted only the first of them, or

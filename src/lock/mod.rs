@@ -249,4 +249,10 @@ pub trait LockServiceAdmin: fmt::Debug + Send + Sync {
 
     /// Returns the holder of a lock, and the number of waiting clients. Either may have changed when the answer arrives.
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error>;
+
+    /// Returns the database that the holder of a lock uses. It is unknown for a free or an external lock.
+    async fn holder_database(&self, fence: &FenceName) -> Result<DatabaseId, Error> {
+        let _ = fence;
+        Ok(DatabaseId::default())
+    }
 }

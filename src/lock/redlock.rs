@@ -289,6 +289,19 @@ impl LockServiceAdmin for Redlock {
         self.call_majority(release).await.map(drop)
     }
 
+    async fn holder_database(&self, fence: &FenceName) -> Result<DatabaseId, Error> {
+        let read = |server: RedisLocks| {
+            let fence = fence.clone();
+            async move { server.stored_lock(&fence).await }
+        };
+        // Any majority includes a server that has the holder's lock.
+        let locks = self.call_majority(read).await?;
+        let locks: Vec<_> = locks.into_iter().flatten().collect();
+        let copies = |lock: &&StoredLock| locks.iter().filter(|other| other.id == lock.id).count();
+        let lock = locks.iter().max_by_key(copies);
+        Ok(lock.map(|lock| lock.database.clone()).unwrap_or_default())
+    }
+
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
         let mut calls = self.call_all(|server| async move { server.stored_lock(fence).await });
         let (mut locks, mut failures) = (Vec::new(), Vec::new());

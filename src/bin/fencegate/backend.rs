@@ -219,14 +219,16 @@ impl Backend {
         }
     }
 
-    /// Returns a fence and its holder, or `None` if the fence was never acquired.
+    /// Returns a fence and its holder, or `None` if the fence was never acquired and its lock is free.
     pub async fn fence(&self, fence: &FenceName) -> anyhow::Result<Option<FenceStatus>> {
         match self {
             Self::Gateway(client) => Ok(client.fence(fence).await?),
             Self::Servers { locks, .. } => {
                 let stored = self.answer(locks.fences().fence(fence)).await?;
-                let lock = locks.status(fence).await.ok();
-                Ok(stored.map(|stored| FenceStatus::new(stored, lock)))
+                // The lock service has its own timeouts.
+                let described = locks.describe_fence(fence, stored, Duration::MAX).await;
+                let exists = |status: &FenceStatus| status.info.granted_at.is_some() || status.info.held;
+                Ok(described.map(FenceStatus::from).filter(exists))
             }
         }
     }
@@ -257,7 +259,7 @@ impl Backend {
                 break;
             };
             last = end.name.to_string();
-            locks.update_locks(&mut page).await;
+            locks.describe_fences(&mut page, usize::MAX).await;
             fences.extend(page.into_iter().map(FenceInfo::from).filter(is_shown));
         }
         fences.truncate(limit);

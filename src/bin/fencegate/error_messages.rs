@@ -121,8 +121,8 @@ pub fn gateway_advice(error: &ClientError) -> Option<String> {
             gateway.replacen("https", "http", 1)
         )
     } else if contains(&["through the proxy"]) {
-        "the environment names this proxy: check that it runs and reaches the gateway, or add the gateway's host \
-         to no_proxy"
+        "the environment names this proxy: check that it runs and reaches the gateway, or add the \
+         gateway's host to no_proxy"
             .into()
     } else {
         format!("check that it runs with: curl {gateway}/readyz")

@@ -6,8 +6,8 @@ use clap::{Arg, ArgAction, Command, builder::Styles};
 
 use crate::output::table;
 
-/// Commands that protect a table, in order. Clap wraps longer lines than the terminal has, and a wrapped command
-/// cannot be copied. So all examples fit into 80 columns.
+/// Commands that protect a table, in order. Clap wraps longer lines than the terminal has, and a wrapped
+/// command cannot be copied. So all examples fit into 80 columns.
 pub const FIRST_STEPS: &str = "  \
   fencegate migrate                          # sets up Postgres at DATABASE_URL
   fencegate protect invoice --fence billing  # only its holder writes to invoice

@@ -146,6 +146,13 @@ pub fn describe_holder(holder: &HolderInfo) -> String {
     }
 }
 
+/// Follows the name of a holder that only shares the lock service.
+pub const OF_OTHER_DATABASE: &str = "a client of another database";
+
+/// What to do about such a holder.
+pub const OTHER_DATABASE_ADVICE: &str =
+    "Both databases use the same lock service and prefix: give each its own prefix in --locks";
+
 /// Formats whole seconds, or milliseconds below one second.
 pub fn format_milliseconds(ms: u64) -> String {
     format_truncated(Duration::from_millis(ms), Duration::from_secs(1))

@@ -57,21 +57,23 @@ pub(super) async fn longest_held(
     let in_use = select_fences(&format!(
         "(held or reserved_until > fencegate.clock()) and {MATCHES}"
     ));
-    // Postgres does not see the queue of another lock service.
     let query = format!(
-        "select *, case when service = 'postgres' then fencegate.count_waiters(name) end as waiting
-           from (select *, count(*) filter (where held) over () as total from ({in_use}) in_use
-                  order by held desc, granted_at, name limit $4) longest
-          order by held desc, granted_at, name"
+        "select *, count(*) filter (where held) over () as total from ({in_use}) in_use
+          order by held desc, granted_at, name limit $4"
     );
     let rows = database::rows(pool, || filtered(&query, filter, limit)).await?;
-    read_listing(&rows, |row| {
-        let waiting: Option<i32> = row.try_get("waiting")?;
-        Ok(Fence {
-            waiting: waiting.map(|count| count.unsigned_abs().into()),
-            ..read_fence(row)?
-        })
-    })
+    read_listing(&rows, read_fence)
+}
+
+pub(super) async fn count_waiters(pool: &PrimaryPool, fences: &[&str]) -> Result<Vec<Option<u64>>, Error> {
+    let query = "select fencegate.count_waiters(name)
+                   from unnest($1::text[]) with ordinality as f (name, n) order by n";
+    let rows = database::rows(pool, || sqlx::query(query).bind(fences)).await?;
+    let count = |row: &PgRow| {
+        let count: Option<i32> = row.try_get(0)?;
+        Ok(count.map(|count| count.unsigned_abs().into()))
+    };
+    rows.iter().map(count).collect()
 }
 
 pub(super) async fn troubled(

@@ -98,7 +98,7 @@ pub(super) async fn list(
         gateway.read(found).await?
     };
     let next = next_page(&mut fences, limit, |fence| &fence.name);
-    gateway.locks.update_locks(&mut fences).await;
+    gateway.locks.describe_fences(&mut fences, usize::MAX).await;
     // The lock service may know that a lock has ended.
     fences.retain(|fence| is_held.is_none_or(|is_held| fence.is_held == is_held));
     let fences = fences.into_iter().map(FenceInfo::from).collect();
@@ -160,36 +160,20 @@ pub(super) async fn show(
     ReadableFence(name): ReadableFence,
     NoQuery: NoQuery,
 ) -> Result<Response, ApiError> {
-    let (fence, status) = tokio::join!(
-        gateway.read(gateway.locks.fences().fence(&name)),
-        tokio::time::timeout(gateway.config.probe_timeout, gateway.locks.status(&name)),
-    );
-    let status = status.ok().and_then(Result::ok);
-    let fence = match fence? {
-        Some(fence) => fence,
-        None if status.as_ref().is_some_and(|status| status.holder.is_none()) => {
-            return Err(ApiError::new(
-                FENCE_NOT_FOUND,
-                "no client has ever acquired this fence",
-            ));
-        }
-        // An external lock may be held on a fence that was never acquired.
-        None => Fence {
-            name,
-            number: 0,
-            is_held: false,
-            service: gateway.locks.service_name().into(),
-            label: String::new(),
-            granted_at: None,
-            expires_in: None,
-            waiting: None,
-            reserved_for: None,
-            scheduled_for: None,
-        },
+    let locks = &gateway.locks;
+    let stored = gateway.read(locks.fences().fence(&name)).await?;
+    let Some(described) = locks
+        .describe_fence(&name, stored, gateway.config.probe_timeout)
+        .await
+    else {
+        return Err(ApiError::new(
+            FENCE_NOT_FOUND,
+            "no client has ever acquired this fence",
+        ));
     };
     Ok(uncached(FenceStatus {
-        may_force_release: gateway.require_operator(&client, &fence.name).is_ok(),
-        ..FenceStatus::new(fence, status)
+        may_force_release: gateway.require_operator(&client, &name).is_ok(),
+        ..described.into()
     }))
 }
 

@@ -223,6 +223,11 @@ impl LockServiceAdmin for EtcdLocks {
         }
     }
 
+    async fn holder_database(&self, fence: &FenceName) -> Result<DatabaseId, Error> {
+        let value = self.first_key(fence).await?.0.and_then(|key| key.value);
+        Ok(value.map(|value| value.database).unwrap_or_default())
+    }
+
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
         let (holder, keys) = self.first_key(fence).await?;
         let holder = match holder {

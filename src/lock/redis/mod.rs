@@ -88,7 +88,7 @@ pub(super) struct StoredLock {
     /// Identifies the holder: its owner, or the whole value of an external lock.
     pub(super) id: String,
     pub(super) holder: LockHolder,
-    database: DatabaseId,
+    pub(super) database: DatabaseId,
 }
 
 impl RedisLocks {
@@ -403,6 +403,11 @@ impl LockServiceAdmin for RedisLocks {
                     .await
             }
         }
+    }
+
+    async fn holder_database(&self, fence: &FenceName) -> Result<DatabaseId, Error> {
+        let lock = self.stored_lock(fence).await?;
+        Ok(lock.map(|lock| lock.database).unwrap_or_default())
     }
 
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {

@@ -469,6 +469,11 @@ impl LockServiceAdmin for ZookeeperLocks {
         }
     }
 
+    async fn holder_database(&self, fence: &FenceName) -> Result<DatabaseId, Error> {
+        let data = self.holder(fence).await?.and_then(|(holder, _)| holder.data);
+        Ok(data.map(|data| data.database).unwrap_or_default())
+    }
+
     async fn status(&self, fence: &FenceName) -> Result<LockStatus, Error> {
         let (holder, waiting) = self.holder(fence).await?.unzip();
         Ok(LockStatus {

@@ -182,10 +182,28 @@ async fn clients_that_wait_at_one_gateway_are_counted() {
         let wait = async || client.lease("a", json!({"wait": "5m"})).await;
         let counted = eventually(CONDITION_TIMEOUT, async || {
             client.get("/v1/troubles").await.json()["fences"][0]["waiting"] == 2
+                && client.get("/v1/fences").await.json()["fences"][0]["waiting"] == 2
+                && client.get("/v1/fences/a").await.json()["waiting"] == 2
         });
         tokio::select! {
             _ = futures::future::join(wait(), wait()) => panic!("the clients have stopped waiting"),
             () = counted => {}
         }
+    }
+}
+
+#[tokio::test]
+async fn clients_that_wait_at_another_gateway_are_counted() {
+    let backend = GatewayBackend::postgres().await;
+    let (client, other) = (backend.client().await, backend.client().await);
+    client.acquire_for("a", "5m").await;
+    let counted = eventually(CONDITION_TIMEOUT, async || {
+        client.get("/v1/troubles").await.json()["fences"][0]["waiting"] == 1
+            && client.get("/v1/fences").await.json()["fences"][0]["waiting"] == 1
+            && client.get("/v1/fences/a").await.json()["waiting"] == 1
+    });
+    tokio::select! {
+        _ = other.lease("a", json!({"wait": "5m"})).into_future() => panic!("the client has stopped waiting"),
+        () = counted => {}
     }
 }

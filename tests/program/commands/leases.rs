@@ -5,7 +5,10 @@ use std::process::Stdio;
 use serde_json::json;
 
 use crate::{
-    support::{eventually, eventually::CONDITION_TIMEOUT, gateway::ClientsFile, ports::Port},
+    support::{
+        Backend, Etcd, Redis, ZooKeeper, backend::etcd_url, eventually, eventually::CONDITION_TIMEOUT,
+        gateway::ClientsFile, ports::Port,
+    },
     terminal::{Terminal, exit_status, json},
 };
 
@@ -172,4 +175,83 @@ fn idle_fences_are_deleted() {
     assert!(list.contains("held") && !list.contains("free"), "{list}");
     let error = terminal.fail(1, "fencegate lease prune --gateway http://127.0.0.1:1");
     assert!(error.contains("deletes idle fences by itself"), "{error}");
+}
+
+#[tokio::test]
+async fn token_of_another_fence_is_called_so() {
+    let (backend, mut direct) = (Backend::postgres().await, Terminal::new());
+    direct.set("DATABASE_URL", &backend.url);
+    for mut terminal in [direct, Terminal::with_gateway(&[]).await] {
+        let token = terminal.acquire("a");
+        terminal.acquire("b");
+        terminal.set("FENCING_TOKEN", &token);
+        for (status, command) in [
+            (77, "write b k v"),
+            (77, "check b"),
+            (77, "read b k --fenced"),
+            (76, "lease renew b"),
+        ] {
+            let error = terminal.fail(status, &format!("fencegate {command}"));
+            assert!(
+                error.contains("token 1 belongs to another fence, \"a\""),
+                "{command}: {error}"
+            );
+        }
+        let error = terminal.fail(76, "fencegate lease release b");
+        assert!(error.contains("belongs to another fence"), "{error}");
+        let rejections = || terminal.run("fencegate rejections");
+        eventually(CONDITION_TIMEOUT, async || rejections().contains("other-fence")).await;
+    }
+}
+
+/// Two databases use this lock service, with the same prefix.
+async fn holder_of_another_database_is_shown(locks: &str) {
+    let staging = Backend::with_locks(locks).await;
+    let production = staging.postgres.as_ref().unwrap().create_database().await;
+    Backend::at(&production).await;
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &production);
+    terminal.set("FENCEGATE_LOCKS", locks);
+    terminal.run("fencegate run known -- true");
+    for fence in ["new", "known"] {
+        let store = &staging.url;
+        terminal.run(&format!(
+            "fencegate lease acquire {fence} --ttl 5m --label stage --store {store}"
+        ));
+        for command in ["lease show", "status"] {
+            let shown = terminal.run(&format!("fencegate {command} {fence}"));
+            assert!(shown.contains("stage, a client of another database"), "{shown}");
+            let shown = terminal.run(&format!("fencegate {command} {fence} --store {store}"));
+            assert!(
+                shown.contains("stage") && !shown.contains("another database"),
+                "{shown}"
+            );
+        }
+    }
+    terminal.fail(66, "fencegate lease show free");
+    let error = terminal.fail(66, "fencegate lease release new --force");
+    assert!(error.contains("stays with stage"), "{error}");
+    let job = terminal.start("fencegate run new -- true");
+    eventually(CONDITION_TIMEOUT, async || {
+        job.log().contains("give each its own prefix")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn holder_of_another_database_in_etcd() {
+    let server = Etcd::start().await;
+    holder_of_another_database_is_shown(&etcd_url(&server)).await;
+}
+
+#[tokio::test]
+async fn holder_of_another_database_in_zookeeper() {
+    let server = ZooKeeper::start().await;
+    holder_of_another_database_is_shown(&format!("zookeeper://{}", server.endpoint())).await;
+}
+
+#[tokio::test]
+async fn holder_of_another_database_in_redis() {
+    let server = Redis::start().await;
+    holder_of_another_database_is_shown(&server.url()).await;
 }

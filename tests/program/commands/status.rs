@@ -73,7 +73,10 @@ async fn status_agrees_with_the_gateway_and_says_that_redis_is_down() {
         assert_eq!(status["fences"][0]["fence"], "older");
         let text = terminal.run(&format!("{command} nightly"));
         assert!(
-            text.contains("TIMES\nnightly  failed  none          [X]\n\n"),
+            text.contains(
+                "TIMES\nnightly  failed  none          [X]\n\
+                 (oldest time first: . succeeded, X failed, > running, ? missing)\n\n"
+            ),
             "{text}"
         );
     }

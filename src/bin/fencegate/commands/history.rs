@@ -177,6 +177,9 @@ pub fn format_strip(times: &[ScheduledTimeInfo]) -> String {
     format!("[{}]", times.iter().map(mark).collect::<String>())
 }
 
+/// Explains the marks.
+pub const STRIP_LEGEND: &str = "oldest time first: . succeeded, X failed, > running, ? missing";
+
 fn mark(time: &ScheduledTimeInfo) -> char {
     match time.outcome.as_str() {
         "succeeded" => '.',

@@ -13,7 +13,10 @@ use crate::{
     args::{BackendArgs, NO_TOKEN, TokenArgs, values},
     backend::Backend,
     exit_status::{ExitStatus, Failure, is_outcome_unknown},
-    output::{OutputArgs, describe_holder, fields, format_milliseconds, format_time, note, write_stdout},
+    output::{
+        OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE, OutputArgs, describe_holder, fields, format_milliseconds,
+        format_time, note, write_stdout,
+    },
     run::acquisition::RELEASE_TIMEOUT,
     usage_error, user_and_host,
 };
@@ -214,9 +217,19 @@ impl ReleaseCommand {
             return self.print_released();
         }
         let found = backend.fence(fence).await;
-        let is_unknown = matches!(found, Ok(None));
-        let holder = found.ok().flatten().and_then(|found| found.holder);
-        let holder = holder.as_ref().map(describe_holder);
+        let is_unknown = match (&found, &backend) {
+            (Ok(Some(found)), Backend::Servers { .. }) => found.info.granted_at.is_none(),
+            (found, _) => matches!(found, Ok(None)),
+        };
+        let found = found.ok().flatten();
+        let holder = found.as_ref().and_then(|found| found.holder.as_ref());
+        let mut holder = holder.map(describe_holder);
+        let is_of_other_database = found.is_some_and(|found| found.info.held_for_other_database);
+        if let Some(holder) = holder.take_if(|_| is_of_other_database) {
+            note(&format!(
+                "the lock of {fence} stays with {holder}, {OF_OTHER_DATABASE}. {OTHER_DATABASE_ADVICE}"
+            ));
+        }
         if self.force {
             // Its lock may be held all the same, if the holder died before it had a token.
             let other_service = backend.force_release(fence, self.reason.as_deref()).await?;
@@ -292,6 +305,12 @@ fn format_status(status: &FenceStatus) -> String {
         None if !status.lock_service_answers => "unknown: the lock service does not answer".into(),
         None if status.info.reserved_for_ms.is_some() => "(reserved)".into(),
         None => "(free)".into(),
+        Some(holder) if status.info.held_for_other_database => {
+            format!(
+                "{}, {OF_OTHER_DATABASE}. {OTHER_DATABASE_ADVICE}",
+                describe_holder(holder)
+            )
+        }
         Some(holder) => describe_holder(holder),
     };
     // Without a token, the fence's row still describes an earlier lease.

@@ -16,7 +16,7 @@ use serde_json::json;
 use time::OffsetDateTime;
 
 use super::{
-    history::{format_strip, parse_time},
+    history::{STRIP_LEGEND, format_strip, parse_time},
     rejections::{PROTECTED_TABLES_NOTE, format_rejections},
 };
 use crate::{
@@ -25,8 +25,8 @@ use crate::{
     error_messages::{describe, is_not_permitted},
     exit_status::ExitStatus,
     output::{
-        OutputArgs, format_milliseconds, format_time, note, print_bytes, print_line, table,
-        table_without_empty,
+        OF_OTHER_DATABASE, OutputArgs, format_milliseconds, format_time, note, print_bytes, print_line,
+        table, table_without_empty,
     },
     usage_error,
 };
@@ -226,6 +226,9 @@ fn format_jobs(jobs: &[JobInfo], total: u64) -> String {
     };
     let headings = ["JOB", "STATE", "LAST SUCCESS", "TIMES"];
     let mut text = table_without_empty(headings, &["TIMES"], jobs.iter().map(row));
+    if jobs.iter().any(|job| !job.times.is_empty()) {
+        text += &format!("\n({STRIP_LEGEND})");
+    }
     if total > jobs.len() as u64 {
         text += &format!("\n(the first {})", jobs.len());
     }
@@ -248,6 +251,13 @@ pub fn format_fences(fences: &[FenceInfo]) -> String {
         } else {
             &fence.label
         };
+        if fence.held_for_other_database {
+            // The token and the times are those of this database's last lease.
+            let mut cells: [String; 7] = Default::default();
+            cells[0].clone_from(&fence.fence);
+            cells[2] = format!("{label}, {OF_OTHER_DATABASE}");
+            return cells;
+        }
         [
             fence.fence.clone(),
             fence.number.clone(),

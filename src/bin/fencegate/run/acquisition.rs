@@ -19,7 +19,7 @@ use crate::{
     backend::Backend,
     error_messages::explain,
     exit_status::{ExitStatus, database_error},
-    output::{describe_holder, format_milliseconds, note},
+    output::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE, describe_holder, format_milliseconds, note},
     settings::Settings,
 };
 
@@ -219,6 +219,10 @@ impl RunAcquisition<'_> {
                 }
             };
             return match (&status.holder, status.info.reserved_for_ms) {
+                (Some(holder), _) if status.info.held_for_other_database => {
+                    let holder = describe_holder(holder);
+                    format!("which is held by {holder}, {OF_OTHER_DATABASE}. {OTHER_DATABASE_ADVICE}")
+                }
                 (Some(holder), _) => {
                     let expires_in = holder.expires_in_ms.map(|ms| {
                         let expires_in = format_milliseconds(ms);

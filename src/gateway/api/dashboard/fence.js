@@ -25,7 +25,8 @@ function fenceSection({ body, status, error }) {
   const title = heading('Lease');
   if (status === 404) return section(title, note('No client ever acquired this lock.'));
   if (error) return section(title, problem(error));
-  const { holder, waiting } = body;
+  const { holder, waiting, held_for_other_database: isForeign, holder_lacks_token: lacksToken } = body;
+  const hasToken = holder && !lacksToken;
   const label = holder && (holder.label || (holder.external ? 'a program without fencegate' : 'a client without a label'));
   const state = !body.lock_service_answers ? 'Unknown: the lock service does not answer'
     : holder ? 'Held by ' + label : body.reserved_for_ms ? 'Reserved for ' + duration(body.reserved_for_ms) : 'Free';
@@ -33,15 +34,17 @@ function fenceSection({ body, status, error }) {
   const fact = (term, value) => value && [make('dt', { class: 'faint' }, term), make('dd', {}, value)];
   return section(title,
     make('div', { class: 'state' }, make('strong', {}, state), make('span', { class: 'number' }, expires)),
+    isForeign && note('This client uses another database, with the same lock service and prefix. '
+      + 'Give each database its own prefix in --locks.'),
     make('dl', {},
-      fact(holder ? 'Token' : 'Last token', body.number),
-      fact(holder ? 'Since' : 'Granted',
+      fact(hasToken ? 'Token' : 'Last token', body.granted_at && body.number),
+      fact(hasToken ? 'Since' : 'Granted',
         body.granted_at && `${time(body.granted_at)}, ${since(body.granted_at)} ago`),
       fact('Scheduled for', body.scheduled_for && scheduledText(body.scheduled_for)),
       fact('To', !holder && body.label),
       fact('Waiting', waiting !== null && waiting + (waiting === 1 ? ' client' : ' clients')),
       fact('Lock service', body.lock_service)),
-    forceReleaseControls(body));
+    !isForeign && forceReleaseControls(body));
 }
 
 function timelineSection({ history: { body, error }, rejections }) {
