@@ -3,9 +3,11 @@
 
 use tokio::task::coop;
 
-use super::preferences::unsupported;
 use crate::{
-    gateway::{Gateway, problem::ApiError},
+    gateway::{
+        Gateway,
+        problem::{ApiError, types::HEADER_MALFORMED},
+    },
     store::{Operation, Resolution, RowChange, ServedOutline, rows::Members},
 };
 
@@ -103,6 +105,13 @@ impl IgnoredPreferences {
         };
         Err(unsupported(&format!("timezone={zone}"), remedy))
     }
+}
+
+pub(super) fn unsupported(preference: &str, remedy: &str) -> ApiError {
+    ApiError::new(
+        HEADER_MALFORMED,
+        format!("Prefer: {preference:.60} is not supported: {remedy}"),
+    )
 }
 
 fn missing_null() -> ApiError {

@@ -6,11 +6,8 @@ use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, HeaderName};
 
-use super::ignored_preferences::IgnoredPreferences;
-use crate::{
-    gateway::problem::{ApiError, types::HEADER_MALFORMED},
-    store::Resolution,
-};
+use super::ignored_preferences::{IgnoredPreferences, unsupported};
+use crate::{gateway::problem::ApiError, store::Resolution};
 
 pub const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 
@@ -95,11 +92,4 @@ fn parse_pairs(line: &str) -> Vec<Pair> {
     }
     pairs.push(pair);
     pairs
-}
-
-pub(super) fn unsupported(preference: &str, remedy: &str) -> ApiError {
-    ApiError::new(
-        HEADER_MALFORMED,
-        format!("Prefer: {preference:.60} is not supported: {remedy}"),
-    )
 }
