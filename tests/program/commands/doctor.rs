@@ -346,7 +346,7 @@ async fn advice_and_status_keep_the_prefix_of_a_fence_column() {
     terminal.set("DATABASE_URL", &server.url());
     let mut session = Session::open(&server.url()).await;
     session.must("create table invoice (tenant_id int)").await;
-    let protect = "fencegate protect public.invoice --fence-prefix 'tenant:' --column 'tenant_id'";
+    let protect = "fencegate protect public.invoice --fence-prefix 'tenant:' --fence-column 'tenant_id'";
     let status = terminal.run(&format!("fencegate migrate && {protect} && fencegate status"));
     assert!(status.contains("tenant:(in column tenant_id)"), "{status}");
     for (change, status) in [

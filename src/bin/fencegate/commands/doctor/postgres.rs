@@ -59,10 +59,10 @@ const PROTECTIONS_QUERY: &str = "
                 then p.fence_column end::text as lost_column,
            concat_ws(' ', case when p.fence_column is null then '--fence ' else '--fence-prefix ' end
                           || quote_literal(rtrim(p.fence, '/')),
-                     '--column ' || quote_literal(p.fence_column),
+                     '--fence-column ' || quote_literal(p.fence_column),
                      case p.mode when 'report' then '--mode report' end,
                      case when cardinality(p.operations) < 3 then '--operations ' || array_to_string(p.operations, ',') end) as arguments
-      from fencegate.protected_table p
+      from fencegate.protections() p
       left join fencegate.broken_protections() b on b.protected_table = format('%I.%I', p.schema_name, p.table_name)
            and b.problem not like '%renew_protections%'
       left join (pg_namespace n join pg_class c on c.relnamespace = n.oid) on (n.nspname, c.relname) = (p.schema_name, p.table_name)
@@ -79,7 +79,7 @@ const PROTECTIONS_QUERY: &str = "
     -- Detached partitions, whose arguments are not stored.
     select b.protected_table, b.problem, null, '...' from fencegate.broken_protections() b
      where b.problem not like '%renew_protections%' and b.protected_table not in (
-         select format('%I.%I', p.schema_name, p.table_name) from fencegate.protected_table p)";
+         select format('%I.%I', p.schema_name, p.table_name) from fencegate.protections() p)";
 
 /// Roles that can replace the triggers of protected tables.
 const TRIGGER_PRIVILEGES_QUERY: &str = "
