@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 63;
+    revision constant int := 64;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1175,7 +1175,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 63$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 64$$;
 
 
 -- sql/fences/clock.sql
@@ -4019,6 +4019,987 @@ end;
 $$;
 $file$;
 
+-- sql/tables/check_row.sql
+execute $file$
+-- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change
+-- it any more, and for the first row of each fence only: see fencegate.is_first_row. Arguments as in
+-- fencegate.check_statement.
+create or replace function fencegate.check_row() returns trigger
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    is_report boolean := tg_argv[2] = 'report';
+    watched text;
+    before text;
+    after text;
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if tg_argv[0] = 'fence' then
+        is_done := fencegate.check_write(tg_argv[1], tg_relid, is_report) is null;
+        return new;
+    end if;
+    -- The condition stays with its column, whatever its name. If another column has taken the name, the
+    -- condition has passed over rows of other fences.
+    watched := fencegate.condition_column(tg_relid, tg_name);
+    if watched is distinct from tg_argv[1] then
+        if watched is null and not is_report then
+            raise exception '% was protected after this transaction began', tg_relid::regclass
+                using errcode = 'serialization_failure', hint = 'Repeat the transaction.';
+        -- The triggers of earlier versions have no such condition.
+        elsif watched <> '' or not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
+            is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
+            return new;
+        end if;
+    end if;
+    -- `concat` calls no cast. One that another role defined would run with the rights of fencegate's owner.
+    if tg_op = 'UPDATE' then
+        execute format('select concat(($1).%1$I), concat(($2).%1$I)', tg_argv[1])
+           into before, after using old, new;
+        -- The holder of a fence may put a row that has none under it.
+        if after <> before then
+            before := fencegate.row_fence(tg_argv[3], before);
+            if fencegate.is_fence_name(before) then
+                is_done := fencegate.check_write(before, tg_relid, is_report) is null;
+            end if;
+        end if;
+    elsif tg_op = 'INSERT' then
+        execute format('select concat(($1).%I)', tg_argv[1]) into after using new;
+    else
+        execute format('select concat(($1).%I)', tg_argv[1]) into after using old;
+    end if;
+    is_done := fencegate.check_write(fencegate.row_fence(tg_argv[3], after), tg_relid, is_report) is null;
+    return new;
+end;
+$$;
+$file$;
+
+-- sql/tables/check_rows.sql
+execute $file$
+-- Trigger of a protected table whose column names the fence of each row. It runs after a statement, and checks
+-- the rows in its transition tables. Postgres leaves some rows of a merge out of those, so this is only a
+-- second line, where the row triggers cannot see everything. Arguments as in fencegate.check_statement.
+create or replace function fencegate.check_rows() returns trigger
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+    set plan_cache_mode = force_generic_plan
+as $$
+declare
+    covered oid;
+    is_report boolean;
+    row_count int;
+    query text;
+    fences text[];
+    fence text;
+    is_pair boolean;
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    -- The row triggers may be gone with their column, or be those of an earlier version. A table that
+    -- inherits from this one may have none yet.
+    select t.tgrelid into covered from pg_trigger t
+     where t.tgrelid = tg_relid and t.tgname between 'fencegate_row_a' and 'fencegate_row_z';
+    perform from pg_class c where c.oid = covered and (c.relkind = 'p' or not c.relhassubclass);
+    if found then
+        return null;
+    end if;
+    is_report := tg_argv[2] = 'report';
+    is_pair := true;
+    if tg_op = 'INSERT' then
+        perform from new_rows limit 2;
+    else
+        perform from old_rows limit 2;
+    end if;
+    get diagnostics row_count = row_count;
+    if row_count = 0 then
+        return null;
+    elsif not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
+        is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
+        return null;
+    end if;
+    -- The fences of all rows, before and after the statement. An update may put a row that has no fence under one. Only this column is read, as in
+    -- fencegate.check_row.
+    -- A row that moves to another partition has no new version if a trigger keeps it from there. Only an update has both tables.
+    if tg_op = 'UPDATE' then
+        perform from new_rows limit 1;
+        is_pair := found;
+    end if;
+    if row_count = 1 and is_pair then
+        query := case tg_op when 'INSERT' then 'select array[%1$s] from new_rows'
+                            when 'DELETE' then 'select array[%1$s] from old_rows'
+                            else 'select array[(select %1$s from new_rows), %1$s] from old_rows' end;
+    else
+        -- In a collation of the column, two names may count as one.
+        query := 'select array_agg(f.fence) filter (where f.remains or fencegate.is_fence_name(f.fence))
+                    from (select f.fence collate "C", bool_or(f.remains) from ('
+                 || case tg_op when 'INSERT' then 'select %1$s, true from new_rows'
+                               when 'DELETE' then 'select %1$s, true from old_rows'
+                               else 'select %1$s, true from new_rows union all select %1$s, false from old_rows' end
+                 || ') f (fence, remains) group by 1 order by 1) f (fence, remains)';
+    end if;
+    execute format(query, format('fencegate.row_fence($1, %I::text collate "C")', tg_argv[1]))
+       into fences using tg_argv[3];
+    if fences[2] is distinct from fences[1] and row_count = 1 and is_pair and tg_op = 'UPDATE' and not fencegate.is_fence_name(fences[2]) then
+        fences := fences[1:1];
+    end if;
+    foreach fence in array coalesce(fences, array[null]) loop
+        is_done := fencegate.check_write(fence, tg_relid, is_report) is null;
+    end loop;
+    return null;
+end;
+$$;
+$file$;
+
+-- sql/tables/check_statement.sql
+execute $file$
+-- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode,
+-- and the prefix of a fence column if it has one.
+create or replace function fencegate.check_statement() returns trigger
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if tg_argv[0] = 'fence' then
+        is_done := fencegate.check_write(tg_argv[1], tg_relid, tg_argv[2] = 'report') is null;
+    elsif fencegate.is_lifted(tg_relid) then
+        return null;
+    elsif tg_argv[2] = 'report' then
+        perform fencegate.report_refusal('truncate', null, null, null, tg_relid::regclass::text);
+    else
+        is_done := fencegate.refuse('truncate', null, null, null, tg_relid::regclass::text) is null;
+    end if;
+    return null;
+end;
+$$;
+$file$;
+
+-- sql/protections/own_triggers.sql
+execute $file$
+-- Returns fencegate's triggers on a table, without those that it inherits as a partition.
+create or replace function fencegate.own_triggers(relation regclass) returns setof pg_catalog.pg_trigger
+    language sql stable
+begin atomic
+    select * from pg_trigger t
+     where t.tgrelid = relation and t.tgparentid = 0
+       and t.tgfoid in ('fencegate.check_row()'::regprocedure, 'fencegate.check_rows()'::regprocedure,
+                        'fencegate.check_statement()'::regprocedure);
+end;
+$file$;
+
+-- sql/protections/present_protections.sql
+execute $file$
+-- Lists the tables that have fencegate's triggers, without their partitions, and the arguments of these.
+-- It reads the triggers, because fencegate.protected_table does not know detached partitions.
+-- Beside a `fence_column`, `fence` is that column's prefix.
+create or replace function fencegate.present_protections()
+    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
+    language sql stable set search_path = pg_catalog, pg_temp
+begin atomic
+    select s.tgrelid::regclass, case a.arguments[1] when 'fence' then a.arguments[2] else a.arguments[4] end,
+           case a.arguments[1] when 'fence_column' then a.arguments[2]::name end, a.arguments[3],
+           -- The bits of pg_trigger.tgtype. fencegate_partition had one more.
+           array(select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
+                  where exists (select from fencegate.own_triggers(s.tgrelid) t
+                                 where t.tgtype & e.bit > 0 and t.tgname <> 'fencegate_partition'))
+      from pg_trigger s
+     cross join lateral (
+          -- A zero byte ends each argument.
+          select array_agg(convert_from(decode(m.hex[1], 'hex'), current_setting('server_encoding'))
+                           order by m.n)
+            from regexp_matches(encode(s.tgargs, 'hex'), '((?:[1-9a-f].|0[1-9a-f])*)00', 'g')
+                 with ordinality m (hex, n)) a (arguments)
+     where s.tgname = 'fencegate_statement' and s.tgfoid = 'fencegate.check_statement()'::regprocedure
+       and not exists (select from pg_partition_ancestors(s.tgrelid) p
+                         join pg_trigger t on t.tgrelid = p.relid
+                        where p.relid <> s.tgrelid and t.tgname = 'fencegate_statement');
+end;
+$file$;
+
+-- sql/protections/wanted_triggers.sql
+execute $file$
+-- Returns the triggers that protect a table and its present partitions, given the arguments of
+-- fencegate.protect. `definition` is the statement that creates one.
+--
+-- Here and in the other internal functions, a `fence` beside a `fence_column` is that column's prefix.
+--
+--   fencegate_row_*         see every written row, whichever table the statement names. A partition inherits
+--                           those of the tables above it, which have their level as a suffix. It has its own,
+--                           too, because Postgres drops the inherited ones when it detaches the partition.
+--   fencegate_move*         see the new fence of a row that moves to another partition, if inserts are free.
+--                           Each level has its own, for the time when it is detached.
+--   fencegate_insert, ...   are a second line for a fence column: see fencegate.check_rows.
+--   fencegate_statement     sees truncate. With one fence, it refuses a statement before any work is done.
+create or replace function fencegate.wanted_triggers(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns table (relation regclass, name name, definition text)
+    language plpgsql stable set search_path = pg_catalog, pg_temp
+as $$
+declare
+    by_column boolean := fence_column is not null;
+    arguments text := case
+        when by_column then concat(format('%L, %L, %L', 'fence_column', fence_column, mode),
+                                   ', ' || quote_literal(fence))
+        else format('%L, %L, %L', 'fence', fence, mode) end;
+    template constant text := 'create or replace trigger %I %s on %s %s execute function fencegate.%s(%s)';
+    -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
+    -- may count as one.
+    hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
+    is_generated boolean := exists (
+        select from fencegate.partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
+         where a.attname = fence_column and a.attgenerated <> '');
+    -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
+    has_transition_tables boolean := by_column and not is_generated and not exists (
+        select from fencegate.partition_tree(target) p join pg_class c on c.oid = p.relid
+         where c.relkind = 'f');
+    part record;
+    event text;
+    events text[];
+    key text;
+    condition text;
+begin
+    for part in
+        select c.oid, c.relkind, coalesce(p.level, 0) as level
+          from pg_class c left join fencegate.partition_tree(target) p on p.relid = c.oid
+         where c.oid = any (target || array(select t.relid from fencegate.partition_tree(target) t))
+    loop
+        relation := part.oid;
+
+        -- Once the table is a partition, an update that moves a row out of it is a delete.
+        events := operations || case when 'update' = any (operations) then array['delete'] end;
+        for event in select distinct e from unnest(events) e loop
+            name := 'fencegate_row_' || event;
+            name := name || case when part.relkind = 'p' then '_' || part.level else '' end;
+            key := 'fencegate.statement_seed()';
+            if by_column and event <> 'delete' then
+                key := format(hash, 'new', fence_column, key);
+            end if;
+            if by_column and event <> 'insert' then
+                key := format(hash, 'old', fence_column, key);
+            end if;
+            condition := concat(
+                case when event <> all (operations)
+                     then format('pg_partition_root(%L) is not null and ', relation) end,
+                case when part.level > 0
+                     then format('not fencegate.inherits_trigger(%L, %L) and ', relation, name) end,
+                format('fencegate.is_first_row(%s)', key));
+            definition := format(template, name, 'after ' || event, relation,
+                                 format('for each row when (%s)', condition), 'check_row', arguments);
+            return next;
+        end loop;
+
+        -- Before a row is written, it has no generated value yet.
+        if part.relkind = 'p' and by_column and not is_generated
+           and 'update' = any (operations) and 'insert' <> all (operations) then
+            name := 'fencegate_move' || case when part.level > 0 then '_' || part.level else '' end;
+            condition := format('old.%1$I::text collate "C" is distinct from new.%1$I::text', fence_column);
+            definition := format(template, name, 'before update', relation,
+                                 format('for each row when (%s)', condition), 'check_row', arguments);
+            return next;
+        end if;
+
+        for event in select distinct e from unnest(operations) e where has_transition_tables loop
+            name := 'fencegate_' || event;
+            definition := format(
+                template, name, 'after ' || event, relation,
+                concat('referencing', case when event <> 'insert' then ' old table as old_rows' end,
+                       case when event <> 'delete' then ' new table as new_rows' end),
+                'check_rows', arguments);
+            return next;
+        end loop;
+
+        events := case when not by_column then operations end;
+        -- Before PostgreSQL 16, foreign tables have no triggers for truncate.
+        if part.relkind <> 'f' or current_setting('server_version_num')::int >= 160000 then
+            events := events || array['truncate'];
+        end if;
+        if events is not null then
+            name := 'fencegate_statement';
+            definition := format(template, name, 'before ' || array_to_string(events, ' or '), relation, '',
+                                 'check_statement', arguments);
+            return next;
+        end if;
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/protections/outdated_protections.sql
+execute $file$
+-- Lists the tables that have the triggers of an earlier version, with the arguments of their protection.
+create or replace function fencegate.outdated_protections()
+    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
+    language sql stable set search_path = pg_catalog, pg_temp set jit = off
+begin atomic
+    select p.* from fencegate.present_protections() p
+     where not exists (select from fencegate.own_triggers(p.relation) t
+                        where t.tgname like 'fencegate\_row\_%')
+        -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers is slow, so it
+        -- comes last.
+        or case when p.fence_column is not null and 'insert' <> all (p.operations) and exists (
+                    select from pg_trigger t
+                     where t.tgname ~ '^fencegate_row_update_[1-9]' and t.tgparentid = 0
+                       and p.relation in (select a.relid from pg_partition_ancestors(t.tgrelid) a)
+                       and not exists (select from fencegate.own_triggers(t.tgrelid) o
+                                        where o.tgname like 'fencegate\_move%'))
+           then exists (
+               select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
+                where w.name = 'fencegate_move') end;
+end;
+$file$;
+
+-- sql/protections/trigger_arguments.sql
+execute $file$
+-- Returns pg_trigger.tgargs of the triggers that belong to a row of fencegate.protected_table.
+create or replace function fencegate.trigger_arguments(fence text, fence_column name, mode text) returns bytea
+    language sql stable
+begin atomic
+    select string_agg(convert_to(a.argument, current_setting('server_encoding')) || '\x00', '' order by a.n)
+      from unnest(case when fence_column is null then array['fence', fence, mode]
+                       else array['fence_column', fence_column::text, mode, rtrim(fence, '/')] end)
+           with ordinality a (argument, n);
+end;
+$file$;
+
+-- sql/protections/protections.sql
+execute $file$
+-- Returns the rows of fencegate.protected_table as they apply now: under the present name of each table, and
+-- without dropped tables.
+--
+-- Neither a name nor an OID identifies a table. A rename changes the name, and a restore changes the OID. So
+-- a row applies to the table that has its name, and also to the one that has its OID, unless that can be a
+-- coincidence. `relation` is 0 if the table has nothing but the name of the protected one.
+--
+-- It has no `set` clause, so that Postgres inlines it, and reads the triggers of only the wanted table.
+create or replace function fencegate.protections()
+    returns table (schema_name name, table_name name, relation oid, fence text, fence_column name, mode text,
+                   operations text[])
+    language sql stable
+begin atomic
+    with user_table as not materialized (
+        select c.oid as id, n.nspname, c.relname from pg_class c join pg_namespace n on n.oid = c.relnamespace
+         where c.relkind in ('r', 'p')
+    ), by_name as not materialized (
+        select u.*, p.* from fencegate.protected_table p
+          join user_table u on (u.nspname, u.relname) = (p.schema_name, p.table_name)
+    ), by_oid as (
+        select u.*, p.* from fencegate.protected_table p
+          join user_table u on u.id = p.relation and (u.nspname, u.relname) <> (p.schema_name, p.table_name))
+    select distinct on (p.nspname, p.relname) p.nspname, p.relname,
+           case when t.has_triggers or p.id = p.relation then p.id else 0 end,
+           p.fence, p.fence_column, p.mode, p.operations
+      from (select *, true as has_name from by_name union all select *, false from by_oid) p
+     cross join lateral (
+          select count(*) > 0,
+                 bool_or(o.tgargs = fencegate.trigger_arguments(p.fence, p.fence_column, p.mode)) is true
+            from fencegate.own_triggers(p.id) o) t (has_triggers, has_arguments)
+     where p.has_name
+        -- A partition has the same triggers as its protected table.
+        or not exists (select from pg_partition_ancestors(p.id) a, fencegate.own_triggers(a.relid)
+                        where a.relid <> p.id)
+           and (t.has_arguments
+                -- It has lost its triggers, too. Then the old name must be free, and no table may show that
+                -- the OIDs are from before a restore.
+                or not exists (select from user_table u
+                                where (u.nspname, u.relname) = (p.schema_name, p.table_name))
+                   and not exists (select from by_name other, fencegate.own_triggers(other.id)
+                                    where other.id <> other.relation))
+     order by p.nspname, p.relname, p.has_name and p.id = p.relation desc, t.has_arguments desc,
+              p.has_name desc;
+end;
+$file$;
+
+-- sql/protections/renew_protections.sql
+execute $file$
+-- Replaces the triggers of earlier versions, and those of a copy, on the tables that this role owns, and
+-- warns of the others. `migrate` calls it. Not in a transaction block, unless `timeout` is zero:
+--
+--   call fencegate.renew_protections();
+--
+-- It tries again until the timeout while other transactions use a table. Writers queue behind each attempt:
+-- see fencegate.longest_lock_wait.
+create or replace procedure fencegate.renew_protections(timeout interval default '10 s')
+    language plpgsql
+as $$
+declare
+    give_up timestamptz := clock_timestamp() + timeout;
+    present text := current_setting('lock_timeout');
+    patience text := case when timeout > '0' then extract(epoch from fencegate.longest_lock_wait()) || 's'
+                          else '1ms' end;
+    old record;
+    problem text;
+    is_busy boolean;
+begin
+    for old in
+        select distinct on (o.relation) o.*, o.relation::text as name, c.relowner::regrole as owner
+          from (select *, 'of a copy, which replicated' as kind from fencegate.copied_protections()
+                union all
+                select *, 'of an earlier version, which stale' from fencegate.outdated_protections()) o
+          join pg_catalog.pg_class c on c.oid = o.relation
+         order by o.relation, o.kind
+    loop
+        loop
+            problem := null;
+            is_busy := false;
+            begin
+                perform set_config('lock_timeout', patience, true);
+                perform fencegate.create_triggers(old.relation, old.fence, old.fence_column, old.mode, old.operations);
+                perform set_config('lock_timeout', present, true);
+            exception
+                when lock_not_available or deadlock_detected then
+                    is_busy := true;
+                    problem := 'other transactions use it';
+                when sqlstate 'ZF003' then
+                    problem := 'its schema is protected, so this needs the token of the schema''s fence';
+                when insufficient_privilege or undefined_column or wrong_object_type then
+                    problem := sqlerrm;
+            end;
+            exit when timeout <= '0';
+            commit;
+            exit when not is_busy or clock_timestamp() > give_up;
+            perform pg_sleep(0.5);
+        end loop;
+        if problem is not null then
+            raise warning '% keeps the triggers % writes can get past: %. '
+                          'As %, run: call fencegate.renew_protections()',
+                old.name, old.kind, problem, old.owner;
+        end if;
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/protections/condition_column.sql
+execute $file$
+-- Returns the present name of the column that the condition of a row trigger reads. It is empty if the
+-- condition reads none, and null if this transaction's snapshot is older than the trigger.
+create or replace function fencegate.condition_column(relation oid, trigger name) returns text
+    language plpgsql stable
+as $$
+declare
+    id oid;
+    number int;
+begin
+    -- Two queries cost less than a join.
+    select t.oid into id from pg_trigger t where t.tgrelid = relation and t.tgname = trigger;
+    if not found then
+        return null;
+    end if;
+    select d.refobjsubid into number from pg_depend d
+     where d.classid = 'pg_trigger'::regclass and d.objid = id and d.refobjsubid > 0;
+    -- Not from pg_attribute, where an old snapshot shows the old name.
+    return coalesce(
+        (pg_identify_object_as_address('pg_class'::regclass, relation, number)).object_names[3], '');
+end;
+$$;
+$file$;
+
+-- sql/protections/is_fence_column.sql
+execute $file$
+-- Returns whether a column of a table can name the fence of each row. Triggers do not see virtual generated columns.
+create or replace function fencegate.is_fence_column(relation oid, name name) returns boolean
+    language plpgsql stable
+as $$
+begin
+    return exists (
+        select from pg_attribute a
+         where a.attrelid = relation and a.attname = name and a.attnum > 0 and not a.attisdropped and a.attgenerated <> 'v'
+           and a.atttypid in ('text'::regtype, 'varchar'::regtype, 'uuid'::regtype, 'int2'::regtype, 'int4'::regtype, 'int8'::regtype));
+end;
+$$;
+$file$;
+
+-- sql/protections/broken_protections.sql
+execute $file$
+-- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
+-- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
+-- listed under its new name. A dropped one is not listed until another one has its name.
+--
+-- It takes no lock on the tables, because gateways call it every minute.
+--
+-- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
+create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
+    language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+begin atomic
+    with outdated as (select o.relation from fencegate.outdated_protections() o),
+         stored as (select * from fencegate.protections())
+    select o.relation::text,
+           'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
+      from outdated o
+    union all
+    select p.relation::text,
+           case when r.is_renamed
+                then 'its fence column was renamed, and another has its name, so all writes are refused'
+                else 'a trigger was dropped, disabled or replaced' end
+      from fencegate.present_protections() p
+      join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
+     cross join lateral (
+          select bool_or(fencegate.condition_column(p.relation, t.tgname) not in ('', p.fence_column))
+                     and fencegate.is_fence_column(p.relation, p.fence_column),
+                 bool_or(t.tgenabled <> 'A')
+            from fencegate.own_triggers(p.relation) t) r (is_renamed, is_disabled)
+     -- The last part knows no detached partitions.
+     where r.is_renamed or r.is_disabled and not exists (
+               select from stored s where (s.schema_name, s.table_name) = (n.nspname, c.relname))
+    union all
+    select format('%I.%I', p.schema_name, p.table_name),
+           case when c.oid <> p.relation then 'another table has its name now'
+                else 'a trigger was dropped, disabled or replaced' end
+      from stored p
+      join pg_namespace n on n.nspname = p.schema_name
+      join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
+     cross join lateral (
+          -- As in pg_trigger.tgargs and tgtype.
+          select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode),
+                 4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
+                     + 16 * ('update' = any (p.operations))::int
+      ) as expected (arguments, events)
+     where c.oid not in (select o.relation from outdated o)
+       and (exists (
+                select from fencegate.wanted_triggers(c.oid, p.fence, p.fence_column, p.mode, p.operations) w
+                 where w.relation = c.oid and not exists (
+                     select from fencegate.own_triggers(c.oid) t
+                      where t.tgname = w.name and t.tgargs = expected.arguments
+                        and (t.tgname <> 'fencegate_statement'
+                             or t.tgtype = 2 + 32 + expected.events * (p.fence_column is null)::int)))
+            or c.oid in (
+                select part.id from pg_trigger t
+                 cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) part (id)
+                 where t.tgname like 'fencegate\_%' and t.tgenabled <> 'A'));
+end;
+$file$;
+
+-- sql/protections/copied_protections.sql
+execute $file$
+-- Lists the tables whose triggers let logical replication pass, with the arguments of their protection. A
+-- move to another server leaves them so: see docs/operations.md. Subscribed tables are left out.
+create or replace function fencegate.copied_protections()
+    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
+    language sql stable security definer set search_path = pg_catalog, pg_temp
+begin atomic
+    -- The stored arguments come first: a trigger that another role has replaced looks the same.
+    select p.relation, case when s.mode is null then p.fence else rtrim(s.fence, '/') end,
+           case when s.mode is null then p.fence_column else s.fence_column end,
+           coalesce(s.mode, p.mode), coalesce(s.operations, p.operations)
+      from fencegate.present_protections() p
+      join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
+      left join fencegate.protections() s on (s.schema_name, s.table_name) = (n.nspname, c.relname)
+     where p.relation in (
+           select a.relid from pg_trigger t
+            cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) a (relid)
+            where t.tgname like 'fencegate\_%' and t.tgenabled = 'O')
+       and not exists (
+           select from pg_subscription_rel r
+            where r.srrelid = p.relation or pg_partition_root(r.srrelid) = pg_partition_root(p.relation));
+end;
+$file$;
+
+-- sql/protections/create_triggers.sql
+execute $file$
+-- Gives a table and its partitions the triggers of fencegate.wanted_triggers, and drops its other ones.
+create or replace function fencegate.create_triggers(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    trigger record;
+begin
+    -- Nested, because each inner query needs its extension.
+    if exists (select from pg_extension e where e.extname = 'citus') then
+        if exists (select from pg_dist_partition p where p.logicalrelid = target and p.colocationid <> 0) then
+            raise exception '% cannot be protected: Citus allows no triggers on its workers', target
+                using errcode = 'wrong_object_type',
+                      hint = 'Guard its writers: with a client, the gateway, or fencegate.enter.';
+        end if;
+    end if;
+    if exists (select from pg_extension e where e.extname = 'timescaledb') then
+        if exists (select from timescaledb_information.hypertables h
+                    where format('%I.%I', h.hypertable_schema, h.hypertable_name) = target::text
+                      and (h.num_chunks > 0 or h.compression_enabled)) then
+            raise exception '% cannot be protected: TimescaleDB refuses the triggers once a hypertable has '
+                            'chunks or a columnstore', target
+                using errcode = 'wrong_object_type',
+                      hint = 'Protect a hypertable while it is empty. Or guard its writers: with a client, '
+                             'the gateway, or fencegate.enter.';
+        end if;
+    end if;
+    for trigger in
+        select t.tgrelid::regclass as relation, t.tgname as name
+          from (select target union select p.relid from pg_partition_tree(target) p) part (relation)
+         cross join fencegate.own_triggers(part.relation) t
+        except
+        select w.relation, w.name from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) w
+    loop
+        execute format('drop trigger %I on %s', trigger.name, trigger.relation);
+    end loop;
+    for trigger in select * from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) loop
+        execute trigger.definition;
+        -- Also for logical replication, and whatever session_replication_role says.
+        execute format('alter table %s enable always trigger %I', trigger.relation, trigger.name);
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/protections/follow_tables.sql
+execute $file$
+-- Stores the present names and OIDs of the protected tables in fencegate.protected_table, and deletes the rows
+-- of dropped tables. It writes only the rows that change.
+create or replace function fencegate.follow_tables() returns void
+    language sql volatile set search_path = pg_catalog, pg_temp set jit = off
+begin atomic
+    with present as (select * from fencegate.protections()),
+         deleted as (
+             delete from fencegate.protected_table p
+              where (p.schema_name, p.table_name) not in (select schema_name, table_name from present))
+    insert into fencegate.protected_table
+           (schema_name, table_name, relation, fence, fence_column, mode, operations)
+    select * from present
+    except
+    select p.schema_name, p.table_name, p.relation, p.fence, p.fence_column, p.mode, p.operations
+      from fencegate.protected_table p
+    on conflict (schema_name, table_name) do update
+       set (relation, fence, fence_column, mode, operations)
+         = (excluded.relation, excluded.fence, excluded.fence_column, excluded.mode, excluded.operations);
+end;
+$file$;
+
+-- sql/protections/inherits_trigger.sql
+execute $file$
+-- Returns whether a partition has inherited a trigger that does the work of its own one with this name. It is
+-- declared immutable for the same reason as fencegate.statement_seed.
+create or replace function fencegate.inherits_trigger(relation regclass, name name) returns boolean
+    language plpgsql immutable set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
+as $$
+begin
+    return exists (
+        select from pg_trigger own join pg_trigger t using (tgrelid, tgfoid, tgtype, tgargs)
+         where own.tgrelid = relation and own.tgname = name and t.tgparentid <> 0 and t.tgenabled = 'A'
+           -- An old snapshot still shows the triggers that went when the partition was detached.
+           and pg_describe_object(t.tableoid, t.oid, 0) is not null);
+end;
+$$;
+$file$;
+
+-- sql/protections/lift_protection.sql
+execute $file$
+-- Lets this transaction write to a protected table without a token, and also to its partitions and the tables
+-- that inherit from it. For their owner. It takes no lock on them, and other transactions are still checked.
+--
+--   begin; select fencegate.lift_protection('invoice', 'undo a double payment'); update invoice ...; commit;
+create or replace function fencegate.lift_protection(target regclass, reason text default null) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+begin
+    if not exists (select from pg_class c where c.oid = target and c.relkind in ('r', 'p', 'f')) then
+        raise exception 'cannot lift the protection of %: it is not a table', coalesce(target::text, 'null')
+            using errcode = 'wrong_object_type', hint = 'For a view, name the tables under it.';
+    end if;
+    with recursive tree (id) as (
+        select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
+    insert into fencegate.lift_request (relation, table_name, reason)
+    select tree.id, (pg_identify_object('pg_class'::regclass, tree.id, 0)).identity, left(reason, 1000)
+      from tree
+    on conflict do nothing;
+exception when with_check_option_violation then
+    raise exception 'cannot lift the protection of %: the role % must own the table and all its partitions',
+        target, current_user
+        using errcode = 'insufficient_privilege', hint = 'Connect as the owner, or acquire the fence.';
+end;
+$$;
+$file$;
+
+if is_upgrade or to_regclass('fencegate.lift_request') is null then
+-- sql/protections/lift_request.sql
+execute $file$
+-- The only way for other roles to insert into fencegate.lifted_protection. The check option admits only the
+-- table's owner. A `security definer` function could not check that, because it sees only `session_user`,
+-- and another role's code can run in the owner's session, for example to refresh a materialized view.
+create or replace view fencegate.lift_request as
+    select l.relation, l.table_name, l.reason from fencegate.lifted_protection l
+     where exists (select from pg_class c where c.oid = l.relation and pg_has_role(c.relowner, 'usage'))
+       -- An old snapshot may show a former owner. This function reads the present state.
+       and has_table_privilege(l.relation, 'trigger with grant option')
+       and l.table_name = (pg_identify_object('pg_class'::regclass, l.relation, 0)).identity
+    with check option;
+$file$;
+end if;
+
+-- sql/protections/unprotect.sql
+execute $file$
+-- Removes the protection of a table, of its partitions and of tables that inherit from it. For the table's owner.
+create or replace function fencegate.unprotect(target regclass) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    part record;
+begin
+    if exists (select from pg_class c where c.oid = target and c.relispartition) then
+        raise exception '% is a partition', target
+            using errcode = 'wrong_object_type', hint = 'Unprotect the partitioned table, and with it all partitions.';
+    end if;
+    for part in
+        with recursive tree (id) as (
+            select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
+        select tree.id::regclass as name, t.tgname
+          from tree left join fencegate.own_triggers(tree.id) t on true
+    loop
+        if part.tgname is not null then
+            -- TimescaleDB drops the triggers of chunks together with those of their hypertable.
+            execute format('drop trigger if exists %I on %s', part.tgname, part.name);
+        end if;
+        perform fencegate.remember_protection(part.name, null, null, null, null);
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/protections/protect.sql
+execute $file$
+-- Protects a table: nothing writes to it without the current token of its fence. The fence is one for the whole table, or the one that a
+-- column names in each row. Call it again to change any of this, or to reach tables that inherit from the table since. For its owner.
+--
+--   fence_prefix => 'tenant:'  puts the row whose fence column is 7 under the fence tenant:7
+--   mode => 'report'           lets every write pass, and stores those that it would have refused: fencegate.rejection
+--   operations => 'update, delete'   leaves inserts free: any client may add a job, and only its current worker may finish it
+--
+-- It locks the table against writers for a moment: set lock_timeout first on a busy one.
+create or replace function fencegate.protect(
+    target regclass, fence text default null, fence_column text default null, mode text default 'enforce',
+    operations text default 'insert, update, delete', fence_prefix text default null
+) returns void
+    language plpgsql volatile set search_path = pg_catalog, pg_temp
+as $$
+declare
+    relation pg_class;
+    guarded text[] := regexp_split_to_array(lower(btrim(operations)), '\s*,\s*');
+    fence_or_prefix text := coalesce(fence, nullif(fence_prefix, ''));
+    child regclass;
+    role record;
+begin
+    select c.* into relation from pg_class c where c.oid = target;
+    if relation.relkind is null or relation.relkind not in ('r', 'p') then
+        raise exception '% cannot be protected: it is not a table', coalesce(target::text, 'null')
+            using errcode = 'wrong_object_type', hint = 'For a view, protect the tables under it.';
+    elsif relation.relnamespace = 'fencegate'::regnamespace then
+        raise exception '% is one of fencegate''s own tables', target
+            using errcode = 'wrong_object_type', hint = 'Protect your own tables.';
+    elsif relation.relispartition then
+        raise exception '% is a partition', target
+            using errcode = 'wrong_object_type', hint = 'Protect the partitioned table, and with it all partitions.';
+    elsif not pg_has_role(relation.relowner, 'usage') then
+        raise exception 'only the owner of % may protect it', target
+            using errcode = 'insufficient_privilege',
+                  hint = format('Connect as %s, or as a member of that role.', relation.relowner::regrole);
+    elsif mode is null or mode not in ('enforce', 'report') then
+        raise exception 'there is no mode "%"', mode
+            using errcode = 'invalid_parameter_value', hint = 'The modes are enforce and report.';
+    elsif guarded is null or not guarded <@ array['insert', 'update', 'delete'] then
+        raise exception 'operations => "%" is not a list of operations', operations
+            using errcode = 'invalid_parameter_value', hint = 'Name one or more of insert, update and delete: operations => ''update, delete''';
+    elsif num_nulls(fence, fence_column) <> 1 then
+        raise exception 'a table must be protected by either one fence or one column'
+            using errcode = 'invalid_parameter_value', hint = 'Give either fence => or fence_column =>.';
+    elsif fence_prefix <> '' and fence_column is null then
+        raise exception 'a fence prefix needs a fence column'
+            using errcode = 'invalid_parameter_value', hint = 'Give fence_column => in place of fence =>.';
+    elsif not fencegate.is_fence_name(concat(fence_prefix, '0')) then
+        raise exception 'no fence name can begin with this fence prefix'
+            using errcode = 'invalid_parameter_value',
+                  hint = 'The prefix must be shorter than 200 bytes, without slashes and control characters.';
+    elsif relation.relkind = 'p' and 'update' = any (guarded) and 'delete' <> all (guarded) then
+        raise exception '% is partitioned, so its updates must be protected together with its deletes', target
+            using errcode = 'invalid_parameter_value',
+                  hint = 'To Postgres, an update that moves a row to another partition is a delete. Pass operations => ''update, delete''';
+    elsif fence_column is not null and not fencegate.is_fence_column(target, fence_column) then
+        raise exception '% has no column "%" that can name a fence', target, fence_column
+            using errcode = 'undefined_column',
+                  hint = 'The column must be text, varchar, uuid or an integer, and not virtual. For another type, '
+                         'such as citext or a domain, add a generated column and name that: '
+                         'fence text generated always as (...) stored';
+    elsif fence is not null then
+        perform fencegate.require_fence_name(fence);
+    end if;
+
+    perform fencegate.create_triggers(target, fence_or_prefix, fence_column, mode, guarded);
+    if relation.relkind = 'p' then
+        -- A partition may have been protected before it became one.
+        perform fencegate.remember_protection(p.relid, null, null, null, null)
+           from pg_partition_tree(target) p where p.level > 0;
+    else
+        for child in select i.inhrelid from pg_inherits i where i.inhparent = target loop
+            perform fencegate.protect(child, fence, fence_column, mode, operations, fence_prefix);
+        end loop;
+    end if;
+    perform fencegate.remember_protection(target, fence_or_prefix, fence_column, mode, guarded);
+
+    for child in
+        select p.relid from pg_partition_tree(target) p join pg_class c on c.oid = p.relid
+         where c.relkind = 'f'
+    loop
+        raise warning 'the partition % is a foreign table: its server can commit after the lease', child
+            using hint = 'Postgres cannot end that commit. Keep the rows that need a fence in this database.';
+    end loop;
+    if fencegate.takeover_warning() is not null
+       and not exists (select from pg_inherits i where i.inhrelid = target) then
+        raise warning '%', fencegate.takeover_warning();
+    end if;
+    if fencegate.pattern_warning(fence_or_prefix) is not null
+       and not exists (select from pg_inherits i where i.inhrelid = target) then
+        raise warning '%', fencegate.pattern_warning(fence_or_prefix);
+    end if;
+    for role in
+        select distinct a.grantee from aclexplode(relation.relacl) a
+         where a.privilege_type = 'TRIGGER' and a.grantee <> relation.relowner
+    loop
+        raise warning '% may replace the triggers that protect %', case when role.grantee = 0 then 'every role'
+                                                                       else role.grantee::regrole::text end, target
+            using hint = format('revoke trigger on %s from %s', target,
+                                case when role.grantee = 0 then 'public' else role.grantee::regrole::text end);
+    end loop;
+end;
+$$;
+$file$;
+
+-- sql/protections/lost_protections.sql
+execute $file$
+-- Lists each table of fencegate.broken_protections once, with the statement that protects it again, and with
+-- a warning that says both. `fence` is null if a column names the fence.
+create or replace function fencegate.lost_protections()
+    returns table (protected_table text, fence text, problem text, remedy text, warning text)
+    language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+begin atomic
+    with known (name, is_stored, fence, fence_column, mode, operations) as (
+        select format('%I.%I', p.schema_name, p.table_name), true, rtrim(p.fence, '/'), p.fence_column, p.mode,
+               p.operations
+          from fencegate.protections() p
+        union all
+        -- Only its triggers know the arguments of a detached partition.
+        select p.relation::text, false, p.fence, p.fence_column, p.mode, p.operations
+          from fencegate.present_protections() p
+    ), renewable (name) as (
+        select o.relation::text from fencegate.outdated_protections() o
+        union
+        select c.relation::text from fencegate.copied_protections() c)
+    select distinct on (b.protected_table)
+           b.protected_table, case when p.fence_column is null then p.fence end, r.problem, r.remedy,
+           format('%s is not protected any more: %s. If that is intended, call fencegate.unprotect(%L). '
+                  'Otherwise run as the table''s owner: %s',
+                  b.protected_table, r.problem, b.protected_table, r.remedy)
+      from fencegate.broken_protections() b
+      join known p on p.name = b.protected_table
+     cross join lateral (
+          -- A problem may end with its own remedy.
+          select split_part(b.problem, ';', 1),
+                 case when p.name in (select name from renewable) then 'call fencegate.renew_protections();'
+                 else format('select fencegate.protect(%s);', concat_ws(', ',
+                     quote_literal(p.name),
+                     case when p.fence_column is null then 'fence => ' || quote_literal(p.fence) end,
+                     'fence_column => ' || quote_literal(p.fence_column),
+                     case when p.fence_column is not null then 'fence_prefix => ' || quote_literal(p.fence) end,
+                     'mode => ' || quote_literal(p.mode),
+                     case when not p.operations @> '{insert,update,delete}'
+                          then 'operations => ' || quote_literal(array_to_string(p.operations, ', ')) end))
+                 end) r (problem, remedy)
+     order by b.protected_table, p.is_stored desc, r.problem;
+end;
+$file$;
+
+-- sql/protections/partition_tree.sql
+execute $file$
+-- Like pg_partition_tree, which locks every partition. This function takes no lock, so that a check of the
+-- protections neither waits for a migration nor delays one.
+create or replace function fencegate.partition_tree(target regclass)
+    returns table (relid regclass, level int)
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+begin
+    if not exists (select from pg_class c where c.oid = target and (c.relkind = 'p' or c.relispartition)) then
+        return;
+    end if;
+    return query
+        with recursive tree (id, depth) as (
+            select target::oid, 0
+            union all
+            select i.inhrelid, tree.depth + 1 from tree join pg_inherits i on i.inhparent = tree.id)
+        select tree.id::regclass, tree.depth from tree
+         -- An old snapshot still shows the partitions that have been detached since.
+         where target in (select a.relid from pg_partition_ancestors(tree.id) a);
+end;
+$$;
+$file$;
+
+-- sql/protections/protect_signatures.sql
+execute $file$
+-- The released signatures of protect, which a grant or to_regprocedure may name.
+--
+-- Postgres must find one best function for every call. So these two have no defaults, and the function with
+-- defaults differs from them in the type of fence_column.
+create or replace function fencegate.protect(
+    target regclass, fence text, fence_column name, mode text, operations text
+) returns void
+    language sql volatile set search_path = pg_catalog, pg_temp
+as $$ select fencegate.protect(target, fence, fence_column::text, mode, operations) $$;
+
+create or replace function fencegate.protect(
+    target regclass, fence text, fence_column name, mode text, operations text, fence_prefix text
+) returns void
+    language sql volatile set search_path = pg_catalog, pg_temp
+as $$ select fencegate.protect(target, fence, fence_column::text, mode, operations, fence_prefix) $$;
+$file$;
+
+-- sql/protections/remember_protection.sql
+execute $file$
+-- Stores the arguments of fencegate.protect, or deletes them where `mode` is null. Table owners call it through protect and unprotect, and
+-- only for their own tables.
+create or replace function fencegate.remember_protection(
+    target regclass, fence text, fence_column name, mode text, operations text[]
+) returns void
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+    relation pg_class;
+    schema name;
+    -- A login that assumes the owner's role with `set role` need not inherit that role's privileges.
+    assumed_role name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+begin
+    select c.* into relation from pg_class c where c.oid = target;
+    select n.nspname into schema from pg_namespace n where n.oid = relation.relnamespace;
+    if not pg_has_role(session_user, relation.relowner, 'usage')
+       and not pg_has_role(assumed_role, relation.relowner, 'usage') then
+        raise exception 'only the owner of % may protect it', target using errcode = 'insufficient_privilege';
+    end if;
+    -- A renamed table keeps its row if the target has taken its old name.
+    if exists (select from fencegate.protected_table p, fencegate.own_triggers(p.relation)
+                where (p.schema_name, p.table_name) = (schema, relation.relname) and p.relation <> target) then
+        perform fencegate.follow_tables();
+    end if;
+    -- Also under the name that it had before. After a restore another table may have its number.
+    delete from fencegate.protected_table p
+     where (p.schema_name, p.table_name) = (schema, relation.relname)
+        or p.relation = target and not exists (
+               select from pg_class c join pg_namespace n on n.oid = c.relnamespace
+                where (n.nspname, c.relname) = (p.schema_name, p.table_name) and c.relkind in ('r', 'p'));
+    if mode is not null then
+        insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
+        values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,
+                mode, operations);
+    end if;
+end;
+$$;
+$file$;
+
+-- sql/protections/stored_fence.sql
+execute $file$
+-- Returns the value of fencegate.protected_table.fence. A prefix is stored with a slash behind it, which no
+-- fence name has. Gateways before 0.1.7 therefore refuse to serve the table. They would otherwise ignore the
+-- prefix, and in report mode write its rows under the wrong fence.
+create or replace function fencegate.stored_fence(fence text, fence_column name) returns text
+    language sql immutable parallel safe
+    return case when fence_column is null then fence else fence || '/' end;
+$file$;
+
 -- sql/records/new_version.sql
 execute $file$
 -- Version for a record: microseconds since 1970. A writer raises it above the record's last version where that is not smaller.
@@ -4426,761 +5407,6 @@ begin
     end if;
 end;
 $$;
-$file$;
-
--- sql/tables/trigger_arguments.sql
-execute $file$
--- Returns pg_trigger.tgargs of the triggers that belong to a row of fencegate.protected_table.
-create or replace function fencegate.trigger_arguments(fence text, fence_column name, mode text) returns bytea
-    language sql stable
-begin atomic
-    select string_agg(convert_to(a.argument, current_setting('server_encoding')) || '\x00', '' order by a.n)
-      from unnest(case when fence_column is null then array['fence', fence, mode]
-                       else array['fence_column', fence_column::text, mode, rtrim(fence, '/')] end)
-           with ordinality a (argument, n);
-end;
-$file$;
-
--- sql/tables/check_row.sql
-execute $file$
--- Trigger of a protected table, for rows. It runs after the row is written, when no other trigger can change
--- it any more, and for the first row of each fence only: see fencegate.is_first_row. Arguments as in
--- fencegate.check_statement.
-create or replace function fencegate.check_row() returns trigger
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
-as $$
-declare
-    is_report boolean := tg_argv[2] = 'report';
-    watched text;
-    before text;
-    after text;
-    -- As in fencegate.check_write.
-    is_done boolean;
-begin
-    if tg_argv[0] = 'fence' then
-        is_done := fencegate.check_write(tg_argv[1], tg_relid, is_report) is null;
-        return new;
-    end if;
-    -- The condition stays with its column, whatever its name. If another column has taken the name, the
-    -- condition has passed over rows of other fences.
-    watched := fencegate.condition_column(tg_relid, tg_name);
-    if watched is distinct from tg_argv[1] then
-        if watched is null and not is_report then
-            raise exception '% was protected after this transaction began', tg_relid::regclass
-                using errcode = 'serialization_failure', hint = 'Repeat the transaction.';
-        -- The triggers of earlier versions have no such condition.
-        elsif watched <> '' or not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
-            is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
-            return new;
-        end if;
-    end if;
-    -- `concat` calls no cast. One that another role defined would run with the rights of fencegate's owner.
-    if tg_op = 'UPDATE' then
-        execute format('select concat(($1).%1$I), concat(($2).%1$I)', tg_argv[1])
-           into before, after using old, new;
-        -- The holder of a fence may put a row that has none under it.
-        if after <> before then
-            before := fencegate.row_fence(tg_argv[3], before);
-            if fencegate.is_fence_name(before) then
-                is_done := fencegate.check_write(before, tg_relid, is_report) is null;
-            end if;
-        end if;
-    elsif tg_op = 'INSERT' then
-        execute format('select concat(($1).%I)', tg_argv[1]) into after using new;
-    else
-        execute format('select concat(($1).%I)', tg_argv[1]) into after using old;
-    end if;
-    is_done := fencegate.check_write(fencegate.row_fence(tg_argv[3], after), tg_relid, is_report) is null;
-    return new;
-end;
-$$;
-$file$;
-
--- sql/tables/check_rows.sql
-execute $file$
--- Trigger of a protected table whose column names the fence of each row. It runs after a statement, and checks
--- the rows in its transition tables. Postgres leaves some rows of a merge out of those, so this is only a
--- second line, where the row triggers cannot see everything. Arguments as in fencegate.check_statement.
-create or replace function fencegate.check_rows() returns trigger
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
-    set plan_cache_mode = force_generic_plan
-as $$
-declare
-    covered oid;
-    is_report boolean;
-    row_count int;
-    query text;
-    fences text[];
-    fence text;
-    is_pair boolean;
-    -- As in fencegate.check_write.
-    is_done boolean;
-begin
-    -- The row triggers may be gone with their column, or be those of an earlier version. A table that
-    -- inherits from this one may have none yet.
-    select t.tgrelid into covered from pg_trigger t
-     where t.tgrelid = tg_relid and t.tgname between 'fencegate_row_a' and 'fencegate_row_z';
-    perform from pg_class c where c.oid = covered and (c.relkind = 'p' or not c.relhassubclass);
-    if found then
-        return null;
-    end if;
-    is_report := tg_argv[2] = 'report';
-    is_pair := true;
-    if tg_op = 'INSERT' then
-        perform from new_rows limit 2;
-    else
-        perform from old_rows limit 2;
-    end if;
-    get diagnostics row_count = row_count;
-    if row_count = 0 then
-        return null;
-    elsif not fencegate.is_fence_column(tg_relid, tg_argv[1]) then
-        is_done := fencegate.refuse_fence_column(tg_relid, tg_argv[1], is_report) is null;
-        return null;
-    end if;
-    -- The fences of all rows, before and after the statement. An update may put a row that has no fence under one. Only this column is read, as in
-    -- fencegate.check_row.
-    -- A row that moves to another partition has no new version if a trigger keeps it from there. Only an update has both tables.
-    if tg_op = 'UPDATE' then
-        perform from new_rows limit 1;
-        is_pair := found;
-    end if;
-    if row_count = 1 and is_pair then
-        query := case tg_op when 'INSERT' then 'select array[%1$s] from new_rows'
-                            when 'DELETE' then 'select array[%1$s] from old_rows'
-                            else 'select array[(select %1$s from new_rows), %1$s] from old_rows' end;
-    else
-        -- In a collation of the column, two names may count as one.
-        query := 'select array_agg(f.fence) filter (where f.remains or fencegate.is_fence_name(f.fence))
-                    from (select f.fence collate "C", bool_or(f.remains) from ('
-                 || case tg_op when 'INSERT' then 'select %1$s, true from new_rows'
-                               when 'DELETE' then 'select %1$s, true from old_rows'
-                               else 'select %1$s, true from new_rows union all select %1$s, false from old_rows' end
-                 || ') f (fence, remains) group by 1 order by 1) f (fence, remains)';
-    end if;
-    execute format(query, format('fencegate.row_fence($1, %I::text collate "C")', tg_argv[1]))
-       into fences using tg_argv[3];
-    if fences[2] is distinct from fences[1] and row_count = 1 and is_pair and tg_op = 'UPDATE' and not fencegate.is_fence_name(fences[2]) then
-        fences := fences[1:1];
-    end if;
-    foreach fence in array coalesce(fences, array[null]) loop
-        is_done := fencegate.check_write(fence, tg_relid, is_report) is null;
-    end loop;
-    return null;
-end;
-$$;
-$file$;
-
--- sql/tables/check_statement.sql
-execute $file$
--- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode,
--- and the prefix of a fence column if it has one.
-create or replace function fencegate.check_statement() returns trigger
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
-as $$
-declare
-    -- As in fencegate.check_write.
-    is_done boolean;
-begin
-    if tg_argv[0] = 'fence' then
-        is_done := fencegate.check_write(tg_argv[1], tg_relid, tg_argv[2] = 'report') is null;
-    elsif fencegate.is_lifted(tg_relid) then
-        return null;
-    elsif tg_argv[2] = 'report' then
-        perform fencegate.report_refusal('truncate', null, null, null, tg_relid::regclass::text);
-    else
-        is_done := fencegate.refuse('truncate', null, null, null, tg_relid::regclass::text) is null;
-    end if;
-    return null;
-end;
-$$;
-$file$;
-
--- sql/tables/own_triggers.sql
-execute $file$
--- Returns fencegate's triggers on a table, without those that it inherits as a partition.
-create or replace function fencegate.own_triggers(relation regclass) returns setof pg_catalog.pg_trigger
-    language sql stable
-begin atomic
-    select * from pg_trigger t
-     where t.tgrelid = relation and t.tgparentid = 0
-       and t.tgfoid in ('fencegate.check_row()'::regprocedure, 'fencegate.check_rows()'::regprocedure,
-                        'fencegate.check_statement()'::regprocedure);
-end;
-$file$;
-
--- sql/tables/protections.sql
-execute $file$
--- Returns the rows of fencegate.protected_table as they apply now: under the present name of each table, and
--- without dropped tables.
---
--- Neither a name nor an OID identifies a table. A rename changes the name, and a restore changes the OID. So
--- a row applies to the table that has its name, and also to the one that has its OID, unless that can be a
--- coincidence. `relation` is 0 if the table has nothing but the name of the protected one.
---
--- It has no `set` clause, so that Postgres inlines it, and reads the triggers of only the wanted table.
-create or replace function fencegate.protections()
-    returns table (schema_name name, table_name name, relation oid, fence text, fence_column name, mode text,
-                   operations text[])
-    language sql stable
-begin atomic
-    with user_table as not materialized (
-        select c.oid as id, n.nspname, c.relname from pg_class c join pg_namespace n on n.oid = c.relnamespace
-         where c.relkind in ('r', 'p')
-    ), by_name as not materialized (
-        select u.*, p.* from fencegate.protected_table p
-          join user_table u on (u.nspname, u.relname) = (p.schema_name, p.table_name)
-    ), by_oid as (
-        select u.*, p.* from fencegate.protected_table p
-          join user_table u on u.id = p.relation and (u.nspname, u.relname) <> (p.schema_name, p.table_name))
-    select distinct on (p.nspname, p.relname) p.nspname, p.relname,
-           case when t.has_triggers or p.id = p.relation then p.id else 0 end,
-           p.fence, p.fence_column, p.mode, p.operations
-      from (select *, true as has_name from by_name union all select *, false from by_oid) p
-     cross join lateral (
-          select count(*) > 0,
-                 bool_or(o.tgargs = fencegate.trigger_arguments(p.fence, p.fence_column, p.mode)) is true
-            from fencegate.own_triggers(p.id) o) t (has_triggers, has_arguments)
-     where p.has_name
-        -- A partition has the same triggers as its protected table.
-        or not exists (select from pg_partition_ancestors(p.id) a, fencegate.own_triggers(a.relid)
-                        where a.relid <> p.id)
-           and (t.has_arguments
-                -- It has lost its triggers, too. Then the old name must be free, and no table may show that
-                -- the OIDs are from before a restore.
-                or not exists (select from user_table u
-                                where (u.nspname, u.relname) = (p.schema_name, p.table_name))
-                   and not exists (select from by_name other, fencegate.own_triggers(other.id)
-                                    where other.id <> other.relation))
-     order by p.nspname, p.relname, p.has_name and p.id = p.relation desc, t.has_arguments desc,
-              p.has_name desc;
-end;
-$file$;
-
--- sql/tables/present_protections.sql
-execute $file$
--- Lists the tables that have fencegate's triggers, without their partitions, and the arguments of these.
--- It reads the triggers, because fencegate.protected_table does not know detached partitions.
--- Beside a `fence_column`, `fence` is that column's prefix.
-create or replace function fencegate.present_protections()
-    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
-    language sql stable set search_path = pg_catalog, pg_temp
-begin atomic
-    select s.tgrelid::regclass, case a.arguments[1] when 'fence' then a.arguments[2] else a.arguments[4] end,
-           case a.arguments[1] when 'fence_column' then a.arguments[2]::name end, a.arguments[3],
-           -- The bits of pg_trigger.tgtype. fencegate_partition had one more.
-           array(select e.name from (values ('insert', 4), ('update', 16), ('delete', 8)) e (name, bit)
-                  where exists (select from fencegate.own_triggers(s.tgrelid) t
-                                 where t.tgtype & e.bit > 0 and t.tgname <> 'fencegate_partition'))
-      from pg_trigger s
-     cross join lateral (
-          -- A zero byte ends each argument.
-          select array_agg(convert_from(decode(m.hex[1], 'hex'), current_setting('server_encoding'))
-                           order by m.n)
-            from regexp_matches(encode(s.tgargs, 'hex'), '((?:[1-9a-f].|0[1-9a-f])*)00', 'g')
-                 with ordinality m (hex, n)) a (arguments)
-     where s.tgname = 'fencegate_statement' and s.tgfoid = 'fencegate.check_statement()'::regprocedure
-       and not exists (select from pg_partition_ancestors(s.tgrelid) p
-                         join pg_trigger t on t.tgrelid = p.relid
-                        where p.relid <> s.tgrelid and t.tgname = 'fencegate_statement');
-end;
-$file$;
-
--- sql/tables/wanted_triggers.sql
-execute $file$
--- Returns the triggers that protect a table and its present partitions, given the arguments of
--- fencegate.protect. `definition` is the statement that creates one.
---
--- Here and in the other internal functions, a `fence` beside a `fence_column` is that column's prefix.
---
---   fencegate_row_*         see every written row, whichever table the statement names. A partition inherits
---                           those of the tables above it, which have their level as a suffix. It has its own,
---                           too, because Postgres drops the inherited ones when it detaches the partition.
---   fencegate_move*         see the new fence of a row that moves to another partition, if inserts are free.
---                           Each level has its own, for the time when it is detached.
---   fencegate_insert, ...   are a second line for a fence column: see fencegate.check_rows.
---   fencegate_statement     sees truncate. With one fence, it refuses a statement before any work is done.
-create or replace function fencegate.wanted_triggers(
-    target regclass, fence text, fence_column name, mode text, operations text[]
-) returns table (relation regclass, name name, definition text)
-    language plpgsql stable set search_path = pg_catalog, pg_temp
-as $$
-declare
-    by_column boolean := fence_column is not null;
-    arguments text := case
-        when by_column then concat(format('%L, %L, %L', 'fence_column', fence_column, mode),
-                                   ', ' || quote_literal(fence))
-        else format('%L, %L, %L', 'fence', fence, mode) end;
-    template constant text := 'create or replace trigger %I %s on %s %s execute function fencegate.%s(%s)';
-    -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
-    -- may count as one.
-    hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
-    is_generated boolean := exists (
-        select from fencegate.partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
-         where a.attname = fence_column and a.attgenerated <> '');
-    -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
-    has_transition_tables boolean := by_column and not is_generated and not exists (
-        select from fencegate.partition_tree(target) p join pg_class c on c.oid = p.relid
-         where c.relkind = 'f');
-    part record;
-    event text;
-    events text[];
-    key text;
-    condition text;
-begin
-    for part in
-        select c.oid, c.relkind, coalesce(p.level, 0) as level
-          from pg_class c left join fencegate.partition_tree(target) p on p.relid = c.oid
-         where c.oid = any (target || array(select t.relid from fencegate.partition_tree(target) t))
-    loop
-        relation := part.oid;
-
-        -- Once the table is a partition, an update that moves a row out of it is a delete.
-        events := operations || case when 'update' = any (operations) then array['delete'] end;
-        for event in select distinct e from unnest(events) e loop
-            name := 'fencegate_row_' || event;
-            name := name || case when part.relkind = 'p' then '_' || part.level else '' end;
-            key := 'fencegate.statement_seed()';
-            if by_column and event <> 'delete' then
-                key := format(hash, 'new', fence_column, key);
-            end if;
-            if by_column and event <> 'insert' then
-                key := format(hash, 'old', fence_column, key);
-            end if;
-            condition := concat(
-                case when event <> all (operations)
-                     then format('pg_partition_root(%L) is not null and ', relation) end,
-                case when part.level > 0
-                     then format('not fencegate.inherits_trigger(%L, %L) and ', relation, name) end,
-                format('fencegate.is_first_row(%s)', key));
-            definition := format(template, name, 'after ' || event, relation,
-                                 format('for each row when (%s)', condition), 'check_row', arguments);
-            return next;
-        end loop;
-
-        -- Before a row is written, it has no generated value yet.
-        if part.relkind = 'p' and by_column and not is_generated
-           and 'update' = any (operations) and 'insert' <> all (operations) then
-            name := 'fencegate_move' || case when part.level > 0 then '_' || part.level else '' end;
-            condition := format('old.%1$I::text collate "C" is distinct from new.%1$I::text', fence_column);
-            definition := format(template, name, 'before update', relation,
-                                 format('for each row when (%s)', condition), 'check_row', arguments);
-            return next;
-        end if;
-
-        for event in select distinct e from unnest(operations) e where has_transition_tables loop
-            name := 'fencegate_' || event;
-            definition := format(
-                template, name, 'after ' || event, relation,
-                concat('referencing', case when event <> 'insert' then ' old table as old_rows' end,
-                       case when event <> 'delete' then ' new table as new_rows' end),
-                'check_rows', arguments);
-            return next;
-        end loop;
-
-        events := case when not by_column then operations end;
-        -- Before PostgreSQL 16, foreign tables have no triggers for truncate.
-        if part.relkind <> 'f' or current_setting('server_version_num')::int >= 160000 then
-            events := events || array['truncate'];
-        end if;
-        if events is not null then
-            name := 'fencegate_statement';
-            definition := format(template, name, 'before ' || array_to_string(events, ' or '), relation, '',
-                                 'check_statement', arguments);
-            return next;
-        end if;
-    end loop;
-end;
-$$;
-$file$;
-
--- sql/tables/outdated_protections.sql
-execute $file$
--- Lists the tables that have the triggers of an earlier version, with the arguments of their protection.
-create or replace function fencegate.outdated_protections()
-    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
-    language sql stable set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
-    select p.* from fencegate.present_protections() p
-     where not exists (select from fencegate.own_triggers(p.relation) t
-                        where t.tgname like 'fencegate\_row\_%')
-        -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers is slow, so it
-        -- comes last.
-        or case when p.fence_column is not null and 'insert' <> all (p.operations) and exists (
-                    select from pg_trigger t
-                     where t.tgname ~ '^fencegate_row_update_[1-9]' and t.tgparentid = 0
-                       and p.relation in (select a.relid from pg_partition_ancestors(t.tgrelid) a)
-                       and not exists (select from fencegate.own_triggers(t.tgrelid) o
-                                        where o.tgname like 'fencegate\_move%'))
-           then exists (
-               select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
-                where w.name = 'fencegate_move') end;
-end;
-$file$;
-
--- sql/tables/copied_protections.sql
-execute $file$
--- Lists the tables whose triggers let logical replication pass, with the arguments of their protection. A
--- move to another server leaves them so: see docs/operations.md. Subscribed tables are left out.
-create or replace function fencegate.copied_protections()
-    returns table (relation regclass, fence text, fence_column name, mode text, operations text[])
-    language sql stable security definer set search_path = pg_catalog, pg_temp
-begin atomic
-    -- The stored arguments come first: a trigger that another role has replaced looks the same.
-    select p.relation, case when s.mode is null then p.fence else rtrim(s.fence, '/') end,
-           case when s.mode is null then p.fence_column else s.fence_column end,
-           coalesce(s.mode, p.mode), coalesce(s.operations, p.operations)
-      from fencegate.present_protections() p
-      join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
-      left join fencegate.protections() s on (s.schema_name, s.table_name) = (n.nspname, c.relname)
-     where p.relation in (
-           select a.relid from pg_trigger t
-            cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) a (relid)
-            where t.tgname like 'fencegate\_%' and t.tgenabled = 'O')
-       and not exists (
-           select from pg_subscription_rel r
-            where r.srrelid = p.relation or pg_partition_root(r.srrelid) = pg_partition_root(p.relation));
-end;
-$file$;
-
--- sql/tables/unprotect.sql
-execute $file$
--- Removes the protection of a table, of its partitions and of tables that inherit from it. For the table's owner.
-create or replace function fencegate.unprotect(target regclass) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
-as $$
-declare
-    part record;
-begin
-    if exists (select from pg_class c where c.oid = target and c.relispartition) then
-        raise exception '% is a partition', target
-            using errcode = 'wrong_object_type', hint = 'Unprotect the partitioned table, and with it all partitions.';
-    end if;
-    for part in
-        with recursive tree (id) as (
-            select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
-        select tree.id::regclass as name, t.tgname
-          from tree left join fencegate.own_triggers(tree.id) t on true
-    loop
-        if part.tgname is not null then
-            -- TimescaleDB drops the triggers of chunks together with those of their hypertable.
-            execute format('drop trigger if exists %I on %s', part.tgname, part.name);
-        end if;
-        perform fencegate.remember_protection(part.name, null, null, null, null);
-    end loop;
-end;
-$$;
-$file$;
-
--- sql/tables/renew_protections.sql
-execute $file$
--- Replaces the triggers of earlier versions, and those of a copy, on the tables that this role owns, and
--- warns of the others. `migrate` calls it. Not in a transaction block, unless `timeout` is zero:
---
---   call fencegate.renew_protections();
---
--- It tries again until the timeout while other transactions use a table. Writers queue behind each attempt:
--- see fencegate.longest_lock_wait.
-create or replace procedure fencegate.renew_protections(timeout interval default '10 s')
-    language plpgsql
-as $$
-declare
-    give_up timestamptz := clock_timestamp() + timeout;
-    present text := current_setting('lock_timeout');
-    patience text := case when timeout > '0' then extract(epoch from fencegate.longest_lock_wait()) || 's'
-                          else '1ms' end;
-    old record;
-    problem text;
-    is_busy boolean;
-begin
-    for old in
-        select distinct on (o.relation) o.*, o.relation::text as name, c.relowner::regrole as owner
-          from (select *, 'of a copy, which replicated' as kind from fencegate.copied_protections()
-                union all
-                select *, 'of an earlier version, which stale' from fencegate.outdated_protections()) o
-          join pg_catalog.pg_class c on c.oid = o.relation
-         order by o.relation, o.kind
-    loop
-        loop
-            problem := null;
-            is_busy := false;
-            begin
-                perform set_config('lock_timeout', patience, true);
-                perform fencegate.create_triggers(old.relation, old.fence, old.fence_column, old.mode, old.operations);
-                perform set_config('lock_timeout', present, true);
-            exception
-                when lock_not_available or deadlock_detected then
-                    is_busy := true;
-                    problem := 'other transactions use it';
-                when sqlstate 'ZF003' then
-                    problem := 'its schema is protected, so this needs the token of the schema''s fence';
-                when insufficient_privilege or undefined_column or wrong_object_type then
-                    problem := sqlerrm;
-            end;
-            exit when timeout <= '0';
-            commit;
-            exit when not is_busy or clock_timestamp() > give_up;
-            perform pg_sleep(0.5);
-        end loop;
-        if problem is not null then
-            raise warning '% keeps the triggers % writes can get past: %. '
-                          'As %, run: call fencegate.renew_protections()',
-                old.name, old.kind, problem, old.owner;
-        end if;
-    end loop;
-end;
-$$;
-$file$;
-
--- sql/tables/condition_column.sql
-execute $file$
--- Returns the present name of the column that the condition of a row trigger reads. It is empty if the
--- condition reads none, and null if this transaction's snapshot is older than the trigger.
-create or replace function fencegate.condition_column(relation oid, trigger name) returns text
-    language plpgsql stable
-as $$
-declare
-    id oid;
-    number int;
-begin
-    -- Two queries cost less than a join.
-    select t.oid into id from pg_trigger t where t.tgrelid = relation and t.tgname = trigger;
-    if not found then
-        return null;
-    end if;
-    select d.refobjsubid into number from pg_depend d
-     where d.classid = 'pg_trigger'::regclass and d.objid = id and d.refobjsubid > 0;
-    -- Not from pg_attribute, where an old snapshot shows the old name.
-    return coalesce(
-        (pg_identify_object_as_address('pg_class'::regclass, relation, number)).object_names[3], '');
-end;
-$$;
-$file$;
-
--- sql/tables/is_fence_column.sql
-execute $file$
--- Returns whether a column of a table can name the fence of each row. Triggers do not see virtual generated columns.
-create or replace function fencegate.is_fence_column(relation oid, name name) returns boolean
-    language plpgsql stable
-as $$
-begin
-    return exists (
-        select from pg_attribute a
-         where a.attrelid = relation and a.attname = name and a.attnum > 0 and not a.attisdropped and a.attgenerated <> 'v'
-           and a.atttypid in ('text'::regtype, 'varchar'::regtype, 'uuid'::regtype, 'int2'::regtype, 'int4'::regtype, 'int8'::regtype));
-end;
-$$;
-$file$;
-
--- sql/tables/broken_protections.sql
-execute $file$
--- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
--- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
--- listed under its new name. A dropped one is not listed until another one has its name.
---
--- It takes no lock on the tables, because gateways call it every minute.
---
--- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
-create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
-    language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
-    with outdated as (select o.relation from fencegate.outdated_protections() o),
-         stored as (select * from fencegate.protections())
-    select o.relation::text,
-           'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
-      from outdated o
-    union all
-    select p.relation::text,
-           case when r.is_renamed
-                then 'its fence column was renamed, and another has its name, so all writes are refused'
-                else 'a trigger was dropped, disabled or replaced' end
-      from fencegate.present_protections() p
-      join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
-     cross join lateral (
-          select bool_or(fencegate.condition_column(p.relation, t.tgname) not in ('', p.fence_column))
-                     and fencegate.is_fence_column(p.relation, p.fence_column),
-                 bool_or(t.tgenabled <> 'A')
-            from fencegate.own_triggers(p.relation) t) r (is_renamed, is_disabled)
-     -- The last part knows no detached partitions.
-     where r.is_renamed or r.is_disabled and not exists (
-               select from stored s where (s.schema_name, s.table_name) = (n.nspname, c.relname))
-    union all
-    select format('%I.%I', p.schema_name, p.table_name),
-           case when c.oid <> p.relation then 'another table has its name now'
-                else 'a trigger was dropped, disabled or replaced' end
-      from stored p
-      join pg_namespace n on n.nspname = p.schema_name
-      join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
-     cross join lateral (
-          -- As in pg_trigger.tgargs and tgtype.
-          select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode),
-                 4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
-                     + 16 * ('update' = any (p.operations))::int
-      ) as expected (arguments, events)
-     where c.oid not in (select o.relation from outdated o)
-       and (exists (
-                select from fencegate.wanted_triggers(c.oid, p.fence, p.fence_column, p.mode, p.operations) w
-                 where w.relation = c.oid and not exists (
-                     select from fencegate.own_triggers(c.oid) t
-                      where t.tgname = w.name and t.tgargs = expected.arguments
-                        and (t.tgname <> 'fencegate_statement'
-                             or t.tgtype = 2 + 32 + expected.events * (p.fence_column is null)::int)))
-            or c.oid in (
-                select part.id from pg_trigger t
-                 cross join lateral (select t.tgrelid union select pg_partition_ancestors(t.tgrelid)) part (id)
-                 where t.tgname like 'fencegate\_%' and t.tgenabled <> 'A'));
-end;
-$file$;
-
--- sql/tables/protect.sql
-execute $file$
--- Protects a table: nothing writes to it without the current token of its fence. The fence is one for the whole table, or the one that a
--- column names in each row. Call it again to change any of this, or to reach tables that inherit from the table since. For its owner.
---
---   fence_prefix => 'tenant:'  puts the row whose fence column is 7 under the fence tenant:7
---   mode => 'report'           lets every write pass, and stores those that it would have refused: fencegate.rejection
---   operations => 'update, delete'   leaves inserts free: any client may add a job, and only its current worker may finish it
---
--- It locks the table against writers for a moment: set lock_timeout first on a busy one.
-create or replace function fencegate.protect(
-    target regclass, fence text default null, fence_column text default null, mode text default 'enforce',
-    operations text default 'insert, update, delete', fence_prefix text default null
-) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
-as $$
-declare
-    relation pg_class;
-    guarded text[] := regexp_split_to_array(lower(btrim(operations)), '\s*,\s*');
-    fence_or_prefix text := coalesce(fence, nullif(fence_prefix, ''));
-    child regclass;
-    role record;
-begin
-    select c.* into relation from pg_class c where c.oid = target;
-    if relation.relkind is null or relation.relkind not in ('r', 'p') then
-        raise exception '% cannot be protected: it is not a table', coalesce(target::text, 'null')
-            using errcode = 'wrong_object_type', hint = 'For a view, protect the tables under it.';
-    elsif relation.relnamespace = 'fencegate'::regnamespace then
-        raise exception '% is one of fencegate''s own tables', target
-            using errcode = 'wrong_object_type', hint = 'Protect your own tables.';
-    elsif relation.relispartition then
-        raise exception '% is a partition', target
-            using errcode = 'wrong_object_type', hint = 'Protect the partitioned table, and with it all partitions.';
-    elsif not pg_has_role(relation.relowner, 'usage') then
-        raise exception 'only the owner of % may protect it', target
-            using errcode = 'insufficient_privilege',
-                  hint = format('Connect as %s, or as a member of that role.', relation.relowner::regrole);
-    elsif mode is null or mode not in ('enforce', 'report') then
-        raise exception 'there is no mode "%"', mode
-            using errcode = 'invalid_parameter_value', hint = 'The modes are enforce and report.';
-    elsif guarded is null or not guarded <@ array['insert', 'update', 'delete'] then
-        raise exception 'operations => "%" is not a list of operations', operations
-            using errcode = 'invalid_parameter_value', hint = 'Name one or more of insert, update and delete: operations => ''update, delete''';
-    elsif num_nulls(fence, fence_column) <> 1 then
-        raise exception 'a table must be protected by either one fence or one column'
-            using errcode = 'invalid_parameter_value', hint = 'Give either fence => or fence_column =>.';
-    elsif fence_prefix <> '' and fence_column is null then
-        raise exception 'a fence prefix needs a fence column'
-            using errcode = 'invalid_parameter_value', hint = 'Give fence_column => in place of fence =>.';
-    elsif not fencegate.is_fence_name(concat(fence_prefix, '0')) then
-        raise exception 'no fence name can begin with this fence prefix'
-            using errcode = 'invalid_parameter_value',
-                  hint = 'The prefix must be shorter than 200 bytes, without slashes and control characters.';
-    elsif relation.relkind = 'p' and 'update' = any (guarded) and 'delete' <> all (guarded) then
-        raise exception '% is partitioned, so its updates must be protected together with its deletes', target
-            using errcode = 'invalid_parameter_value',
-                  hint = 'To Postgres, an update that moves a row to another partition is a delete. Pass operations => ''update, delete''';
-    elsif fence_column is not null and not fencegate.is_fence_column(target, fence_column) then
-        raise exception '% has no column "%" that can name a fence', target, fence_column
-            using errcode = 'undefined_column',
-                  hint = 'The column must be text, varchar, uuid or an integer, and not virtual. For another type, '
-                         'such as citext or a domain, add a generated column and name that: '
-                         'fence text generated always as (...) stored';
-    elsif fence is not null then
-        perform fencegate.require_fence_name(fence);
-    end if;
-
-    perform fencegate.create_triggers(target, fence_or_prefix, fence_column, mode, guarded);
-    if relation.relkind = 'p' then
-        -- A partition may have been protected before it became one.
-        perform fencegate.remember_protection(p.relid, null, null, null, null)
-           from pg_partition_tree(target) p where p.level > 0;
-    else
-        for child in select i.inhrelid from pg_inherits i where i.inhparent = target loop
-            perform fencegate.protect(child, fence, fence_column, mode, operations, fence_prefix);
-        end loop;
-    end if;
-    perform fencegate.remember_protection(target, fence_or_prefix, fence_column, mode, guarded);
-
-    for child in
-        select p.relid from pg_partition_tree(target) p join pg_class c on c.oid = p.relid
-         where c.relkind = 'f'
-    loop
-        raise warning 'the partition % is a foreign table: its server can commit after the lease', child
-            using hint = 'Postgres cannot end that commit. Keep the rows that need a fence in this database.';
-    end loop;
-    if fencegate.takeover_warning() is not null
-       and not exists (select from pg_inherits i where i.inhrelid = target) then
-        raise warning '%', fencegate.takeover_warning();
-    end if;
-    if fencegate.pattern_warning(fence_or_prefix) is not null
-       and not exists (select from pg_inherits i where i.inhrelid = target) then
-        raise warning '%', fencegate.pattern_warning(fence_or_prefix);
-    end if;
-    for role in
-        select distinct a.grantee from aclexplode(relation.relacl) a
-         where a.privilege_type = 'TRIGGER' and a.grantee <> relation.relowner
-    loop
-        raise warning '% may replace the triggers that protect %', case when role.grantee = 0 then 'every role'
-                                                                       else role.grantee::regrole::text end, target
-            using hint = format('revoke trigger on %s from %s', target,
-                                case when role.grantee = 0 then 'public' else role.grantee::regrole::text end);
-    end loop;
-end;
-$$;
-$file$;
-
--- sql/tables/lost_protections.sql
-execute $file$
--- Lists each table of fencegate.broken_protections once, with the statement that protects it again, and with
--- a warning that says both. `fence` is null if a column names the fence.
-create or replace function fencegate.lost_protections()
-    returns table (protected_table text, fence text, problem text, remedy text, warning text)
-    language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
-    with known (name, is_stored, fence, fence_column, mode, operations) as (
-        select format('%I.%I', p.schema_name, p.table_name), true, rtrim(p.fence, '/'), p.fence_column, p.mode,
-               p.operations
-          from fencegate.protections() p
-        union all
-        -- Only its triggers know the arguments of a detached partition.
-        select p.relation::text, false, p.fence, p.fence_column, p.mode, p.operations
-          from fencegate.present_protections() p
-    ), renewable (name) as (
-        select o.relation::text from fencegate.outdated_protections() o
-        union
-        select c.relation::text from fencegate.copied_protections() c)
-    select distinct on (b.protected_table)
-           b.protected_table, case when p.fence_column is null then p.fence end, r.problem, r.remedy,
-           format('%s is not protected any more: %s. If that is intended, call fencegate.unprotect(%L). '
-                  'Otherwise run as the table''s owner: %s',
-                  b.protected_table, r.problem, b.protected_table, r.remedy)
-      from fencegate.broken_protections() b
-      join known p on p.name = b.protected_table
-     cross join lateral (
-          -- A problem may end with its own remedy.
-          select split_part(b.problem, ';', 1),
-                 case when p.name in (select name from renewable) then 'call fencegate.renew_protections();'
-                 else format('select fencegate.protect(%s);', concat_ws(', ',
-                     quote_literal(p.name),
-                     case when p.fence_column is null then 'fence => ' || quote_literal(p.fence) end,
-                     'fence_column => ' || quote_literal(p.fence_column),
-                     case when p.fence_column is not null then 'fence_prefix => ' || quote_literal(p.fence) end,
-                     'mode => ' || quote_literal(p.mode),
-                     case when not p.operations @> '{insert,update,delete}'
-                          then 'operations => ' || quote_literal(array_to_string(p.operations, ', ')) end))
-                 end) r (problem, remedy)
-     order by b.protected_table, p.is_stored desc, r.problem;
-end;
 $file$;
 
 -- sql/reports/setup_warnings.sql
@@ -5887,77 +6113,6 @@ end;
 $$;
 $file$;
 
--- sql/tables/create_triggers.sql
-execute $file$
--- Gives a table and its partitions the triggers of fencegate.wanted_triggers, and drops its other ones.
-create or replace function fencegate.create_triggers(
-    target regclass, fence text, fence_column name, mode text, operations text[]
-) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
-as $$
-declare
-    trigger record;
-begin
-    -- Nested, because each inner query needs its extension.
-    if exists (select from pg_extension e where e.extname = 'citus') then
-        if exists (select from pg_dist_partition p where p.logicalrelid = target and p.colocationid <> 0) then
-            raise exception '% cannot be protected: Citus allows no triggers on its workers', target
-                using errcode = 'wrong_object_type',
-                      hint = 'Guard its writers: with a client, the gateway, or fencegate.enter.';
-        end if;
-    end if;
-    if exists (select from pg_extension e where e.extname = 'timescaledb') then
-        if exists (select from timescaledb_information.hypertables h
-                    where format('%I.%I', h.hypertable_schema, h.hypertable_name) = target::text
-                      and (h.num_chunks > 0 or h.compression_enabled)) then
-            raise exception '% cannot be protected: TimescaleDB refuses the triggers once a hypertable has '
-                            'chunks or a columnstore', target
-                using errcode = 'wrong_object_type',
-                      hint = 'Protect a hypertable while it is empty. Or guard its writers: with a client, '
-                             'the gateway, or fencegate.enter.';
-        end if;
-    end if;
-    for trigger in
-        select t.tgrelid::regclass as relation, t.tgname as name
-          from (select target union select p.relid from pg_partition_tree(target) p) part (relation)
-         cross join fencegate.own_triggers(part.relation) t
-        except
-        select w.relation, w.name from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) w
-    loop
-        execute format('drop trigger %I on %s', trigger.name, trigger.relation);
-    end loop;
-    for trigger in select * from fencegate.wanted_triggers(target, fence, fence_column, mode, operations) loop
-        execute trigger.definition;
-        -- Also for logical replication, and whatever session_replication_role says.
-        execute format('alter table %s enable always trigger %I', trigger.relation, trigger.name);
-    end loop;
-end;
-$$;
-$file$;
-
--- sql/tables/follow_tables.sql
-execute $file$
--- Stores the present names and OIDs of the protected tables in fencegate.protected_table, and deletes the rows
--- of dropped tables. It writes only the rows that change.
-create or replace function fencegate.follow_tables() returns void
-    language sql volatile set search_path = pg_catalog, pg_temp set jit = off
-begin atomic
-    with present as (select * from fencegate.protections()),
-         deleted as (
-             delete from fencegate.protected_table p
-              where (p.schema_name, p.table_name) not in (select schema_name, table_name from present))
-    insert into fencegate.protected_table
-           (schema_name, table_name, relation, fence, fence_column, mode, operations)
-    select * from present
-    except
-    select p.schema_name, p.table_name, p.relation, p.fence, p.fence_column, p.mode, p.operations
-      from fencegate.protected_table p
-    on conflict (schema_name, table_name) do update
-       set (relation, fence, fence_column, mode, operations)
-         = (excluded.relation, excluded.fence, excluded.fence_column, excluded.mode, excluded.operations);
-end;
-$file$;
-
 -- sql/tables/has_new_partition.sql
 execute $file$
 -- Only for the triggers of earlier versions, until fencegate.renew_protections has replaced them.
@@ -5986,23 +6141,6 @@ create or replace function fencegate.has_parent(relation regclass) returns boole
 as $$
 begin
     return exists (select from pg_catalog.pg_inherits i where i.inhrelid operator(pg_catalog.=) relation);
-end;
-$$;
-$file$;
-
--- sql/tables/inherits_trigger.sql
-execute $file$
--- Returns whether a partition has inherited a trigger that does the work of its own one with this name. It is
--- declared immutable for the same reason as fencegate.statement_seed.
-create or replace function fencegate.inherits_trigger(relation regclass, name name) returns boolean
-    language plpgsql immutable set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
-as $$
-begin
-    return exists (
-        select from pg_trigger own join pg_trigger t using (tgrelid, tgfoid, tgtype, tgargs)
-         where own.tgrelid = relation and own.tgname = name and t.tgparentid <> 0 and t.tgenabled = 'A'
-           -- An old snapshot still shows the triggers that went when the partition was detached.
-           and pg_describe_object(t.tableoid, t.oid, 0) is not null);
 end;
 $$;
 $file$;
@@ -6064,93 +6202,6 @@ end;
 $$;
 $file$;
 
--- sql/tables/lift_protection.sql
-execute $file$
--- Lets this transaction write to a protected table without a token, and also to its partitions and the tables
--- that inherit from it. For their owner. It takes no lock on them, and other transactions are still checked.
---
---   begin; select fencegate.lift_protection('invoice', 'undo a double payment'); update invoice ...; commit;
-create or replace function fencegate.lift_protection(target regclass, reason text default null) returns void
-    language plpgsql volatile set search_path = pg_catalog, pg_temp
-as $$
-begin
-    if not exists (select from pg_class c where c.oid = target and c.relkind in ('r', 'p', 'f')) then
-        raise exception 'cannot lift the protection of %: it is not a table', coalesce(target::text, 'null')
-            using errcode = 'wrong_object_type', hint = 'For a view, name the tables under it.';
-    end if;
-    with recursive tree (id) as (
-        select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
-    insert into fencegate.lift_request (relation, table_name, reason)
-    select tree.id, (pg_identify_object('pg_class'::regclass, tree.id, 0)).identity, left(reason, 1000)
-      from tree
-    on conflict do nothing;
-exception when with_check_option_violation then
-    raise exception 'cannot lift the protection of %: the role % must own the table and all its partitions',
-        target, current_user
-        using errcode = 'insufficient_privilege', hint = 'Connect as the owner, or acquire the fence.';
-end;
-$$;
-$file$;
-
-if is_upgrade or to_regclass('fencegate.lift_request') is null then
--- sql/tables/lift_request.sql
-execute $file$
--- The only way for other roles to insert into fencegate.lifted_protection. The check option admits only the
--- table's owner. A `security definer` function could not check that, because it sees only `session_user`,
--- and another role's code can run in the owner's session, for example to refresh a materialized view.
-create or replace view fencegate.lift_request as
-    select l.relation, l.table_name, l.reason from fencegate.lifted_protection l
-     where exists (select from pg_class c where c.oid = l.relation and pg_has_role(c.relowner, 'usage'))
-       -- An old snapshot may show a former owner. This function reads the present state.
-       and has_table_privilege(l.relation, 'trigger with grant option')
-       and l.table_name = (pg_identify_object('pg_class'::regclass, l.relation, 0)).identity
-    with check option;
-$file$;
-end if;
-
--- sql/tables/partition_tree.sql
-execute $file$
--- Like pg_partition_tree, which locks every partition. This function takes no lock, so that a check of the
--- protections neither waits for a migration nor delays one.
-create or replace function fencegate.partition_tree(target regclass)
-    returns table (relid regclass, level int)
-    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
-as $$
-begin
-    if not exists (select from pg_class c where c.oid = target and (c.relkind = 'p' or c.relispartition)) then
-        return;
-    end if;
-    return query
-        with recursive tree (id, depth) as (
-            select target::oid, 0
-            union all
-            select i.inhrelid, tree.depth + 1 from tree join pg_inherits i on i.inhparent = tree.id)
-        select tree.id::regclass, tree.depth from tree
-         -- An old snapshot still shows the partitions that have been detached since.
-         where target in (select a.relid from pg_partition_ancestors(tree.id) a);
-end;
-$$;
-$file$;
-
--- sql/tables/protect_signatures.sql
-execute $file$
--- The released signatures of protect, which a grant or to_regprocedure may name.
---
--- Postgres must find one best function for every call. So these two have no defaults, and the function with
--- defaults differs from them in the type of fence_column.
-create or replace function fencegate.protect(
-    target regclass, fence text, fence_column name, mode text, operations text
-) returns void
-    language sql volatile set search_path = pg_catalog, pg_temp
-as $$ select fencegate.protect(target, fence, fence_column::text, mode, operations) $$;
-
-create or replace function fencegate.protect(
-    target regclass, fence text, fence_column name, mode text, operations text, fence_prefix text
-) returns void
-    language sql volatile set search_path = pg_catalog, pg_temp
-as $$ select fencegate.protect(target, fence, fence_column::text, mode, operations, fence_prefix) $$;
-$file$;
-
 -- sql/tables/refuse_fence_column.sql
 execute $file$
 -- Refuses or reports a write to a table whose column cannot name the fence of each row any more.
@@ -6163,47 +6214,6 @@ begin
     else
         raise exception 'write to % refused: its column "%", which named the fence of each row, is gone, replaced or has another type', relation::regclass, name
             using errcode = 'ZF003', hint = 'Its owner has to call fencegate.protect again.';
-    end if;
-end;
-$$;
-$file$;
-
--- sql/tables/remember_protection.sql
-execute $file$
--- Stores the arguments of fencegate.protect, or deletes them where `mode` is null. Table owners call it through protect and unprotect, and
--- only for their own tables.
-create or replace function fencegate.remember_protection(
-    target regclass, fence text, fence_column name, mode text, operations text[]
-) returns void
-    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
-as $$
-declare
-    relation pg_class;
-    schema name;
-    -- A login that assumes the owner's role with `set role` need not inherit that role's privileges.
-    assumed_role name := coalesce(nullif(current_setting('role'), 'none'), session_user);
-begin
-    select c.* into relation from pg_class c where c.oid = target;
-    select n.nspname into schema from pg_namespace n where n.oid = relation.relnamespace;
-    if not pg_has_role(session_user, relation.relowner, 'usage')
-       and not pg_has_role(assumed_role, relation.relowner, 'usage') then
-        raise exception 'only the owner of % may protect it', target using errcode = 'insufficient_privilege';
-    end if;
-    -- A renamed table keeps its row if the target has taken its old name.
-    if exists (select from fencegate.protected_table p, fencegate.own_triggers(p.relation)
-                where (p.schema_name, p.table_name) = (schema, relation.relname) and p.relation <> target) then
-        perform fencegate.follow_tables();
-    end if;
-    -- Also under the name that it had before. After a restore another table may have its number.
-    delete from fencegate.protected_table p
-     where (p.schema_name, p.table_name) = (schema, relation.relname)
-        or p.relation = target and not exists (
-               select from pg_class c join pg_namespace n on n.oid = c.relnamespace
-                where (n.nspname, c.relname) = (p.schema_name, p.table_name) and c.relkind in ('r', 'p'));
-    if mode is not null then
-        insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
-        values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,
-                mode, operations);
     end if;
 end;
 $$;
@@ -6281,16 +6291,6 @@ begin
     return pg_catalog.uuid_hash_extended(pg_catalog.gen_random_uuid(), 0);
 end;
 $$;
-$file$;
-
--- sql/tables/stored_fence.sql
-execute $file$
--- Returns the value of fencegate.protected_table.fence. A prefix is stored with a slash behind it, which no
--- fence name has. Gateways before 0.1.7 therefore refuse to serve the table. They would otherwise ignore the
--- prefix, and in report mode write its rows under the wrong fence.
-create or replace function fencegate.stored_fence(fence text, fence_column name) returns text
-    language sql immutable parallel safe
-    return case when fence_column is null then fence else fence || '/' end;
 $file$;
 
 -- sql/tables/wait_for_renewal.sql
@@ -7178,6 +7178,35 @@ end;
 $$;
 $file$;
 
+-- sql/protections/grants.sql
+execute $file$
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.protect(regclass, text, text, text, text, text),
+    fencegate.protect(regclass, text, name, text, text),
+    fencegate.protect(regclass, text, name, text, text, text),
+    fencegate.unprotect(regclass),
+    fencegate.lift_protection(regclass, text),
+    fencegate.remember_protection(regclass, text, name, text, text[]),
+    fencegate.broken_protections(),
+    fencegate.lost_protections(),
+    fencegate.protections(),
+    fencegate.trigger_arguments(text, name, text),
+    fencegate.partition_tree(regclass),
+    fencegate.is_fence_column(oid, name),
+    fencegate.wanted_triggers(regclass, text, name, text, text[]),
+    fencegate.own_triggers(regclass),
+    fencegate.create_triggers(regclass, text, name, text, text[]),
+    fencegate.present_protections(),
+    fencegate.outdated_protections(),
+    fencegate.copied_protections(),
+    fencegate.inherits_trigger(regclass, name)
+to public;
+grant execute on procedure fencegate.renew_protections(interval) to public;
+grant insert on fencegate.lift_request to public;
+grant select on fencegate.lifted_protection to public;
+$file$;
+
 -- sql/reports/grants.sql
 execute $file$
 -- The functions of this folder that programs may call.
@@ -7230,25 +7259,6 @@ $file$;
 execute $file$
 -- The functions of this folder that programs may call.
 grant execute on function
-    fencegate.protect(regclass, text, text, text, text, text),
-    fencegate.protect(regclass, text, name, text, text),
-    fencegate.protect(regclass, text, name, text, text, text),
-    fencegate.unprotect(regclass),
-    fencegate.lift_protection(regclass, text),
-    fencegate.remember_protection(regclass, text, name, text, text[]),
-    fencegate.broken_protections(),
-    fencegate.lost_protections(),
-    fencegate.protections(),
-    fencegate.trigger_arguments(text, name, text),
-    fencegate.partition_tree(regclass),
-    fencegate.is_fence_column(oid, name),
-    fencegate.wanted_triggers(regclass, text, name, text, text[]),
-    fencegate.own_triggers(regclass),
-    fencegate.create_triggers(regclass, text, name, text, text[]),
-    fencegate.present_protections(),
-    fencegate.outdated_protections(),
-    fencegate.copied_protections(),
-    fencegate.inherits_trigger(regclass, name),
     fencegate.statement_seed(),
     fencegate.is_first_row(bigint),
     fencegate.has_parent(regclass),
@@ -7257,9 +7267,6 @@ grant execute on function
     fencegate.check_rows(),
     fencegate.check_statement()
 to public;
-grant execute on procedure fencegate.renew_protections(interval) to public;
-grant insert on fencegate.lift_request to public;
-grant select on fencegate.lifted_protection to public;
 $file$;
 
 -- sql/tokens/grants.sql

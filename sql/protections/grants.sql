@@ -1,0 +1,25 @@
+-- The functions of this folder that programs may call.
+grant execute on function
+    fencegate.protect(regclass, text, text, text, text, text),
+    fencegate.protect(regclass, text, name, text, text),
+    fencegate.protect(regclass, text, name, text, text, text),
+    fencegate.unprotect(regclass),
+    fencegate.lift_protection(regclass, text),
+    fencegate.remember_protection(regclass, text, name, text, text[]),
+    fencegate.broken_protections(),
+    fencegate.lost_protections(),
+    fencegate.protections(),
+    fencegate.trigger_arguments(text, name, text),
+    fencegate.partition_tree(regclass),
+    fencegate.is_fence_column(oid, name),
+    fencegate.wanted_triggers(regclass, text, name, text, text[]),
+    fencegate.own_triggers(regclass),
+    fencegate.create_triggers(regclass, text, name, text, text[]),
+    fencegate.present_protections(),
+    fencegate.outdated_protections(),
+    fencegate.copied_protections(),
+    fencegate.inherits_trigger(regclass, name)
+to public;
+grant execute on procedure fencegate.renew_protections(interval) to public;
+grant insert on fencegate.lift_request to public;
+grant select on fencegate.lifted_protection to public;
