@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 64;
+    revision constant int := 65;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1175,7 +1175,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 64$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 65$$;
 
 
 -- sql/fences/clock.sql
@@ -4543,7 +4543,8 @@ begin atomic
                select from stored s where (s.schema_name, s.table_name) = (n.nspname, c.relname))
     union all
     select format('%I.%I', p.schema_name, p.table_name),
-           case when c.oid <> p.relation then 'another table has its name now'
+           -- A restore changes the OID, too.
+           case when c.oid <> p.relation then 'another table has its name now, or it has lost its triggers'
                 else 'a trigger was dropped, disabled or replaced' end
       from stored p
       join pg_namespace n on n.nspname = p.schema_name

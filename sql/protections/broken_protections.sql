@@ -30,7 +30,8 @@ begin atomic
                select from stored s where (s.schema_name, s.table_name) = (n.nspname, c.relname))
     union all
     select format('%I.%I', p.schema_name, p.table_name),
-           case when c.oid <> p.relation then 'another table has its name now'
+           -- A restore changes the OID, too.
+           case when c.oid <> p.relation then 'another table has its name now, or it has lost its triggers'
                 else 'a trigger was dropped, disabled or replaced' end
       from stored p
       join pg_namespace n on n.nspname = p.schema_name

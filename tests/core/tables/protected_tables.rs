@@ -575,7 +575,7 @@ async fn broken_protections_are_listed() {
              alter table t enable always trigger fencegate_statement",
             trigger,
         ),
-        ("alter table t rename to old; create table t (like old including all)", "public.t: another table has its name now"),
+        ("alter table t rename to old; create table t (like old including all)", "public.t: another table has its name now, or it has lost its triggers"),
         ("drop table t", ""),
         ("alter table t inherit base", ""),
         ("alter table p1 disable trigger fencegate_row_insert_0", "public.part: a trigger was dropped, disabled or replaced"),

@@ -171,6 +171,7 @@ async fn error_names_the_reason() {
         ("invoice --fence a/b", 2, "--fence"),
         ("invoice --fence f --column ledger", 2, "--column"),
         ("invoice", 2, "--fence"),
+        ("invoice --fence-prefix tenant:", 2, "--fence-column"),
         ("invoice --fence f --mode enforced", 2, "'enforce'"),
         (
             &format!("invoice --fence f --store {clerk}"),

@@ -41,23 +41,23 @@ pub struct ProtectCommand {
     #[arg(
         long,
         value_name = "NAME",
-        required_unless_present_any = ["fence_column", "column"],
+        required_unless_present_any = ["fence_column", "column", "fence_prefix"],
         conflicts_with_all = ["fence_column", "column"]
     )]
     fence: Option<FenceName>,
     /// The column that names the fence of each row
-    #[arg(long, value_name = "COLUMN")]
+    #[arg(long, value_name = "COLUMN", group = "any_column")]
     fence_column: Option<String>,
     /// The same as --fence-column
-    #[arg(
-        long,
-        value_name = "COLUMN",
-        conflicts_with = "fence_column",
-        hide_short_help = true
-    )]
+    #[arg(long, value_name = "COLUMN", group = "any_column", hide_short_help = true)]
     column: Option<String>,
     /// What precedes the column's value in the fence: with tenant:, the value 7 has the fence tenant:7
-    #[arg(long, value_name = "PREFIX", conflicts_with = "fence")]
+    #[arg(
+        long,
+        value_name = "PREFIX",
+        conflicts_with = "fence",
+        requires = "any_column"
+    )]
     fence_prefix: Option<String>,
     /// What happens to writes without the current token
     #[arg(long, value_name = "MODE", default_value = "enforce")]
