@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 65;
+    revision constant int := 66;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1175,7 +1175,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 65$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 66$$;
 
 
 -- sql/fences/clock.sql
@@ -7171,7 +7171,7 @@ begin
          where p.pronamespace = 'fencegate'::regnamespace
            and p.proname in ('take_v1', 'acquire_many_v1', 'release_v1', 'acquire_once_for_v1',
                              'begin_run_v1', 'skip_reason_v1', 'acquire_once_for_v2', 'begin_run_v2',
-                             'protect_v1')
+                             'protect_v1', 'protect_v2')
     loop
         execute format('grant execute on function %s to public', kept);
     end loop;

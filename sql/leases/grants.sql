@@ -21,7 +21,7 @@ begin
          where p.pronamespace = 'fencegate'::regnamespace
            and p.proname in ('take_v1', 'acquire_many_v1', 'release_v1', 'acquire_once_for_v1',
                              'begin_run_v1', 'skip_reason_v1', 'acquire_once_for_v2', 'begin_run_v2',
-                             'protect_v1')
+                             'protect_v1', 'protect_v2')
     loop
         execute format('grant execute on function %s to public', kept);
     end loop;
