@@ -168,3 +168,40 @@ async fn version_includes_what_other_operations_do_to_the_row() {
     put_and(&served, 3, json!({"op": "call", "function": "hand_over"}), None).await;
     assert_eq!(served.rows("bill").await, "(1,other,,3)");
 }
+
+/// The gateway reads the row again after the call, which must not fail the transaction.
+#[tokio::test]
+async fn call_may_change_its_session_and_rely_on_deferred_constraints() {
+    let schema = "
+        create type kind as enum ('a', 'b', 'c');
+        create table item (kind kind primary key);
+        create role nobody;
+        create function set_role() returns void language sql as 'set local role nobody';
+        create function set_path() returns void language sql as 'set local search_path = elsewhere';
+        create table parent (id int primary key);
+        create table child (id int references parent initially deferred);
+        create table event ();
+        create function adopt() returns trigger language plpgsql as
+            'begin insert into child values (1); insert into parent values (1); return null; end';
+        create constraint trigger adopt after insert on event initially deferred
+            for each row execute function adopt();
+        create function announce() returns void language sql as 'insert into event default values'";
+    let functions = [
+        "set_role:fence=billing",
+        "set_path:fence=billing",
+        "announce:fence=billing",
+    ];
+    let mut served = ServedTables::with_functions(&[schema], &["item:fence=billing"], &functions).await;
+    let token = served.client.acquire("billing").await;
+    for (key, function) in [("a", "set_role"), ("b", "set_path"), ("c", "announce")] {
+        let operations = json!([{"fence": "billing", "table": "item", "key": key, "value": {}},
+                                {"op": "call", "fence": "billing", "function": function}]);
+        served
+            .client
+            .transact(json!({"billing": token}), operations)
+            .await
+            .expect(200);
+    }
+    assert_eq!(served.rows("item").await, "(a) (b) (c)");
+    assert_eq!(served.rows("child").await, "(1)");
+}

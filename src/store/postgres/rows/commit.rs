@@ -1,11 +1,11 @@
-//! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers or calls
-//! may have changed, and stores the answer under the idempotency key.
+//! The commit of a request. The same round trip runs deferred triggers, reads the rows that triggers may have
+//! changed, and stores the answer under the idempotency key.
 
-use sqlx::{Row, postgres::PgRow};
+use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 
-use super::{FIRE_DEFERRED_TRIGGERS, RowWriter, classify, failure::malformed_result};
+use super::{FIRE_DEFERRED_TRIGGERS, Rereads, RowWriter, classify, failure::malformed_result};
 use crate::{
-    database::postgres::column,
+    database::{SqlClass, postgres::column},
     store::{
         RowKey, StoreError, Version, WriteResult,
         postgres::request::{
@@ -25,6 +25,9 @@ impl RowWriter<'_> {
         if !self.session.is_in_transaction() {
             return Ok(());
         }
+        if !self.optional_rereads.is_empty() {
+            Box::pin(self.reread_if_possible(written)).await?;
+        }
         let last = self.last_statement(key, written).await?;
         let fires_triggers = last.is_some() || self.written_bulk.is_some();
         let mut statements = Vec::from_iter(fires_triggers.then_some(FIRE_DEFERRED_TRIGGERS));
@@ -39,6 +42,21 @@ impl RowWriter<'_> {
         }
     }
 
+    /// Updates the results of rows that other operations may have changed. A function may also have changed the
+    /// role or the search path, so that the rows cannot be read. That must not fail the transaction.
+    async fn reread_if_possible(&mut self, written: &mut [WriteResult]) -> Result<(), StoreError> {
+        let (versions, body) = reread_results(&self.optional_rereads, written);
+        let query = sqlx::query(AssertSqlSafe(format!("select {versions}, {body}")));
+        self.session.control("savepoint reread").await?;
+        match self.session.fetch(query.persistent(false)).await {
+            Ok(rows) => update_results(written, &rows).ok_or_else(malformed_result),
+            Err(error) if SqlClass::of(&error) == Some(SqlClass::SyntaxOrAccess) => {
+                Ok(self.session.control("rollback to savepoint reread").await?)
+            }
+            Err(error) => Err(classify(error)),
+        }
+    }
+
     /// Returns the statement that stores the answer, and returns the versions and the body after any rereads.
     async fn last_statement(
         &mut self,
@@ -48,7 +66,7 @@ impl RowWriter<'_> {
         if key.is_none() && self.rereads.is_empty() {
             return Ok(None);
         }
-        let (versions, reread_body) = self.reread_results(written);
+        let (versions, reread_body) = reread_results(&self.rereads, written);
         let reread = format!("select {versions} as versions, {reread_body} as body");
         let Some(key) = key else {
             return Ok(Some(reread));
@@ -77,24 +95,24 @@ impl RowWriter<'_> {
             "with reread as ({reread}), stored as ({insert}) table reread"
         )))
     }
+}
 
-    /// Returns the expressions of all versions, and of a body that is read again.
-    fn reread_results(&self, written: &[WriteResult]) -> (String, &str) {
-        let mut versions = column(written, |result| {
-            result
-                .version
-                .map_or("null".into(), |version| version.to_string())
-        });
-        let mut body = "null::text";
-        // If a trigger has deleted the row, the result stays as it was written.
-        for reread in self.rereads.values() {
-            versions[reread.index] = format!("coalesce({}, {})", reread.version, versions[reread.index]);
-            if let Some(json) = &reread.json {
-                body = json;
-            }
+/// Returns the expressions of all versions, and of a body that is read again.
+fn reread_results<'a>(rereads: &'a Rereads<'_>, written: &[WriteResult]) -> (String, &'a str) {
+    let mut versions = column(written, |result| {
+        result
+            .version
+            .map_or("null".into(), |version| version.to_string())
+    });
+    let mut body = "null::text";
+    // If a trigger has deleted the row, the result stays as it was written.
+    for reread in rereads.values() {
+        versions[reread.index] = format!("coalesce({}, {})", reread.version, versions[reread.index]);
+        if let Some(json) = &reread.json {
+            body = json;
         }
-        (format!("array[{}]::bigint[]", versions.join(", ")), body)
     }
+    (format!("array[{}]::bigint[]", versions.join(", ")), body)
 }
 
 fn update_results(written: &mut [WriteResult], rows: &[PgRow]) -> Option<()> {

@@ -50,15 +50,20 @@ pub(super) struct RowWriter<'a> {
     has_entered: bool,
     /// Whether one operation may change the row of another.
     has_side_effects: bool,
-    /// By table and key, for the last write of each row.
-    rereads: BTreeMap<(&'a str, RowKey), Reread>,
+    /// For the rows of tables with late effects. They are part of the commit.
+    rereads: Rereads<'a>,
+    /// For the other rows, if operations have side effects. These rereads may fail.
+    optional_rereads: Rereads<'a>,
     /// Kept to find the row that a deferred constraint rejects.
     written_bulk: Option<Bulk<'a>>,
     statement_key: Option<&'a RequestKey<'a>>,
 }
 
-/// Expressions without parameters that read a written row again, after all triggers and calls. They are null if
-/// the row is gone. If the table's own triggers may have moved it to another fence, they reject the request.
+/// By table and key, for the last write of each row.
+type Rereads<'a> = BTreeMap<(&'a str, RowKey), Reread>;
+
+/// Expressions without parameters that read a written row again, after triggers and calls. They are null if the
+/// row is gone. If the table's own triggers may have moved it to another fence, they reject the request.
 struct Reread {
     /// The index of the operation.
     index: usize,
@@ -80,6 +85,7 @@ impl<'a> RowWriter<'a> {
             has_entered,
             has_side_effects: has_side_effects(definitions, &transaction.operations),
             rereads: BTreeMap::new(),
+            optional_rereads: BTreeMap::new(),
             written_bulk: None,
             statement_key: None,
         }

@@ -81,9 +81,17 @@ impl<'a> RowWriter<'a> {
         let is_deleted = matches!(change, RowChange::Delete(_));
         if let Some(key) = key.as_ref().filter(|_| self.needs_reread(scope.table)) {
             let row = (scope.table.identifier.as_str(), key.clone());
-            match is_deleted {
-                true => self.rereads.remove(&row),
-                false => self.rereads.insert(row, self.reread(scope, index, key)?),
+            let reread = (!is_deleted)
+                .then(|| self.reread(scope, index, key))
+                .transpose()?;
+            let rereads = if scope.table.has_late_effects {
+                &mut self.rereads
+            } else {
+                &mut self.optional_rereads
+            };
+            match reread {
+                Some(reread) => rereads.insert(row, reread),
+                None => rereads.remove(&row),
             };
         }
         Ok(WriteResult {
