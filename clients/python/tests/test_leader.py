@@ -176,6 +176,46 @@ def test_loss_of_an_inner_lock_begins_a_new_term_even_if_its_token_was_adopted(f
     assert count_terms(locks, fence, fail) == 2
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("others", [[], ["another"]])
+def test_loss_of_an_acquired_and_adopted_lock_begins_a_new_term(is_async, others, fence, sql):
+    engine, inners = make_engine(), []
+    locks = Client(engine)
+
+    def work(_):
+        inners.append(inner := locks.lock(fence + "inner", *(fence + name for name in others)).acquire())
+        try:
+            if len(inners) == 1:
+                sql("select fencegate.force_release(%s)", fence + "inner")
+            with locks.adopt(fence + "inner", inner.tokens[fence + "inner"]):
+                pay(engine)
+        finally:
+            inner.release()
+
+    async def async_work(lease):
+        work(lease)
+
+    asyncio.run(locks.lead(fence, async_work)) if is_async else locks.lead(fence, work)
+    assert len(inners) == 2
+
+
+def test_refusal_of_the_adopted_token_of_an_earlier_term_is_raised(fence, sql):
+    engine, terms = make_engine(), []
+    locks = Client(engine)
+
+    def work(lease):
+        terms.append(lease)
+        assert len(terms) <= 2
+        if len(terms) == 1:
+            sql("select fencegate.force_release(%s)", fence)
+        with fencegate.unguarded():
+            pay_with_token(locks, engine, terms[0])
+
+    with pytest.raises(LeaseLost):
+        locks.lead(fence, work)
+    assert len(terms) == 2
+
+
 def test_refusal_of_the_own_token_begins_a_new_term_even_if_it_was_adopted(fence, sql):
     def fail(lease):
         sql("select fencegate.force_release(%s)", fence)

@@ -126,8 +126,6 @@ class Block:
             return
         if error is None and lease._has_completed_outer_job:
             return
-        if is_lost and isinstance(error, LeaseLost):  # The work may have adopted the token of this block.
-            error._held_since = max(error._held_since, lease._began)
         # The server ends the transaction of a former holder: a broken connection has the same cause.
         if is_lost and (error is None or is_database_error(error)):
             raise explain_loss(lease._loss(), error) from error

@@ -10,6 +10,7 @@ import inspect
 import math
 import os
 import time
+import weakref
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, TypeVar, cast, overload
@@ -33,6 +34,9 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 _AFTER_THE_BLOCK = "Its block has ended: lock again, or run lockless work in `fencegate.unguarded()`"
 _ALREADY_COMPLETED = "ZF008"
+
+# The leases that this process has acquired and not released, by fence and token. It may also adopt them.
+_owners: weakref.WeakValueDictionary[tuple[str, str], Lease] = weakref.WeakValueDictionary()
 
 
 def without_gateway(lease: Lease, _request: RowRequest) -> RowResponse:
@@ -67,6 +71,8 @@ class Lease:
         self._is_release_unconfirmed = False
         self._transactions = OpenTransactions()
         self._observe: Callable[[Any], None] | None = None
+        for fence in grant.fences:
+            _owners[fence, tokens[fence]] = self
         grant.keep_for(self)
 
     def __repr__(self) -> str:
@@ -278,6 +284,8 @@ class Lease:
     def _release(self, *, failed: bool = False, unused: bool = False) -> bool:
         if self._process != os.getpid():  # After a fork it belongs to the parent.
             return True
+        for fence in self._grant.fences:
+            _owners.pop((fence, self.tokens[fence]), None)
         # Only the transaction with `complete` may store the success. Once stored, it outweighs this failure.
         failed = failed or self._has_called_complete
         may_be_in_use = self._transactions.is_any_open()
@@ -387,9 +395,11 @@ class Lease:
         return self._claim(LeaseLost(text, fences=tuple(self.tokens)))
 
     def _claim(self, loss: LeaseLost) -> LeaseLost:
-        """Notes in the error that it is about this lease, and returns it."""
-        has_ended_cleanly = self._was_given_back() and not self._was_cut_short()
-        loss._held_since = self._began if self._is_own() and not has_ended_cleanly else -math.inf
+        """Notes in the error that it is about this lease, or the one that it has adopted, and returns it."""
+        owners = (_owners.get((self.name, token)) for token in self.token.split(" "))
+        owner = next(filter(None, owners), self)
+        has_ended_cleanly = owner._was_given_back() and not owner._was_cut_short()
+        loss._held_since = owner._began if owner._is_own() and not has_ended_cleanly else -math.inf
         return loss
 
 
