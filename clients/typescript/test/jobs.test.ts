@@ -7,6 +7,7 @@ import { promisify } from 'node:util'
 import { Client, LeaseLost, LockHeld, type Lease } from 'fencegate'
 import pg from 'pg'
 import { Sequelize } from 'sequelize'
+import { connect } from './libraries.js'
 import { startProxy } from './proxy.js'
 import {
   fence,
@@ -22,6 +23,7 @@ import {
   url,
   warningsOf,
 } from './setup.js'
+import { rowOf, WAYS } from './ways.js'
 
 const pool = new pg.Pool({ connectionString: url })
 const [locks, others] = [new Client(pool), new Client(pool)]
@@ -229,6 +231,50 @@ test('a leader that logs a broken connection comes back only if its error quotes
     /no such customer/,
   )
 })
+
+const ENDINGS: [ending: string, logs: boolean, reword: (error: Error) => Error, isOutage: boolean][] = [
+  ['names its cause', true, (cause) => new Error('failed', { cause }), true],
+  ['quotes it', true, ({ message }) => new Error(`failed: ${message}`), true],
+  ['hides it', false, () => new Error('failed'), true],
+  ['is unrelated', true, () => new Error('no such customer'), false],
+]
+
+async function leadThroughDrops(t: TestContext, way: string, reset: boolean): Promise<void> {
+  const proxy = await startProxy(t, url)
+  const libraries = await connect(proxy.url, { max: 3 })
+  const row = rowOf(libraries, 'invoice', 1)
+  const withCallback = () =>
+    new Promise((resolve, reject) =>
+      row.pool.query(row.update, (error) => (error ? reject(error) : resolve(0))),
+    )
+  const write = WAYS[way] ?? withCallback
+  const isSequelize = way.startsWith('Sequelize')
+  const leader = libraries.clients[isSequelize ? 'Sequelize' : 'pool']
+  for (const [ending, logs, reword, isOutage] of ENDINGS) {
+    let terms = 0
+    const leading = leader.lead(fence(), async () => {
+      if (++terms > 1) return 'again'
+      proxy.dropAt('paid', { reset })
+      try {
+        return await write(row)
+      } catch (error) {
+        if (logs) await (isSequelize ? row.sequelize.query('select 1') : row.pool.query('select 1'))
+        throw reword(error as Error)
+      }
+    })
+    const outcome = await leading.catch((error: Error) => error.message)
+    assert.equal(outcome, isOutage ? 'again' : 'no such customer', `${way}: the work's error ${ending}`)
+  }
+  await libraries.end()
+}
+
+for (const reset of [false, true]) {
+  test(`a leader comes back after its socket is ${reset ? 'reset' : 'closed'} in a statement`, async (t) => {
+    const ofPg = ['pool.query', 'pool.query with a callback', 'callbacks', 'begin and commit']
+    const ofLibraries = ['Prisma', 'Prisma, transaction', 'Sequelize', 'Sequelize, transaction']
+    await Promise.all([...ofPg, ...ofLibraries].map((way) => leadThroughDrops(t, way, reset)))
+  })
+}
 
 test("pool.query gets the server's fatal error, even if the socket closes during the lease's check", async () => {
   await locks.lock(fence(), async (lease) => {

@@ -15,6 +15,8 @@ export interface Proxy {
   cut(isCut: boolean): void
   /** Lets the next request with this text through, and cuts in place of its response. */
   cutAfter(text: string): void
+  /** Closes or resets the connection of the next request with this text, and no other. */
+  dropAt(text: string, how: { reset: boolean }): void
   /** Replaces the next response with this text by a pooler's fatal error, once `event` has happened. */
   failResponse(text: string, event: () => Promise<void>): void
   /** Holds back each piece of data from the server for this time. */
@@ -33,6 +35,7 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
   let refused = 0
   let delay = 0
   let lastRequest: string | undefined
+  let drop: { text: string; reset: boolean } | undefined
   let fault: { text: string; event: () => Promise<void> } | undefined
   const proxy = createServer({ allowHalfOpen: true }, (client) => {
     const server = connect(port, host)
@@ -53,6 +56,11 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
     client.pipe(server).pipe(responses).pipe(client)
     if (swallows) silence()
     client.on('data', (data) => {
+      if (drop && data.includes(drop.text)) {
+        client[drop.reset ? 'resetAndDestroy' : 'destroy']()
+        server.destroy()
+        drop = undefined
+      }
       if (lastRequest === undefined || !data.includes(lastRequest)) return
       lastRequest = undefined
       server
@@ -80,6 +88,7 @@ export async function startProxy(t: TestContext, url: string): Promise<Proxy> {
     delay: (milliseconds) => (delay = milliseconds),
     refused: () => refused,
     cutAfter: (text) => (lastRequest = text),
+    dropAt: (text, { reset }) => (drop = { text, reset }),
     failResponse: (text, event) => (fault = { text, event }),
   }
 }

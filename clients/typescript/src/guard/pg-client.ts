@@ -87,6 +87,8 @@ class GuardedConnection {
   readonly #waiting: { query: Submittable; context: Context; leases: readonly Lease[] }[] = []
   #isRunning = false
   #hasDelayedErrors = false
+  /** Whether the connection broke before the program closed it. */
+  #wasDropped = false
   /** The leases of the code whose statement is being answered. */
   #context: Context
 
@@ -100,6 +102,7 @@ class GuardedConnection {
       onReset: () => this.#guard.forgetTokens(),
       onIdle: () => this.#guard.leaveTransaction(),
       onBreak: () => {
+        this.#wasDropped = !client._ending
         // A running statement of the program fails, which tells it of the rollback.
         if (client.readyForQuery && !client._ending) this.#guard.abandonTransaction()
         else this.#guard.leaveTransaction()
@@ -185,6 +188,8 @@ class GuardedConnection {
   #explainBreak(query: Submittable, leases: readonly Lease[]): void {
     const handleError = query.handleError.bind(query)
     query.handleError = (error, connection) => {
+      // If the socket drops, `pool.query` closes its connection before the statement fails.
+      if (this.#wasDropped) for (const lease of leases) lease.interruptions.note(error)
       if (this.#wire.isBroken && !this.#client._ending)
         this.#delayErrorEvents(this.#explain(error, leases).then((reason) => handleError(reason, connection)))
       else handleError(error, connection)

@@ -1,6 +1,13 @@
 import { sqlstate } from './errors.ts'
 
 const MAX_CAUSE_DEPTH = 5
+/** Prisma replaces the errors of a socket by these texts, and keeps no trace of them. */
+const PRISMA_TEXTS = new Map([
+  ['ECONNRESET', 'Server has closed the connection'],
+  ['ECONNREFUSED', "Can't reach database server"],
+  ['ENOTFOUND', "Can't reach database server"],
+  ['ETIMEDOUT', 'Operation has timed out'],
+])
 
 /** The statements under a lease that failed because the server was out of reach, or was restarted. */
 export class Interruptions {
@@ -11,7 +18,10 @@ export class Interruptions {
 
   note(error: unknown): void {
     this.#errors.add(Object(error) as object)
-    for (const quote of [messageOf(error), sqlstate(error)]) if (quote) this.#quotes.add(quote)
+    const { code = '' } = Object(error) as { code?: string }
+    for (const quote of [messageOf(error), sqlstate(error), PRISMA_TEXTS.get(code)]) {
+      if (quote) this.#quotes.add(quote)
+    }
     this.#hasRecovered = false
   }
 
