@@ -104,7 +104,8 @@ async fn rows_functions_and_bulk_writes_name_the_fence_among_thousands() {
         create table guarded (like invoice including all);
         select fencegate.protect('guarded', fence_column => 'tenant');
         create function echo(tenant text) returns text language sql return tenant;
-        insert into fencegate.current_token (name, number) select n, 1 from generate_series(1, 20000) n";
+        insert into fencegate.current_token (name, number, granted_at)
+        select n, 1, now() from generate_series(1, 20000) n";
     let tables = ["invoice:fence-column=tenant", "guarded"];
     let mut served = ServedTables::with_functions(&[create], &tables, &["echo:fence-argument=tenant"]).await;
     let requests = r#"
