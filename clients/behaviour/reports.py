@@ -202,8 +202,9 @@ class Reports(unittest.TestCase):
     def test_limit_of_status(self) -> None:
         for program in (CLI, PYTHON, NODE):
             lines = run(program, "status", "--limit", "1").lines
-            self.assertEqual(lines[3], "(the first 1)")
-            self.assertRegex(lines[8], r"^\(the first 1: .* has all\)")
+            self.assertIn("X failed", lines[3])
+            self.assertEqual(lines[4], "(the first 1)")
+            self.assertRegex(lines[9], r"^\(the first 1: .* has all\)")
 
     def test_database_without_the_reports_has_to_be_migrated(self) -> None:
         psql = Psql()
