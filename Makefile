@@ -50,10 +50,9 @@ test-interop: ## Run the tests with other programs that take the same locks (ins
 	@tools/install-dependencies test
 	cargo test --all-features --test lock_services interop::
 
-test-failover: ## Fail over a Patroni cluster under load, and measure the outage, in ten minutes (CASES=switchover)
+test-failover: program clients ## Fail over a Patroni cluster under load, and measure the outage, in ten minutes (CASES=switchover)
 	@tools/install-dependencies failover
-	@$(BUILD)
-	@tests/failover/failover.py target/debug/fencegate $(CASES)
+	@PYTHONPATH=tests $(PYTHON) tests/outages/matrix.py $(or $(addprefix patroni:,$(CASES)),patroni)
 
 test-outages: program node-client ## Break each part of the production setup under load, in ten minutes (OUTAGES=etcd:cut-locks)
 	@tools/install-dependencies gateways

@@ -7,12 +7,14 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from pathlib import Path
 from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, SIGTERM, Signals
 from threading import Event, Thread
 from urllib.parse import urlsplit
 
-from testbed.checks import TIMEOUT
+from testbed.checks import TIMEOUT, wait_until
 from testbed.cluster import Cluster
+from testbed.patroni import PatroniCluster
 from testbed.relay import CUT, NORMAL, SLOW
 
 # The seconds until the primary is restarted or replaced.
@@ -25,6 +27,20 @@ def process_name(cluster: Cluster, part: str) -> str:
     if part == "nginx":
         return f"nginx-{urlsplit(cluster.nginx).port}"
     return cluster.lock_server(is_leader=part == "leader")
+
+
+def postmaster_pid(data: Path) -> int:
+    return int((data / "postmaster.pid").read_text().split()[0])
+
+
+def signal_postgres(data: Path, number: Signals) -> None:
+    """Signals each process of a server, because each has a process group of its own."""
+    postmaster = postmaster_pid(data)
+    os.kill(postmaster, SIGSTOP)  # So that it starts no other process meanwhile.
+    children = subprocess.check_output(["pgrep", "-P", str(postmaster)]).split()
+    for pid in [*map(int, children), postmaster]:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
 
 
 @contextmanager
@@ -104,20 +120,11 @@ def killed_standby(cluster: Cluster) -> Iterator[None]:
 @contextmanager
 def silent_standby(cluster: Cluster) -> Iterator[None]:
     _, standby, _ = cluster.databases
-    postmaster = (standby / "postmaster.pid").read_text().split()[0]
-
-    def signal(number: Signals) -> None:
-        os.kill(int(postmaster), number)
-        # Each child has a process group of its own.
-        for child in subprocess.check_output(["pgrep", "-P", postmaster]).split():
-            with suppress(ProcessLookupError):
-                os.kill(int(child), number)
-
     try:
-        signal(SIGSTOP)
+        signal_postgres(standby, SIGSTOP)
         yield
     finally:  # A stopped server would outlive the test.
-        signal(SIGCONT)
+        signal_postgres(standby, SIGCONT)
     cluster.await_standbys()
 
 
@@ -132,6 +139,68 @@ def crashed_primary(cluster: Cluster, *, is_replaced: bool) -> Iterator[None]:
         cluster.control(primary, "start")
     yield
     cluster.await_standbys()
+
+
+@contextmanager
+def restarted_gateways(cluster: Cluster) -> Iterator[None]:
+    for name in (f"gateway-{port}" for port in cluster.gateway_ports):
+        cluster.servers.processes[name].terminate()
+        cluster.servers.processes[name].wait(TIMEOUT)
+        cluster.servers.starters[name]()
+    yield
+
+
+@contextmanager
+def switchover(cluster: PatroniCluster) -> Iterator[None]:
+    leader = cluster.primary().name
+    # Patroni rejects the request until it has recorded which standby is the synchronous one.
+    wait_until("Patroni switches over", lambda: cluster.request("POST", "/switchover", leader=leader))
+    yield
+    cluster.await_standbys()
+
+
+@contextmanager
+def killed_postmaster(cluster: PatroniCluster) -> Iterator[None]:
+    os.kill(postmaster_pid(cluster.primary()), SIGKILL)
+    yield
+    cluster.await_standbys()
+
+
+@contextmanager
+def failed_machine(cluster: PatroniCluster, how: Signals, *, lag: float = 0) -> Iterator[None]:
+    """Patroni and Postgres fail on the primary. The standbys miss its last `lag` seconds."""
+    primary = cluster.primary()
+    patroni = cluster.servers.processes[primary.name]
+    lagging = [data for data in cluster.databases if lag and data != primary]
+    receivers = [int(cluster.query("select pid from pg_stat_wal_receiver", data)) for data in lagging]
+    for receiver in receivers:
+        os.kill(receiver, SIGSTOP)
+    time.sleep(lag)
+    os.killpg(patroni.pid, how)
+    signal_postgres(primary, how)
+    for receiver in receivers:
+        os.kill(receiver, SIGTERM)  # Otherwise it would read what the network has kept for it.
+        os.kill(receiver, SIGCONT)
+    try:
+        cluster.primary()
+        yield
+    finally:
+        if how == SIGSTOP:
+            # As a watchdog does. If the machine woke up, Patroni 3.0 could let it lead, and lose writes.
+            os.killpg(patroni.pid, SIGKILL)
+            signal_postgres(primary, SIGKILL)
+    patroni.wait(TIMEOUT)
+    cluster.servers.starters[primary.name]()
+    cluster.await_standbys()
+
+
+@contextmanager
+def asynchronous_failover(cluster: PatroniCluster) -> Iterator[None]:
+    assert cluster.request("PATCH", "/config", synchronous_mode=False)
+    wait_until("no standby is synchronous", lambda: not cluster.query("show synchronous_standby_names"))
+    with failed_machine(cluster, SIGKILL, lag=1):
+        yield
+        assert cluster.request("PATCH", "/config", synchronous_mode=True)
 
 
 FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[None]]] = {
@@ -157,3 +226,19 @@ FAULTS: dict[str, Callable[[Cluster], AbstractContextManager[None]]] = {
     # The last one, because it leaves only one standby.
     "primary-replaced": lambda cluster: crashed_primary(cluster, is_replaced=True),
 }
+PATRONI_FAILOVERS: dict[str, Callable[[PatroniCluster], AbstractContextManager[None]]] = {
+    "switchover": switchover,
+    "postmaster-killed": killed_postmaster,
+    "machine-killed": lambda cluster: failed_machine(cluster, SIGKILL),
+    "machine-frozen": lambda cluster: failed_machine(cluster, SIGSTOP),
+    "asynchronous-failover": asynchronous_failover,
+}
+PATRONI_FAULTS = PATRONI_FAILOVERS | {
+    "leader-killed": FAULTS["leader-killed"],
+    "gateway-killed": FAULTS["gateway-killed"],
+    "gateways-restarted": restarted_gateways,
+}
+
+
+def inject(cluster: Cluster, fault: str) -> AbstractContextManager[None]:
+    return PATRONI_FAULTS[fault](cluster) if isinstance(cluster, PatroniCluster) else FAULTS[fault](cluster)

@@ -4,6 +4,9 @@ Workers reach the gateways through nginx, through HAProxy, and with a list of bo
 no lease may be lost, no call may fail, and writes must be back to normal within 15 seconds. A failover of
 the primary ends the leases. Every answer must agree with the table.
 
+The service `patroni` runs only if you name it. It has its own faults, and only the route through HAProxy.
+Beside its workers, a plain SQL client shows how long the outage is without fencegate.
+
 FENCEGATE_TEST_PROGRAM chooses another program than target/debug/fencegate.
 """
 
@@ -15,15 +18,18 @@ import signal
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
+from itertools import pairwise, product
 
 import workload
-from faults import FAULTS, PRIMARY_DOWNTIME
+from faults import FAULTS, PATRONI_FAILOVERS, PATRONI_FAULTS, PRIMARY_DOWNTIME
 from workload import WORKERS, Call
 
 from testbed.cluster import Cluster
+from testbed.patroni import PatroniCluster
 from testbed.servers import ROOT, Servers
 
-SERVICES = ("etcd", "zookeeper")
+DEFAULT_SERVICES = ("etcd", "zookeeper")
+SERVICES = {"etcd": list(FAULTS), "zookeeper": list(FAULTS), "patroni": list(PATRONI_FAULTS)}
 LOGS = ROOT / "target/outages"
 # All in seconds. A fault outlasts the default TTL, and in a full run also the clients' timeout for a write.
 QUICK_DURATION, FULL_DURATION = 32, 45
@@ -32,34 +38,49 @@ RECOVERY_LIMIT = 15
 SLOW_WRITE = 3
 
 
-def false_answers(cluster: Cluster, calls: list[Call]) -> Iterator[str]:
-    rows = set(cluster.query("select tenant, reference from payment").split())
+def lost_writes(calls: list[Call], rows: set[str]) -> list[Call]:
+    return [call for call in calls if call.kind != "hold" and not call.error and call.row not in rows]
+
+
+def false_answers(fault: str, calls: list[Call], rows: set[str]) -> Iterator[str]:
+    if fault != "asynchronous-failover":
+        yield from (f"acknowledged, but missing: {call}" for call in lost_writes(calls, rows))
     for call in calls:
-        is_stored = f"{call.fence}|{call.reference}" in rows
-        if call.kind != "hold" and not call.error and not is_stored:
-            yield f"acknowledged, but missing: {call}"
-        if call.kind == "write" and call.error and "OutcomeUnknown" not in call.error and is_stored:
+        if call.kind == "write" and call.error and "OutcomeUnknown" not in call.error and call.row in rows:
             yield f"failed, but stored: {call}"
+
+
+def longest_gap(commits: list[float]) -> float:
+    moments = [0, *sorted(moment for moment in commits if moment > 0)]
+    return max((later - earlier for earlier, later in pairwise(moments)), default=0)
 
 
 def slow_writes(calls: list[Call]) -> list[Call]:
     return [call for call in calls if call.kind == "write" and call.took > SLOW_WRITE]
 
 
-def missed_targets(fault: str, route: str, calls: list[Call], is_timed: bool) -> Iterator[str]:
+def missed_targets(fault: str, calls: list[Call], control: list[float], is_timed: bool) -> Iterator[str]:
     if sum(call.kind in ("hold", "wait") for call in calls) != 2 * len(WORKERS):
         yield "a holder or a waiter has not reported"
-    limit = RECOVERY_LIMIT + (PRIMARY_DOWNTIME if fault.startswith("primary-") else 0)
+    limit = RECOVERY_LIMIT + (PRIMARY_DOWNTIME if fault.startswith("primary-") else longest_gap(control))
     late = [call for call in calls if call.began > limit]
-    must_succeed = [call for call in late if call.kind == "task"] if fault == "primary-replaced" else calls
+    late_tasks = [call for call in late if call.kind == "task"]
+    must_succeed = late_tasks if fault == "primary-replaced" else calls
+    if fault in PATRONI_FAILOVERS:
+        # The waiters show that a fence whose lease the failover has ended can be acquired again.
+        must_succeed = [*late_tasks, *(call for call in calls if call.kind == "wait")]
+    if control and not (late_tasks and max(control) > limit):
+        yield f"the workers or the control did not write after {limit:.0f} s"
     yield from (f"failed: {call}" for call in must_succeed if call.error)
     if is_timed:
         yield from (f"still slow: {call}" for call in slow_writes(late))
 
 
-def costs(calls: list[Call]) -> list[object]:
+def costs(calls: list[Call], control: list[float], rows: set[str]) -> list[object]:
     writes = [call.took for call in calls if call.kind == "write"]
     slow = slow_writes(calls)
+    done = [call for call in calls if call.kind in ("write", "task") and not call.error]
+    commits = [[call.began + call.took for call in done if f":{own}" in call.fence] for own in WORKERS]
     return [
         sum(call.kind == "hold" for call in calls if call.error),
         sum(call.kind != "hold" for call in calls if call.error),
@@ -67,6 +88,9 @@ def costs(calls: list[Call]) -> list[object]:
         f"{max([0, *(call.began for call in slow)]):.0f} s",
         f"{max(writes):.1f} s",
         f"{max(call.took for call in calls if call.kind == 'task'):.1f} s",
+        f"{max(map(longest_gap, commits)):.1f} s",
+        f"{longest_gap(control):.1f} s" if control else "",
+        len(lost_writes(calls, rows)),
     ]
 
 
@@ -86,39 +110,45 @@ def run_faults(service: str, faults: list[str], is_quick: bool) -> list[str]:
     problems = []
     with Servers() as servers:
         servers.callback(save_logs, servers, f"{service}-{faults[0]}")
-        cluster = Cluster(servers, service)
+        cluster = PatroniCluster(servers) if service == "patroni" else Cluster(servers, service)
         for fault in faults:
             urls = workload.routes(cluster, fault)
             if is_quick and "nginx" in urls:
                 urls = {"nginx": urls["nginx"]}
-            routes = workload.run(cluster, fault, urls, QUICK_DURATION if is_quick else FULL_DURATION)
+            seconds = QUICK_DURATION if is_quick else FULL_DURATION
+            routes, control = workload.run(cluster, fault, urls, seconds)
+            rows = set(cluster.query("select tenant, reference from payment").split())
             for route, calls in routes.items():
-                print_row(service, fault, route, *costs(calls))
-                found = [*false_answers(cluster, calls), *missed_targets(fault, route, calls, not is_quick)]
+                print_row(service, fault, route, *costs(calls, control, rows))
+                found = list(false_answers(fault, calls, rows))
+                found += missed_targets(fault, calls, control, not is_quick)
                 problems += [f"{service} {fault} {route}: {problem}" for problem in found]
     return problems
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("cases", nargs="*", help=f"SERVICE, FAULT or SERVICE:FAULT. Faults: {list(FAULTS)}")
+    parser.add_argument("cases", nargs="*", help=f"SERVICE, FAULT or SERVICE:FAULT. Faults: {SERVICES}")
     parser.add_argument("--clusters", type=int, default=1, help="how many run side by side for each service")
     parser.add_argument("--quick", action="store_true", help="for a busy machine: only nginx, at any speed")
     options = parser.parse_args()
-    names = {(one, fault): {one, fault, f"{one}:{fault}"} for one in SERVICES for fault in FAULTS}
-    wanted = set(options.cases or SERVICES)
+    names = {(one, fault): {one, f"{one}:{fault}"} for one in SERVICES for fault in SERVICES[one]}
+    for one, fault in product(DEFAULT_SERVICES, FAULTS):
+        names[one, fault].add(fault)
+    wanted = set(options.cases or DEFAULT_SERVICES)
     if unknown := wanted.difference(*names.values()):
         parser.error(f"unknown cases: {', '.join(unknown)}")
 
     shutil.rmtree(LOGS, ignore_errors=True)
     columns = ["service", "fault", "route", "leases lost", "calls failed", f"writes over {SLOW_WRITE} s"]
     columns += ["the last began at", "longest write", "longest task"]
+    columns += ["a worker wrote nothing for", "plain SQL wrote nothing for", "acknowledged writes lost"]
     print_row(*columns)
     print_row(*["---"] * len(columns))
     runs = []
     with ProcessPoolExecutor(len(SERVICES) * options.clusters) as pool:
         for service in SERVICES:
-            faults = [fault for fault in FAULTS if names[service, fault] & wanted]
+            faults = [fault for fault in SERVICES[service] if names[service, fault] & wanted]
             shares = [faults[index :: options.clusters] for index in range(options.clusters)]
             runs += [pool.submit(run_faults, service, share, options.quick) for share in shares if share]
     if problems := [problem for run in runs for problem in run.result()]:

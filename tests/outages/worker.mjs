@@ -3,6 +3,8 @@ import { existsSync, readFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client } from '../../clients/typescript/dist/index.js'
 
+const isSerial = 'SERIAL' in process.env
+
 /** @type {(kind: string, fence: string, reference: number, call: () => Promise<unknown>) => Promise<void>} */
 const start = async (kind, fence, reference, call) => {
   const began = Date.now() / 1000
@@ -24,8 +26,10 @@ const hold = (locks, own, other) =>
     const writes = []
     for (let step = 1; !existsSync('stop'); step++) {
       if (!lease.signal.aborted) writes.push(start('write', own, step, () => write(lease, step)))
-      if (step % 3 === 0) void start('task', `${own}.${step}`, 0, () => runTask(locks, `${own}.${step}`))
-      await sleep(1000)
+      const fence = `${own}.${step}`
+      const task = step % 3 === 0 ? start('task', fence, 0, () => runTask(locks, fence)) : undefined
+      if (isSerial) await Promise.all([writes.at(-1), task])
+      await sleep(isSerial ? 100 : 1000)
     }
     await Promise.all(writes)
     lease.signal.throwIfAborted()

@@ -3,6 +3,9 @@
 For each three arguments, it holds its own fence and waits for the other one, until the file `stop` exists.
 Meanwhile it starts a write each second, and a short task on a new fence every third second, whether or not
 the earlier ones have ended. It prints each call as a line of JSON. worker.mjs does the same in Node.js.
+
+With the variable SERIAL, it takes ten steps a second, but each step waits for its calls. An outage then
+leaves no backlog, so the worker can be compared with plain_sql.py.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from threading import Thread
 
 import fencegate
 
+IS_SERIAL = "SERIAL" in os.environ
 THREADS: list[Thread] = []
 
 
@@ -50,14 +54,17 @@ def hold(locks: fencegate.Client, own: str, other: str) -> None:
         while not locks.holder(other):
             time.sleep(0.2)
         start("wait", other, 0, partial(run_task, locks, other))
-        writes, was_lost = [], False
+        writes, tasks, was_lost = [], [], False
         for step in itertools.takewhile(lambda _: not os.path.exists("stop"), itertools.count(1)):
             was_lost |= lease.lost
             if not was_lost:
                 writes.append(start("write", own, step, partial(write, lease, step)))
             if step % 3 == 0:
-                start("task", f"{own}.{step}", 0, partial(run_task, locks, f"{own}.{step}"))
-            time.sleep(1)
+                tasks.append(start("task", f"{own}.{step}", 0, partial(run_task, locks, f"{own}.{step}")))
+            if IS_SERIAL:
+                for thread in writes[-1:] + tasks[-1:]:
+                    thread.join()
+            time.sleep(0.1 if IS_SERIAL else 1)
         for thread in writes:
             thread.join()
         assert not was_lost, "the lease was lost"

@@ -5,5 +5,6 @@ checks       queries, and waiting for a condition
 relay        a network link that can be slow or cut
 production   the setup of docs/production.md on one machine
 cluster      the same with the redundancy of its section "Several machines"
+patroni      the same with Patroni in charge of Postgres
 command      the program clients/servers.py
 """

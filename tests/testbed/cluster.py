@@ -22,13 +22,16 @@ PORT = re.compile(r"(?<=127\.0\.0\.1:)\d+")
 class Cluster(Production):
     """Each gateway reaches Postgres and the lock service through relays of its own."""
 
+    # The gateway's settings whose addresses get relays.
+    RELAYED: tuple[str, ...] = ("store", "locks")
+
     def __init__(self, servers: Servers, service: str) -> None:
         super().__init__(servers)
         self.service = service
         # The port for each data folder, the primary's first.
         self.databases: dict[Path, int] = {}
-        # For `store` and `locks`, the relay of each gateway.
-        self.relays: dict[str, list[Popen[bytes]]] = {"store": [], "locks": []}
+        # For each of these settings, the relay of each gateway.
+        self.relays: dict[str, list[Popen[bytes]]] = {setting: [] for setting in self.RELAYED}
         self.nginx = self.start(service, has_test_tables=False)["GATEWAY_URL"]
         self.haproxy = self.start_haproxy(*self.gateway_ports)
 

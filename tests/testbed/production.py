@@ -104,6 +104,10 @@ class Production:
 
     def start_database(self) -> None:
         self.variables |= start_empty_database(self.servers)
+        self.create_schema()
+        self.standby_port = self.servers.standby(self.variables["DATABASE_URL"])
+
+    def create_schema(self) -> None:
         admin = self.variables["DATABASE_URL"]
         self.servers.psql(admin, "-f", str(SHIPPED / "roles.sql"))
         for login in ("fencegate_owner_login", "fencegate_gateway_login", "app_login"):
@@ -111,7 +115,6 @@ class Production:
         self.servers.run([fencegate(), "migrate", "--store", self.url_of("fencegate_owner_login")])
         self.servers.psql(self.url_of("app_login"), "-f", str(SHIPPED / "tables.sql"))
         self.variables["APP_DATABASE_URL"] = self.url_of("app_login")
-        self.standby_port = self.servers.standby(admin)
 
     def start_lock_service(self, service: str) -> None:
         start = self.servers.etcd if service == "etcd" else self.servers.zookeeper
