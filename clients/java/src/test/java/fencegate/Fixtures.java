@@ -113,6 +113,15 @@ public final class Fixtures {
         fence);
   }
 
+  /**
+   * Waits for the release first. It is repeated in the background if a connection was closed in a
+   * transaction, because {@code close} returns before Postgres has rolled that back.
+   */
+  static Object historyAfterRelease(String fence) throws Exception {
+    eventually(() -> !isHeld(fence));
+    return history(fence);
+  }
+
   static synchronized void restartPostgres() throws Exception {
     if (operator != null) {
       operator.close();

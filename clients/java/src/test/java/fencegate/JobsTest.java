@@ -40,8 +40,7 @@ class JobsTest {
   }
 
   private void assertOutcome(String outcome) throws Exception {
-    eventually(() -> !isHeld(fence));
-    assertEquals(List.of(outcome), history(fence));
+    assertEquals(List.of(outcome), historyAfterRelease(fence));
   }
 
   @ParameterizedTest

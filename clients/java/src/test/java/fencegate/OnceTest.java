@@ -375,7 +375,7 @@ class OnceTest {
       }
     }
     assertEquals(commits ? List.of(1) : List.of(), paid(table));
-    assertEquals(List.of(commits ? "released" : "failed"), history(fence));
+    assertEquals(List.of(commits ? "released" : "failed"), historyAfterRelease(fence));
     assertEquals(commits ? ALREADY_DONE : LAST_RUN_FAILED, LOCKS.oncePer(fence, PERIOD, NOTHING));
   }
 

@@ -48,8 +48,7 @@ class SeenWritesTest {
               job.run(lease);
             });
     assertEquals(hasFailed ? RAN_AND_FAILED : RAN, result);
-    eventually(() -> !isHeld(fence));
-    assertEquals(List.of(hasFailed ? "failed" : "released"), history(fence));
+    assertEquals(List.of(hasFailed ? "failed" : "released"), historyAfterRelease(fence));
   }
 
   @ParameterizedTest
