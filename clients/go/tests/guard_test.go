@@ -100,6 +100,10 @@ func TestScriptThatLeavesATransactionOpenIsRolledBack(t *testing.T) {
 	f := parallel(t)
 	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
 		expect(t, only(f.db.ExecContext(ctx, f.sql("begin; "+insert))), fencegate.ErrUnguardable)
+		// The guard closes that connection without waiting for Postgres.
+		eventually(t, "the rollback", func() bool {
+			return ask[bool](f.sql("select count(*) = 0 from pg_locks where relation = '@.written'::regclass"))
+		})
 		return f.write(ctx)
 	}), nil)
 	equal(t, f.written(), 1)

@@ -224,7 +224,9 @@ def test_async_completion_that_is_not_committed_is_no_success(fence: str, sql: S
     async def work(lease: Lease) -> None:
         connection = await psycopg.AsyncConnection.connect(URL)
         await lease.complete(connection)
-        await connection.close()
+        process = connection.info.backend_pid
+        await connection.close()  # It returns before Postgres has rolled the transaction back.
+        eventually(lambda: not sql("select count(*) from pg_stat_activity where pid = %s", process))
 
     with pytest.raises(RuntimeError, match="that transaction did not commit"):
         asyncio.run(Client(URL).once_for(fence, DAY, work))
