@@ -393,5 +393,5 @@ for line in sys.stdin:
     except WorkFailed:
         answer = "failed"
     except Exception as error:
-        answer, last_error = f"error {error}", str(error)
+        answer, last_error = f"error {type(error).__name__}: {error}", str(error)
     print(answer.replace("\n", " "), flush=True)

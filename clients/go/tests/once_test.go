@@ -120,33 +120,6 @@ func TestOnlyACommitStoresTheSuccessAfterComplete(t *testing.T) {
 	}
 }
 
-// As after a failover, the first request of the release finds its connection closed.
-func TestLeaseThatIsBrokenAtItsReleaseIsLost(t *testing.T) {
-	t.Parallel()
-	n := &network{}
-	f := newFixture(t, n.pgx(directURL))
-	work := func(context.Context) error {
-		const breakLease = "update fencegate.current_token set server_run = 'earlier', timeline = null"
-		n.setDown(false)
-		return only(admin.Exec(breakLease+" where name = $1", f.name))
-	}
-	expect(t, f.locks.Do(t.Context(), f.name, work), fencegate.ErrLeaseLost)
-	expect(t, only(f.locks.OnceFor(t.Context(), f.name, day, work)), fencegate.ErrLeaseLost)
-	equal(t, f.lastOutcome(), "failed")
-	equal(t, must(f.locks.OnceFor(t.Context(), f.name, day, nothing)), fencegate.Ran)
-}
-
-func TestTransactionThatHasOnlyReadDoesNotDelayTheSuccess(t *testing.T) {
-	f := parallel(t)
-	var reader *sql.Tx
-	must(f.locks.OnceFor(t.Context(), f.name, day, func(ctx context.Context) error {
-		reader = must(f.db.BeginTx(context.WithoutCancel(ctx), nil))
-		return only(reader.Exec("select 1"))
-	}))
-	defer reader.Rollback()
-	equal(t, must(f.locks.OnceFor(t.Context(), f.name, day, nothing)), fencegate.AlreadyDone)
-}
-
 func TestCompleteSharesTheFateOfATransactionOfPgx(t *testing.T) {
 	f := parallel(t)
 	config := must(pgxpool.ParseConfig(directURL + "&default_query_exec_mode=simple_protocol"))

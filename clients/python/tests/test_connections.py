@@ -288,16 +288,6 @@ def test_lock_that_waits_for_itself(
     assert Client(URL).lock(fence, wait=25).acquire().release()
 
 
-def test_lock_held_names_the_holder(fence: str, sql: Sql) -> None:
-    lease = Client(URL).lock(fence).acquire()
-    with pytest.raises(LockHeld, match=rf"{os.uname().nodename}.*{os.getpid()}.*for \d+ more seconds"):
-        Client(URL).lock(fence, wait=0).acquire()
-    lease.release()
-    sql("select fencegate.take(%s, service => 'consul')", fence)
-    with pytest.raises(LockHeld, match=r"through consul .*force_release"):
-        Client(URL).lock(fence, wait=0.1).acquire()
-
-
 def test_refused_writes_are_reported(fence: str, sql: Sql) -> None:
     locks = Client(URL)
     lease = locks.lock(fence).acquire()

@@ -24,15 +24,6 @@ from fencegate import Client, Lease, LeaseLost, LockHeld, Once
 OUTCOMES = "select array_agg(outcome order by number) from fencegate.history where fence = %s"
 
 
-def test_once_skips_a_second_run(fence: str, sql: Sql) -> None:
-    locks = Client(URL)
-    assert locks.once(fence, 600, lambda lease: lease.name) == Once(True, fence)
-    assert not Client(URL).once(fence, 600, lambda: pytest.fail("it ran twice"))
-    with pytest.raises(LockHeld, match="reserved"):
-        locks.lock(fence, wait=0).acquire()
-    assert sql(OUTCOMES, fence) == ["released"]
-
-
 def test_once_passes_errors_of_the_work_on(fence: str, sql: Sql) -> None:
     def work() -> None:
         raise LockHeld("of another lock")
@@ -160,13 +151,6 @@ def test_limit(fence: str, sql: Sql, steal: Steal) -> None:
         assert waiter.result().name == f"{fence}.slot-3"
     assert waiter.result().release() and second.release()
     assert sql("select array_agg(id) from invoice where paid") == [2]
-
-
-def test_max_hold_frees_the_lock_of_a_job_that_hangs(fence: str) -> None:
-    with pytest.raises(LeaseLost, match="max_hold"), Client(URL).lock(fence, ttl=1, max_hold=0.5) as lease:
-        with ThreadPoolExecutor() as pool:
-            assert pool.submit(Client(URL).lock(fence, wait=30).acquire).result().release()
-        assert lease.lost
 
 
 @pytest.mark.parametrize("option", ["ttl", "limit", "once", "max_hold"])

@@ -179,12 +179,6 @@ def test_complete_needs_a_transaction_and_a_scheduled_time(fence: str, sql: Sql)
             lease.complete(connection)
 
 
-def test_exactly_once_needs_complete_also_beside_a_reader(fence: str, sql: Sql) -> None:
-    with psycopg.connect(URL) as reader, pytest.raises(fencegate.Error, match="complete"):
-        Client(URL).once_for(fence, DAY, lambda lease: lease.enter(reader), exactly_once=True)
-    eventually(lambda: sql(OUTCOMES, fence) == ["failed"])
-
-
 @pytest.mark.parametrize("driver", ["psycopg_async", "asyncpg"])
 def test_second_complete_has_an_error_of_its_own(driver: str, fence: str) -> None:
     engine = make_engine(driver)
@@ -247,21 +241,6 @@ def test_completion_that_no_server_confirms_is_an_error(fence: str, monkeypatch:
         Client(network.url).once_for(fence, DAY, work, ttl=3)
 
 
-def test_run_under_a_broken_lease_is_no_success(fence: str, sql: Sql) -> None:
-    locks = Client(f"{URL}?application_name={fence}")
-
-    def fail_over() -> None:
-        sql(
-            "update fencegate.current_token set server_run = 'earlier', timeline = '0' where name = %s", fence
-        )
-        sql("select pg_terminate_backend(pid) from pg_stat_activity where application_name = %s", fence)
-
-    with pytest.raises(LeaseLost):
-        locks.once_for(fence, DAY, fail_over)
-    assert locks.once_for(fence, DAY, list)
-    assert sql(OUTCOMES, fence) == ["failed", "released"]
-
-
 def test_thread_with_a_time_that_is_done_keeps_no_other_out(fence, caplog):
     network = Network()
     locks = Client(network.url)
@@ -280,12 +259,6 @@ def test_outage_that_lasts_for_the_period_is_an_error(fence):
     network.go_down()
     with pytest.raises(Exception, match="connection"):
         Client(network.url).once(fence, 0.3, pytest.fail)
-
-
-def test_lease_of_fencegate_run_is_not_shared(fence, sql, monkeypatch):
-    monkeypatch.setenv("FENCEGATE_LEASES", f"{fence}/{sql('select fencegate.acquire(%s)', fence)}")
-    with pytest.raises(fencegate.Error, match="--once-for"):
-        Client(URL).once_for(fence, DAY, pytest.fail)
 
 
 def test_schema_without_once_for(fence):

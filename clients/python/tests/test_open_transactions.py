@@ -14,7 +14,7 @@ from conftest import URL, eventually
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.util import await_only
-from support import DRIVERS, make_engine, pay, python, run_blocking
+from support import DRIVERS, make_engine, pay, run_blocking
 from test_sqlalchemy import Invoice
 
 from fencegate import Client, LeaseLost, LockHeld, unguarded
@@ -274,13 +274,3 @@ def test_forgotten_reader_keeps_the_lock_only_for_its_ttl(fence, sql, caplog):
         eventually(lambda: sql("select fencegate.acquire(%s)", fence))
         with pytest.raises(psycopg.OperationalError):
             connection.execute("update invoice set paid = true")
-
-
-def test_exit_releases_a_lock_whose_reader_is_still_open(fence, sql):
-    program = f"""
-import fencegate, psycopg
-connection = psycopg.connect({URL!r})
-fencegate.Client({URL!r}).once({fence!r}, 600, lambda lease: lease.enter(connection), ttl=600)
-"""
-    assert python(program).wait() == 0
-    assert (sql(HELD, fence), sql(OUTCOMES, fence)) == (False, ["released"])

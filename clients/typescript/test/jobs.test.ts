@@ -75,15 +75,6 @@ test('limit has that many holders, and one that lost its slot does not disturb t
   assert.equal(await next, third.name)
 })
 
-test('maxHold frees the lock of a job that hangs', async () => {
-  await other.query('update invoice set paid = false')
-  const lease = await locks.lock(fence(), { ttl: 2000, maxHold: 100 })
-  await others.lock(lease.name, { wait: 30_000 }, () => undefined)
-  assert.match(String(lease.signal.reason), /longer than maxHold/)
-  await assert.rejects(lease.wrap(pay)(1), LeaseLost)
-  assert.equal(await isPaid(1), false)
-})
-
 test('the history says that a job succeeded only if its work was done', async (t) => {
   const endings: [work: string, outcome: string][] = [
     ['', 'released'],

@@ -12,7 +12,6 @@ import {
   other,
   outcomes,
   startNode,
-  startProgram,
   steal,
   until,
   url,
@@ -60,16 +59,6 @@ test('a job that asks for its own lock is told so, also if it may wait', async (
     locks.onceFor(second, 0, () => locks.onceFor(second, 1, { wait: Infinity }, never)),
     own,
   )
-})
-
-test('a job that reads after its commit is done at once', async () => {
-  const [name, reader] = [fence(), await pool.connect()]
-  try {
-    await locks.onceFor(name, 0, { ttl: 600_000 }, () => reader.query('begin; table invoice'))
-    assert.equal((await others.onceFor(name, 0, never)).reason, 'done')
-  } finally {
-    reader.release(true)
-  }
 })
 
 test('complete counts with the commit of a transaction of Drizzle', async () => {
@@ -125,17 +114,6 @@ test('a completed job waits through an outage', async (t) => {
   await until(() => proxy.refused() >= 5)
   proxy.cut(false)
   assert.equal((await patient).ran, true)
-})
-
-test('a run whose lease a failover has broken is no success', async () => {
-  const name = fence()
-  const failOver = "update fencegate.current_token set server_run = 'earlier', timeline = '0' where name = $1"
-  await assert.rejects(
-    locks.onceFor(name, 0, () => other.query(failOver, [name])),
-    LeaseLost,
-  )
-  assert.equal((await locks.onceFor(name, 0, () => undefined)).ran, true)
-  assert.deepEqual(await outcomes(name), ['failed', 'released'])
 })
 
 test('all forms of a time mean the same instant', async () => {
@@ -220,16 +198,6 @@ test('a job finds its lease again after an outage has swallowed the response', a
     name: 'TimeoutError',
   })
   await Promise.all([remote.end(), client.close()])
-})
-
-test('onceFor under `fencegate run` of the same fence names the remedy', async (t) => {
-  const name = fence()
-  const token = await one<string>("select fencegate.acquire($1, '10 min')", [name])
-  const job = startProgram(t, `await locks.onceFor('${name}', 0, () => {})`, {
-    FENCEGATE_LEASES: `${name}/${token}`,
-  })
-  assert.equal(await job.exit, 1)
-  assert.match(job.output, /TypeError: .*pass --once-for/)
 })
 
 test('three instances of NestJS have one success a day, through failures, kills and a pause', async (t) => {

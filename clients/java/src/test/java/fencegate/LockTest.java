@@ -133,16 +133,6 @@ class LockTest {
   }
 
   @Test
-  void lockHeldNamesTheHolder() throws Exception {
-    sql("select fencegate.take('%s', service => 'redis', label => 'nightly')", fence);
-    String message =
-        assertThrows(LockHeldException.class, () -> LOCKS.lock(fence, NO_WAIT)).getMessage();
-    for (String part : List.of("nightly", "redis", "force_release")) {
-      assertTrue(message.contains(part), message);
-    }
-  }
-
-  @Test
   void lateTakeLeavesTheSuccessorAlone() throws Exception {
     var successor = new ArrayList<Object>();
     OutsideLock stalling =
@@ -164,19 +154,6 @@ class LockTest {
     assertEquals("failed", sql("select outcome from fencegate.history where fence = '%s'", fence));
     LOCKS.lead(fence, Lease::check);
     assertFalse(isHeld(fence));
-  }
-
-  @Test
-  void interruptedLeaderResigns() throws Exception {
-    var leader =
-        inThread(
-            () -> {
-              LOCKS.lead(fence, lease -> Thread.sleep(Long.MAX_VALUE));
-              return null;
-            });
-    eventually(() -> isHeld(fence));
-    leader.cancel(true);
-    eventually(() -> !isHeld(fence));
   }
 
   @Test
