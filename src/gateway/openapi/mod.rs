@@ -18,7 +18,7 @@ use crate::http_api::ProblemDetails;
 #[openapi(
     info(
         title = "fencegate",
-        description = "Leases with fencing tokens, and records and rows that refuse stale writers. Errors are problems (RFC 9457) with a stable \
+        description = "Leases with fencing tokens, and records and rows that refuse stale writers. Errors other than 429 are problems (RFC 9457) with a stable \
                        `type`. Later versions may add types, so treat an unknown one by its status.",
     ),
     tags(

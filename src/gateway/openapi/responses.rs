@@ -138,5 +138,18 @@ fn by_status(groups: &[&[ProblemType]]) -> BTreeMap<String, RefOr<Response>> {
         }
         (status.to_owned(), RefOr::T(response.build()))
     };
-    problems.into_iter().map(response).collect()
+    let responses = problems.into_iter().map(response);
+    responses.chain([("429".to_owned(), declined().into())]).collect()
+}
+
+/// The response of `middleware::decline`, which is not a problem.
+fn declined() -> Response {
+    let text = ObjectBuilder::new().schema_type(Type::String);
+    ResponseBuilder::new()
+        .description(
+            "Only if a proxy has sent the header `Fencegate-May-Decline`: the gateway cannot reach its \
+             database. The request has not begun, so send it to another gateway.",
+        )
+        .content("text/plain", Content::new(Some(Schema::from(text.build()))))
+        .build()
 }

@@ -111,6 +111,8 @@ async fn nginx_leaves_a_gateway_without_its_database() {
 
     backends[1].postgres.as_mut().unwrap().kill9();
     gateways[1].client().get("/readyz").await.expect(503);
+    let read = gateways[1].client().read("a", "k");
+    read.header("fencegate-may-decline", "1").await.expect(429);
     for key in ["k", "l", "m", "n"] {
         client.put("a", key, &token, value.clone()).await.expect(201);
     }
