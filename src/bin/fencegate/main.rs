@@ -31,6 +31,10 @@ use commands::Verb;
 use exit_status::ExitStatus;
 use settings::Settings;
 
+/// A request allocates hundreds of small blocks, and several threads free them. The library sets no allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     let features = [
         ("etcd", cfg!(feature = "etcd")),
