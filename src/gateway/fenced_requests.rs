@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::http::HeaderName;
+use futures::TryFutureExt;
 use tokio::{task::JoinHandle, time::Instant};
 use tracing::Instrument;
 
@@ -173,13 +174,12 @@ impl Gateway {
 
     /// A read of rows has its own timeout. It goes on if the client disconnects, because its statement would,
     /// and has to stay within the store's share of connections.
-    async fn read_to_completion<T: Send + 'static>(
+    fn read_to_completion<T: Send + 'static>(
         &self,
         read: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, ApiError> {
+    ) -> impl Future<Output = Result<T, ApiError>> {
         self.tasks
             .spawn(read.in_current_span())
-            .await
             .map_err(ApiError::internal)
     }
 
@@ -331,7 +331,7 @@ impl Gateway {
             FencingToken::External(number) => *number,
         };
         let exchange = self.locks.take_external(fence, number, client.name());
-        self.lock_request(exchange).await
+        Box::pin(self.lock_request(exchange)).await
     }
 
     /// Renews the leases of a request.
@@ -346,7 +346,7 @@ impl Gateway {
         for (fence, token) in tokens {
             if let FencingToken::Lease(token) = token {
                 let renewal = self.locks.renew_after_restart(fence, token);
-                let renewal = self.lock_request(renewal).await;
+                let renewal = Box::pin(self.lock_request(renewal)).await;
                 let is_lost = renewal.as_ref().is_err_and(Error::is_lost);
                 if !is_lost && let Err(error) = &renewal {
                     tracing::debug!(

@@ -38,7 +38,7 @@ impl Gateway {
             _ => return ApiError::of_lease(error),
         };
         let misplaced = match token.filter(|_| error.is_stale()) {
-            Some(token) => self.find_misplaced(client, &refusal.fence, token).await,
+            Some(token) => Box::pin(self.find_misplaced(client, &refusal.fence, token)).await,
             None => None,
         };
         let reason = rejection_reason(&refusal, misplaced.as_ref());
@@ -55,7 +55,9 @@ impl Gateway {
         renewal: Result<Term, Error>,
     ) -> Result<Term, ApiError> {
         let misplaced = match &renewal {
-            Err(error) if error.is_lost() => self.find_misplaced(client, fence, &token.digest()).await,
+            Err(error) if error.is_lost() => {
+                Box::pin(self.find_misplaced(client, fence, &token.digest())).await
+            }
             _ => None,
         };
         // With the token of another fence, no lease was lost.
@@ -76,7 +78,7 @@ impl Gateway {
             let _permit = self.token_lookups.acquire().await;
             MisplacedToken::find(&**self.locks.fences(), fence, token).await
         };
-        let lookup = tokio::time::timeout(self.config.probe_timeout, Box::pin(lookup));
+        let lookup = tokio::time::timeout(self.config.probe_timeout, lookup);
         let mut misplaced = lookup.await.ok()??;
         misplaced.owner.take_if(|owner| !client.has(Right::Read, owner));
         Some(misplaced)

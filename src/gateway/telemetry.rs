@@ -18,8 +18,11 @@ use crate::{
     http_api::milliseconds,
     lease::{LeaseGrant, Locks},
     lock::Term,
-    name::FenceName,
-    store::{BatchObserver, Operation, Store, StoreError, Transaction, TransactionOutcome, WriteResult},
+    name::{FenceName, RecordKey},
+    store::{
+        BatchObserver, Function, Operation, Store, StoreError, Table, Transaction, TransactionOutcome,
+        WriteResult,
+    },
     token::Token,
 };
 
@@ -27,6 +30,31 @@ pub(super) struct Telemetry {
     pub(super) rejections: RejectionLog,
     pub(super) events: Arc<EventPublisher>,
     pub(super) metrics: Arc<Metrics>,
+}
+
+/// The subject of a `written` event. It becomes JSON only if the event has a subscriber.
+enum Written {
+    Record(RecordKey),
+    Row(Arc<Table>, String),
+    Rows(Arc<Table>, usize),
+    Call(Arc<Function>),
+}
+
+impl Written {
+    fn add_to(self, data: &mut Value) {
+        match self {
+            Self::Record(key) => data["key"] = json!(key.as_str()),
+            Self::Row(table, key) => {
+                data["key"] = json!(key);
+                data["table"] = json!(table.name);
+            }
+            Self::Rows(table, count) => {
+                data["rows"] = json!(count);
+                data["table"] = json!(table.name);
+            }
+            Self::Call(function) => data["function"] = json!(function.name),
+        }
+    }
 }
 
 impl Telemetry {
@@ -169,18 +197,11 @@ impl Telemetry {
         written: &WriteResult,
     ) {
         let (client, change, version) = (client.clone(), change_name(operation), written.version);
-        // What was written: the names and the values of further fields.
-        let subject: Vec<(&str, Value)> = match operation {
-            Operation::Record(record) => vec![("key", record.key.as_str().into())],
-            Operation::Row(row) => vec![
-                ("key", row.written_key(written).into()),
-                ("table", row.table.name.as_str().into()),
-            ],
-            Operation::Bulk(bulk) => vec![
-                ("rows", bulk.rows.count().into()),
-                ("table", bulk.table.name.as_str().into()),
-            ],
-            Operation::Call(call) => vec![("function", call.function.name.as_str().into())],
+        let subject = match operation {
+            Operation::Record(record) => Written::Record(record.key.clone()),
+            Operation::Row(row) => Written::Row(row.table.clone(), row.written_key(written)),
+            Operation::Bulk(bulk) => Written::Rows(bulk.table.clone(), bulk.rows.count()),
+            Operation::Call(call) => Written::Call(call.function.clone()),
             Operation::Complete(_) => return,
         };
         self.events
@@ -191,9 +212,7 @@ impl Telemetry {
                     "change": change,
                     "version": version,
                 });
-                for (name, value) in subject {
-                    data[name] = value;
-                }
+                subject.add_to(&mut data);
                 data
             });
     }

@@ -229,8 +229,10 @@ impl PrimaryPool {
         if !servers.waits_for_standby.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let mut connection = self.connection().await?;
-        let waits = within(PING_TIMEOUT, session_setup::waits_for_standby(&mut connection)).await?;
+        // Boxed, because these futures are large, and every write's future would contain them.
+        let mut connection = Box::pin(self.connection()).await?;
+        let query = session_setup::waits_for_standby(&mut connection);
+        let waits = Box::pin(within(PING_TIMEOUT, query)).await?;
         servers.waits_for_standby.store(waits, Ordering::Relaxed);
         match waits {
             false => Ok(()),

@@ -9,7 +9,7 @@ mod trace_context;
 mod unread_body;
 pub(super) mod write_timeout;
 
-use std::{panic::AssertUnwindSafe, sync::Arc};
+use std::{any::Any, panic::AssertUnwindSafe, sync::Arc};
 
 use axum::{
     extract::{MatchedPath, Request, State},
@@ -37,7 +37,8 @@ pub(super) async fn handle(
     let is_http1 = request.version() < Version::HTTP_2;
     let body_abandoned = unread_body::watch(&mut request);
     let answer = answer(&gateway, request, next, &mut entry.client).instrument(span.clone());
-    let mut response = answer_panics(answer).await;
+    let answered = AssertUnwindSafe(answer).catch_unwind().await;
+    let mut response = answered.unwrap_or_else(answer_panic);
     let error = response.extensions_mut().remove::<ApiError>();
     if let Some(error) = &error {
         let headers = std::mem::take(response.headers_mut());
@@ -86,13 +87,10 @@ async fn answer(
 }
 
 /// Answers a panic with an internal error.
-async fn answer_panics(answer: impl Future<Output = Response>) -> Response {
-    let answered = AssertUnwindSafe(answer).catch_unwind().await;
-    answered.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-        let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-        ApiError::internal(format!("panic: {}", text.unwrap_or_default())).into_response()
-    })
+fn answer_panic(panic: Box<dyn Any + Send>) -> Response {
+    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+    let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
+    ApiError::internal(format!("panic: {}", text.unwrap_or_default())).into_response()
 }
 
 #[cfg(test)]

@@ -90,9 +90,9 @@ impl Request for PendingTransaction<'_> {
                 StoreError::Row(_) | StoreError::Database(DatabaseError::Conflict(_))
             ),
         };
-        if may_be_stale && session.restart().await {
+        if may_be_stale && Box::pin(session.restart()).await {
             for (fence, token) in &self.transaction.tokens {
-                session.check_token(fence, token).await?;
+                Box::pin(session.check_token(fence, token)).await?;
             }
         }
         Err(error)

@@ -1,6 +1,6 @@
 //! Statements whose text is built for a request. Names come from the catalog, and values are parameters.
 
-use std::borrow::Cow;
+use std::fmt::{self, Write};
 
 use sqlx::{AssertSqlSafe, postgres::PgDatabaseError};
 
@@ -8,6 +8,10 @@ use crate::{
     database::{DatabaseError, postgres as database},
     store::{StoreError, Transaction},
 };
+
+/// Enough for the write of one row, so that the texts are not copied while they grow.
+const USUAL_STATEMENT_LENGTH: usize = 3 * 1024;
+const USUAL_CONDITION_LENGTH: usize = 256;
 
 /// The parameters of a statement that is being built.
 #[derive(Default)]
@@ -60,7 +64,9 @@ impl Parameters {
         format!("${}", self.values.len())
     }
 
-    pub(crate) fn finish(self, sql: String) -> Statement {
+    pub(crate) fn finish(self, text: impl fmt::Display) -> Statement {
+        let mut sql = String::with_capacity(USUAL_STATEMENT_LENGTH);
+        write!(sql, "{text}").expect("the parts of a statement are strings");
         Statement {
             sql,
             parameters: self.values,
@@ -71,18 +77,19 @@ impl Parameters {
 impl Statement {
     /// Like [`Statement::query`], and frees the parameters, of which the query has a copy.
     pub(crate) fn into_query(self) -> database::PgQuery<'static> {
-        self.query()
+        bind(sqlx::query(AssertSqlSafe(self.sql)), &self.parameters)
     }
 
     pub(crate) fn query(&self) -> database::PgQuery<'static> {
-        let query = sqlx::query(AssertSqlSafe(self.sql.as_str()));
-        self.parameters
-            .iter()
-            .fold(query, |query, parameter| match parameter {
-                Parameter::Text(text) => query.bind(text),
-                Parameter::List(texts) => query.bind(texts),
-            })
+        bind(sqlx::query(AssertSqlSafe(self.sql.as_str())), &self.parameters)
     }
+}
+
+fn bind(query: database::PgQuery<'static>, parameters: &[Parameter]) -> database::PgQuery<'static> {
+    parameters.iter().fold(query, |query, parameter| match parameter {
+        Parameter::Text(text) => query.bind(text),
+        Parameter::List(texts) => query.bind(texts),
+    })
 }
 
 /// Returns a string constant, whose value the planner knows. ASCII other than letters and digits is written as
@@ -158,8 +165,8 @@ impl RequestRejection {
         Self::KeyInUse,
     ];
 
-    fn sqlstate(self) -> String {
-        format!("ZR{:03}", self as u8 + 1)
+    fn sqlstate(self) -> impl fmt::Display {
+        fmt::from_fn(move |f| write!(f, "ZR{:03}", self as u8 + 1))
     }
 
     /// Returns a condition that rejects the request. `subject` is a list of expressions of type `text`.
@@ -170,7 +177,14 @@ impl RequestRejection {
 
     /// Returns a condition that is true if this one is, and otherwise rejects the request.
     pub(crate) fn unless(self, condition: &str, subject: &str) -> String {
-        format!("case when {condition} then true else {} end", self.raise(subject))
+        [
+            "case when ",
+            condition,
+            " then true else ",
+            &self.raise(subject),
+            " end",
+        ]
+        .concat()
     }
 
     /// Returns the rejection that an error stands for, and its subject.
@@ -178,7 +192,7 @@ impl RequestRejection {
         let error: &PgDatabaseError = error.as_database_error()?.try_downcast_ref()?;
         let rejection = Self::ALL
             .into_iter()
-            .find(|rejection| rejection.sqlstate() == error.code())?;
+            .find(|rejection| rejection.sqlstate().to_string() == error.code())?;
         Some((
             rejection,
             serde_json::from_str(error.column().or(error.hint())?).ok()?,
@@ -203,9 +217,11 @@ pub(crate) fn enter_fences(parameters: &mut Parameters, transaction: &Transactio
 }
 
 /// Returns the condition that all of these hold.
-pub(crate) fn all_of(conditions: impl IntoIterator<Item = String>) -> Cow<'static, str> {
-    let joined = conditions.into_iter().reduce(|all, next| all + " and " + &next);
-    joined.map_or("true".into(), Cow::Owned)
+pub(crate) fn all_of(conditions: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let mut conditions = conditions.into_iter();
+    let mut all = String::with_capacity(USUAL_CONDITION_LENGTH);
+    all += conditions.next().as_ref().map_or("true", AsRef::as_ref);
+    conditions.fold(all, |all, next| all + " and " + next.as_ref())
 }
 
 /// Returns the error of a statement that touches only fencegate's tables.

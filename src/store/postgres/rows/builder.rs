@@ -1,6 +1,6 @@
 //! The parts of all statements on a user's table, in which `t` is a row.
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::{borrow::Cow, collections::BTreeSet, fmt};
 
 use serde_json::value::RawValue;
 
@@ -221,7 +221,7 @@ impl<'a> StatementBuilder<'a> {
         }
     }
 
-    pub(super) fn finish(self, sql: String) -> Statement {
+    pub(super) fn finish(self, sql: impl fmt::Display) -> Statement {
         self.parameters.finish(sql)
     }
 
@@ -243,12 +243,8 @@ impl<'a> StatementBuilder<'a> {
     }
 
     /// Returns a null of a column's present type and collation.
-    pub(super) fn null_of(&self, name: &str) -> String {
-        format!(
-            "(null::{}).{}",
-            self.scope.table.identifier,
-            self.identifier(name)
-        )
+    pub(super) fn null_of(&self, name: &str) -> &'a str {
+        &self.scope.table.columns[name].sql.null
     }
 
     /// Converts an expression of type `text` for a column.
@@ -276,47 +272,38 @@ impl<'a> StatementBuilder<'a> {
 
     /// Returns an operator as the column's index has it.
     pub(super) fn operator(&self, name: &str, operator: &str) -> String {
-        let base = self.base_type(name);
-        let own_name = base.operator_names.as_ref().and_then(|names| names.get(operator));
-        let operator = own_name.map_or(operator, String::as_str);
-        format!("operator({}.{operator})", base.operator_schema)
+        self.base_type(name).operator(operator)
     }
 
-    /// Returns a column of `t` as its operators take it. Those of enums accept no domain.
-    pub(super) fn operand(&self, name: &str) -> String {
-        let column = &self.scope.table.columns[name];
-        let base = &self.base_type(name).name;
-        if self.scope.table.types.name(column.type_oid) == base {
-            format!("t.{}", column.identifier)
-        } else {
-            format!("t.{}::{base}", column.identifier)
-        }
+    /// Returns a column of `t` as its operators take it.
+    pub(super) fn operand(&self, name: &str) -> &'a str {
+        &self.scope.table.columns[name].sql.operand
     }
 
     /// Returns the comparison of a column of `t` with an expression.
     pub(super) fn compare(&self, name: &str, operator: &str, value: &str) -> String {
-        format!("{} {} {value}", self.operand(name), self.operator(name, operator))
+        [self.operand(name), &self.operator(name, operator), value].join(" ")
     }
 
     /// Returns the condition that `t` has this key.
     pub(super) fn has_key(&mut self, key: &[ColumnValue<'a>]) -> String {
         let conditions = key.iter().map(|part| {
-            let value = self.value(part);
-            self.compare(part.name, "=", &value)
+            let column = &self.scope.table.columns[part.name].sql;
+            [column.operand.as_str(), &column.equals, &self.value(part)].join(" ")
         });
-        all_of(conditions).into_owned()
+        all_of(conditions)
     }
 
     /// Returns the condition that `t` is under the fence.
     pub(super) fn is_own(&mut self) -> String {
         match self.scope.table.fence_column() {
-            Some(name) => self.is_fence(&format!("t.{}", self.identifier(name))),
+            Some(name) => self.is_fence(format_args!("t.{}", self.identifier(name))),
             None => "true".into(),
         }
     }
 
     /// Returns the condition that a value names the fence. It compares bytes: `7` and `07` are two fences.
-    pub(super) fn is_fence(&mut self, value: &str) -> String {
+    pub(super) fn is_fence(&mut self, value: impl fmt::Display) -> String {
         let fence = self.text(Some(self.scope.fence_text));
         format!(r#"({value})::text collate "C" = {fence}"#)
     }
@@ -332,31 +319,12 @@ impl<'a> StatementBuilder<'a> {
     /// Returns a condition that rejects the request if a column has another type than its casts assume. A
     /// cast to the old type could round the value. Call it after the last cast.
     pub(super) fn require_cached_types(&self) -> String {
-        let conditions = self.cast_columns.iter().map(|name| {
-            let oid = self.scope.table.columns[*name].type_oid;
-            // Citus sends a `regtype` to its workers by name. Their OIDs for the user's types differ.
-            format!("pg_catalog.pg_typeof({}) = '{oid}'::regtype", self.null_of(name))
-        });
-        RequestRejection::AlteredTable.unless(&all_of(conditions), "")
-    }
-
-    /// Returns a condition that rejects the request if the table has just become a partition. Its new parent
-    /// may be served under another fence. Postgres evaluates the condition only when it plans the statement,
-    /// and plans again after `attach partition`.
-    pub(super) fn require_cached_root(&self) -> String {
-        let table = constant(&self.scope.table.identifier);
-        let is_same = match self.scope.table.partition_root {
-            Some(oid) => format!("pg_catalog.pg_partition_root({table}) = '{oid}'::regclass"),
-            None => format!("pg_catalog.pg_partition_root({table}) is null"),
-        };
-        RequestRejection::AlteredTable.unless(&is_same, "")
-    }
-
-    /// Returns the texts of the key of `t`, separated by commas.
-    pub(super) fn key_texts(&self) -> String {
-        let texts = self.scope.table.key.iter();
-        let texts = texts.map(|name| format!("fencegate.key_text(t.{})", self.identifier(name)));
-        texts.collect::<Vec<_>>().join(", ")
+        let columns = self
+            .cast_columns
+            .iter()
+            .map(|name| &self.scope.table.columns[*name]);
+        let conditions = all_of(columns.map(|column| &column.sql.has_cached_type));
+        RequestRejection::AlteredTable.unless(&conditions, "")
     }
 
     /// Returns the expression that an update assigns. If the value is ambiguous and the column reads the same, the column

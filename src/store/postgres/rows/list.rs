@@ -278,7 +278,7 @@ impl<'a> List<'a> {
         let indexes = 0..self.order.names().len();
         let is_repeated =
             indexes.map(|index| format!("p{index} is not distinct from lag(p{index}) over so_far"));
-        let mut condition = all_of(is_repeated).into_owned();
+        let mut condition = all_of(is_repeated);
         for (index, name) in self.order.names().enumerate() {
             if table.is_in_key(name) {
                 condition += &format!(" or p{index} is null");

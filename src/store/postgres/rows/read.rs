@@ -65,15 +65,23 @@ impl ReadRequest<'_> {
         let mut sql = StatementBuilder::new(scope);
         let (table, json) = (&scope.table.identifier, at_most(self.max_length, ROW_JSON));
         let (is_own, has_key, types) = (sql.is_own(), sql.has_key(&key), sql.require_cached_types());
-        let mut query =
-            format!("select {json} from {table} t where (select {types}) and {is_own} and {has_key} limit 2");
-        if let Some(check) = read_token::begin(session, scope, self.token, &mut sql).await? {
-            query = format!("select null::text where not {check} union all ({query})");
-        }
-        let statement = sql.finish(query);
-        let rows = match session.fetch(statement.query()).await {
+        let check = read_token::begin(session, scope, self.token, &mut sql).await?;
+        let statement = {
+            let query = format_args!(
+                "select {json} from {table} t where (select {types}) and {is_own} and {has_key} limit 2"
+            );
+            match check {
+                Some(check) => sql.finish(format_args!(
+                    "select null::text where not {check} union all ({query})"
+                )),
+                None => sql.finish(query),
+            }
+        };
+        let rows = match session.fetch(statement.into_query()).await {
             Ok(rows) => rows,
-            Err(error) => return Err(failure::explain(session, scope, key.iter().collect(), error).await),
+            Err(error) => {
+                return Err(Box::pin(failure::explain(session, scope, key.iter().collect(), error)).await);
+            }
         };
         match &rows[..] {
             [] => Ok(None),

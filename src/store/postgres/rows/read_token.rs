@@ -26,7 +26,7 @@ pub(super) async fn begin(
     };
     // The workers of Citus have no tokens, and snapshots of their own. So the check has to come first.
     if scope.table.has_citus {
-        session.check_token(scope.fence, &token).await?;
+        Box::pin(session.check_token(scope.fence, &token)).await?;
         return Ok(None);
     }
     let fence = sql.text(Some(scope.fence.as_str()));
@@ -44,9 +44,9 @@ pub(super) async fn explain<T>(
 ) -> Result<T, StoreError> {
     if let Some(token) = token
         && result.is_err()
-        && session.restart().await
+        && Box::pin(session.restart()).await
     {
-        session.check_token(fence, &token).await?;
+        Box::pin(session.check_token(fence, &token)).await?;
     }
     result
 }

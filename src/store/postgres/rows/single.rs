@@ -195,7 +195,7 @@ impl<'a> RowWriter<'a> {
         );
         let checks = all_of([sql.require_own()].into_iter().chain(checks));
         let key = if is_insert || self.needs_reread(request.scope.table) {
-            format!(", {}", sql.key_texts())
+            format!(", {}", request.scope.table.sql.key_texts)
         } else {
             String::new()
         };
@@ -207,21 +207,21 @@ impl<'a> RowWriter<'a> {
             self.enter_condition(&mut sql.parameters),
             sql.require_cached_types(),
         );
-        let root = sql.require_cached_root();
-        let conditions = format!("{enter} and {types} and {root} and {respelled}");
-        let texts = format!(
+        let root = &request.scope.table.sql.require_cached_root;
+        let conditions = format_args!("{enter} and {types} and {root} and {respelled}");
+        let texts = format_args!(
             "coalesce((select case when {checks} then array[{ROW_VERSION}::text, {json}{key}] end
                          from written t),
                       case when not ({otherwise}) then array[]::text[] end)"
         );
         let Some(key) = self.statement_key else {
-            return sql.finish(format!(
+            return sql.finish(format_args!(
                 "with written as ({statement}) select {texts} where {conditions}"
             ));
         };
         let claim = key.claim(&mut sql.parameters);
         let store = returned_row::store(key, &mut sql.parameters, request.scope, request.change, is_insert);
-        sql.finish(format!(
+        sql.finish(format_args!(
             "with written as ({statement}),
                   returned (texts) as (select {texts} where case when {claim} then {conditions} end),
                   stored as ({store})
@@ -299,7 +299,7 @@ impl<'a> RowRequest<'a> {
     /// Locks the row, and changes nothing.
     fn lock(&self, sql: &mut StatementBuilder<'a>, otherwise: String) -> WriteParts {
         let table = &self.scope.table.identifier;
-        let is_row = format!("{} and {}", sql.is_own(), sql.has_key(&self.key));
+        let is_row = all_of([sql.is_own(), sql.has_key(&self.key)]);
         WriteParts {
             statement: format!("select t.* from {table} t where {is_row} for no key update"),
             checks: Vec::new(),
@@ -312,7 +312,7 @@ impl<'a> RowRequest<'a> {
     fn change(&self, sql: &mut StatementBuilder<'a>, condition: Condition) -> WriteParts {
         let change = self.change;
         let table = &self.scope.table.identifier;
-        let is_row = format!("{} and {}", sql.is_own(), sql.has_key(&self.key));
+        let is_row = all_of([sql.is_own(), sql.has_key(&self.key)]);
         let holds = match condition {
             Condition::Always | Condition::Present => "true".into(),
             Condition::Absent => "false".into(),
@@ -321,7 +321,7 @@ impl<'a> RowRequest<'a> {
                 sql.parameters.text(version.to_string())
             ),
         };
-        let filter = format!("where {is_row} and {holds}");
+        let filter = format_args!("where {is_row} and {holds}");
         // A row that meets the condition and was not written has been skipped.
         let skipped = RequestRejection::Skipped.raise("");
         // Postgres prepares an expression at each execution, even one that it cannot reach.
@@ -383,7 +383,7 @@ impl<'a> RowRequest<'a> {
         for value in values {
             let cast = sql.value(value);
             let new_value = sql.new_value(value.name, &cast, value.is_ambiguous);
-            assignments.push(format!("{} = {new_value}", sql.identifier(value.name)));
+            assignments.push([sql.identifier(value.name), &new_value].join(" = "));
         }
         for (name, column) in table.columns.iter().filter(|_| resets) {
             let is_fixed = column.is_generated || column.is_identity || self.text_in_path(name).is_some();
@@ -435,7 +435,7 @@ impl<'a> RowRequest<'a> {
             let subject = format!(
                 "{}, {}",
                 sql.parameters.text(table.key.join("/")),
-                sql.key_texts()
+                table.sql.key_texts
             );
             checks.push(RequestRejection::StoredKey.unless(&sql.has_key(&self.key), &subject));
         }

@@ -217,7 +217,7 @@ fn compare_by_column<'a>(sql: &mut StatementBuilder<'a>, bounds: &[Bound<'_, 'a>
             later.extend(term.has_nulls_first.then(|| format!("not {}", term.is_null(sql))));
             term.is_null(sql)
         };
-        let range = |later| all_of(equalities.iter().cloned().chain([later])).into_owned();
+        let range = |later| all_of(equalities.iter().cloned().chain([later]));
         conditions.splice(..0, later.into_iter().map(range));
         equalities.push(equality);
     }

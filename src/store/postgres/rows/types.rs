@@ -44,9 +44,9 @@ pub(super) struct Type {
     /// Without a length, because a cast to `varchar(5)` cuts a longer text off.
     pub(super) name: String,
     /// The schema of the operators by which an index compares it. It need not be in the search path.
-    pub(super) operator_schema: String,
+    operator_schema: String,
     /// The names of those operators, by their usual names. For example, the `<` of hstore is `#<#`.
-    pub(super) operator_names: Option<BTreeMap<String, String>>,
+    operator_names: Option<BTreeMap<String, String>>,
     pub(super) shape: Shape,
 }
 
@@ -72,6 +72,15 @@ pub(super) enum Shape {
     Composite(Vec<(String, TypeOid)>),
     Range(TypeOid),
     Other,
+}
+
+impl Type {
+    /// Returns an operator as the type's index has it.
+    pub(super) fn operator(&self, operator: &str) -> String {
+        let own_name = self.operator_names.as_ref().and_then(|names| names.get(operator));
+        let operator = own_name.map_or(operator, String::as_str);
+        format!("operator({}.{operator})", self.operator_schema)
+    }
 }
 
 impl Types {
@@ -106,7 +115,7 @@ impl Types {
             _ if self.has_time_zone(oid) => {
                 format!("fencegate.value_in_utc({text}, null::{name})")
             }
-            _ => format!("{text}::{name}"),
+            _ => [text, name].join("::"),
         }
     }
 

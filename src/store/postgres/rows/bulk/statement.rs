@@ -73,7 +73,10 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         } else {
             format!("written as ({})", self.insert("source", defaults))
         };
-        let mut checks = vec![self.sql.require_cached_types(), self.sql.require_cached_root()];
+        let mut checks = vec![
+            self.sql.require_cached_types(),
+            self.table.sql.require_cached_root.clone(),
+        ];
         if self.bulk.operation.resolution != Some(Resolution::Ignore) {
             let count = self.sql.parameters.text(self.source.count.to_string());
             checks.push(RequestRejection::Incomplete.unless(&format!("count(*) = {count}::int8"), ""));
@@ -94,7 +97,7 @@ impl<'a, 'b> BulkStatement<'a, 'b> {
         let keys = if self.bulk.needs_keys {
             format!(
                 "string_agg(to_json(array[{}])::text, ',' {order})",
-                self.sql.key_texts()
+                self.table.sql.key_texts
             )
         } else {
             "null::text".into()

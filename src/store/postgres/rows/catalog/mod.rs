@@ -1,6 +1,7 @@
 //! Definitions of the served tables and functions: read from the catalog, and cached for a moment.
 
 mod check;
+mod fragments;
 mod function;
 mod table;
 

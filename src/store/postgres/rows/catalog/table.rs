@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use super::internal_object;
+use super::{
+    fragments::{ColumnFragments, TableFragments},
+    internal_object,
+};
 use crate::store::{
     FenceSource, RowError, ServedOutline, Table, TableFence,
     postgres::rows::{
@@ -16,13 +19,14 @@ use crate::store::{
 /// A relation as `table.sql` describes it.
 #[derive(Deserialize)]
 pub(super) struct RelationDescription {
-    identifier: String,
+    pub identifier: String,
     schema: String,
     /// `relkind` of `pg_class`.
     kind: char,
     is_internal: bool,
     shares_rows_with: Option<String>,
-    partition_root: Option<u32>,
+    /// The OID of the top of its partition tree, if it is in one.
+    pub partition_root: Option<u32>,
     /// The fence of its protection, or the prefix of `fence_column`.
     fence: Option<String>,
     fence_column: Option<String>,
@@ -35,7 +39,7 @@ pub(super) struct RelationDescription {
     relations: usize,
     unique_indexes: Vec<UniqueIndex>,
     key: Vec<String>,
-    columns: BTreeMap<String, Column>,
+    pub columns: BTreeMap<String, Column>,
 }
 
 #[derive(PartialEq)]
@@ -58,14 +62,13 @@ pub(in crate::store::postgres::rows) struct TableDefinition {
     pub has_children: bool,
     /// How many relations a query may read: this one, its partitions, and the tables behind a view.
     pub relations: usize,
-    /// The OID of the top of its partition tree, if it is in one.
-    pub partition_root: Option<u32>,
     /// Those on columns, including the primary key.
     pub unique_indexes: Vec<UniqueIndex>,
     pub has_citus: bool,
     pub has_row_security: bool,
     /// Whether the role may read any column. Writes need that, too, because they return the key.
     pub may_select: bool,
+    pub sql: TableFragments,
 }
 
 #[derive(PartialEq, Deserialize)]
@@ -107,6 +110,8 @@ pub(in crate::store::postgres::rows) struct Column {
     pub is_needed: bool,
     /// Whether a trigger `update of` this column exists, which fires whenever a statement assigns to it.
     pub has_update_trigger: bool,
+    #[serde(skip)]
+    pub sql: ColumnFragments,
     has_default: bool,
     can_name_fence: bool,
 }
@@ -119,7 +124,7 @@ impl TableDefinition {
         types: Types,
     ) -> Result<Self, RowError> {
         let unusable = |reason: &str| Err(table.unusable(reason));
-        let Some(relation) = found.pop() else {
+        let Some(mut relation) = found.pop() else {
             return unusable(
                 "it does not exist in this database. Create it, or write its schema before its name",
             );
@@ -165,7 +170,11 @@ impl TableDefinition {
                  (...) stored"
             ));
         }
+        for column in relation.columns.values_mut() {
+            column.sql = ColumnFragments::new(&relation.identifier, column, &types);
+        }
         Ok(Self {
+            sql: TableFragments::new(&relation, &key),
             identifier: relation.identifier,
             schema: relation.schema,
             may_select: relation.may_select,
@@ -178,7 +187,6 @@ impl TableDefinition {
             has_side_effects: relation.has_side_effects,
             has_children: relation.has_children,
             relations: relation.relations,
-            partition_root: relation.partition_root,
             unique_indexes: relation.unique_indexes,
             has_citus: relation.has_citus,
             has_row_security: relation.has_row_security,

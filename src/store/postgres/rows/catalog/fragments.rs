@@ -1,0 +1,68 @@
+//! The parts of statements that depend only on a table's definition. They are built with the definition, and
+//! not for each request. As in all statements, `t` is a row.
+
+use super::table::{Column, RelationDescription};
+use crate::store::postgres::{
+    request::statement::{RequestRejection, constant},
+    rows::types::Types,
+};
+
+#[derive(PartialEq)]
+pub(in crate::store::postgres::rows) struct TableFragments {
+    /// A condition that rejects the request if the table has just become a partition. Its new parent may be
+    /// served under another fence. Postgres evaluates the condition only when it plans the statement, and
+    /// plans again after `attach partition`.
+    pub require_cached_root: String,
+    /// The texts of the key of `t`, separated by commas.
+    pub key_texts: String,
+}
+
+#[derive(Default, PartialEq)]
+pub(in crate::store::postgres::rows) struct ColumnFragments {
+    /// A null of the column's present type and collation.
+    pub null: String,
+    /// The condition that the column still has the type of its definition.
+    pub has_cached_type: String,
+    /// The column of `t` as its operators take it. Those of enums accept no domain.
+    pub operand: String,
+    /// The operator `=` as the column's index has it.
+    pub equals: String,
+}
+
+impl TableFragments {
+    pub(super) fn new(relation: &RelationDescription, key: &[String]) -> Self {
+        let name = constant(&relation.identifier);
+        let has_same_root = match relation.partition_root {
+            Some(oid) => format!("pg_catalog.pg_partition_root({name}) = '{oid}'::regclass"),
+            None => format!("pg_catalog.pg_partition_root({name}) is null"),
+        };
+        let key = key.iter().map(|name| &relation.columns[name].identifier);
+        let key_texts: Vec<_> = key
+            .map(|column| format!("fencegate.key_text(t.{column})"))
+            .collect();
+        Self {
+            require_cached_root: RequestRejection::AlteredTable.unless(&has_same_root, ""),
+            key_texts: key_texts.join(", "),
+        }
+    }
+}
+
+impl ColumnFragments {
+    pub(super) fn new(table: &str, column: &Column, types: &Types) -> Self {
+        let (name, oid) = (&column.identifier, column.type_oid);
+        let base = types.base(oid);
+        let null = format!("(null::{table}).{name}");
+        let operand = if types.name(oid) == base.name {
+            format!("t.{name}")
+        } else {
+            format!("t.{name}::{}", base.name)
+        };
+        Self {
+            // Citus sends a `regtype` to its workers by name. Their OIDs for the user's types differ.
+            has_cached_type: format!("pg_catalog.pg_typeof({null}) = '{oid}'::regtype"),
+            null,
+            operand,
+            equals: base.operator("="),
+        }
+    }
+}
