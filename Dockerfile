@@ -14,7 +14,7 @@ WORKDIR /src
 COPY . .
 # The caches keep compiled dependencies between builds.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --profile "$PROFILE" --locked --features otel,zookeeper-tls --bin fencegate \
+    cargo build --profile "$PROFILE" --locked --features mimalloc,otel,zookeeper-tls --bin fencegate \
     && if [ "$PROFILE" = dev ]; then folder=debug; else folder=$PROFILE; fi \
     && install -s "target/$folder/fencegate" /usr/local/bin/fencegate
 

@@ -32,6 +32,7 @@ use exit_status::ExitStatus;
 use settings::Settings;
 
 /// A request allocates hundreds of small blocks, and several threads free them. The library sets no allocator.
+#[cfg(feature = "mimalloc")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
