@@ -108,7 +108,7 @@ example-two-services: program clients examples/two_services/node_modules/.ready 
 
 dist: ## Build packages for this kind of machine: .deb, Python wheel, npm
 	@tools/install-dependencies dist
-	cargo build --profile dist --locked --features otel,zookeeper-tls
+	cargo build --profile dist --locked --features mimalloc,otel,zookeeper-tls
 	@tools/dist target/dist/fencegate
 
 test-dist: ## Install and try each package that `make dist` has built
@@ -125,8 +125,13 @@ check: ## Run continuous integration with all versions and combinations, then th
 	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover EXAMPLES=50 \
 		RELEASES="0.1.2 0.1.3 0.1.4 0.1.5 0.1.6 0.1.7" RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
-		.ci/run model each-feature test-dist-of-tests test-deploy \
+		.ci/run model each-feature test-semver test-dist-of-tests test-deploy \
 		test-rust-libraries test-service-versions test-kubernetes test-failover test-outages
+
+LAST_RELEASE := 697daf3
+test-semver: ## Compare the public Rust API with that of the last release
+	@tools/install-dependencies semver
+	cargo semver-checks --package fencegate --default-features --baseline-rev $(LAST_RELEASE) --release-type minor
 
 model: ## Explore the model of the fencing protocol: every state, and every defect
 	@tools/install-dependencies build
@@ -150,7 +155,7 @@ chaos: ## Inject faults into running clients and servers, and check their histor
 
 bench: ## Measure the speed of leases and fenced writes beside peers, in 35 minutes (ROUNDS=1 SECONDS=1 for a trial)
 	@tools/install-dependencies bench
-	@cargo bench --profile dist --bench speed
+	@cargo bench --profile dist --features mimalloc --bench speed
 	@echo
 	@$(MAKE) --no-print-directory bench-clients
 	@echo
@@ -158,12 +163,12 @@ bench: ## Measure the speed of leases and fenced writes beside peers, in 35 minu
 
 bench-fleet: ## Measure only a fleet of workers behind nginx, in five minutes (FLEET="--holders 10000")
 	@tools/install-dependencies build gateways go
-	@cargo build --quiet --profile dist --bin fencegate
+	@cargo build --quiet --profile dist --features mimalloc --bin fencegate
 	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate PYTHONPATH=tests python3 benches/fleet/main.py $(FLEET)
 
 bench-clients: clients ## Measure only the clients' rows, in six minutes
 	@tools/install-dependencies build clients valgrind go
-	@cargo build --quiet --profile dist --bin fencegate --example turns --example round_trips
+	@cargo build --quiet --profile dist --features mimalloc --bin fencegate --example turns --example round_trips
 	@tools/test-java build
 	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate $(PYTHON) benches/clients/main.py
 

@@ -12,10 +12,6 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: true
 
-env:
-  # The last release: its public Rust items have to stay.
-  RELEASE: 697daf3
-
 jobs:
   everything:
     runs-on: ubuntu-24.04
@@ -108,10 +104,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
-      # cargo-semver-checks builds outside this folder, where .cargo/config.toml does not name a protoc.
-      - run: sudo apt-get update && sudo apt-get install --yes protobuf-compiler
-      - uses: obi1kenobi/cargo-semver-checks-action@v2
+      - uses: taiki-e/install-action@v2
         with:
-          package: fencegate
-          baseline-rev: ${{ env.RELEASE }}
-          release-type: minor
+          tool: cargo-semver-checks
+      - run: make test-semver
