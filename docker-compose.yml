@@ -4,7 +4,7 @@
 #     curl http://127.0.0.1:7411/readyz
 #     psql postgres://fencegate:for-development-only@127.0.0.1:7432/fencegate
 #
-# On two cores, the first start compiles for 5 minutes, and one after a change to the source for 20 seconds.
+# On two cores, the first build takes 5 minutes. After a change to the source, it takes 20 seconds.
 # That build is not optimised, so do not measure it. For the fast program, which compiles for 14 minutes, run
 # `docker compose build --build-arg PROFILE=dist`, and then `up` without `--build`.
 #
@@ -23,7 +23,7 @@
 # If a container is unhealthy, read a gateway's log: `docker compose logs etcd-gateway-1`.
 #
 # A profile picks the lock service, and the file .env makes etcd the default one. For zookeeper, redis or
-# postgres, stop with `docker compose --profile '*' down`, and start with `--profile zookeeper` before `up`.
+# postgres, run `docker compose --profile '*' down`, and then, say, `docker compose --profile zookeeper up`.
 #
 # FOR DEVELOPMENT ONLY. The password is published below, nothing is encrypted, and every client may do everything. The
 # gateways and Postgres are reachable on loopback only.
