@@ -30,6 +30,10 @@ use super::DatabaseError;
 /// How long a transaction waits while another process writes.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long opening a file waits for other processes. SQLite has no queue, so when many of them set up a new
+/// file at once, one can miss its turn for longer than [`BUSY_TIMEOUT`].
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Pause between attempts to open a file that another process creates.
 const CREATION_PAUSE: Duration = Duration::from_millis(10);
 
@@ -149,7 +153,7 @@ impl SqliteFile {
             .acquire_timeout(BUSY_TIMEOUT)
             .test_before_acquire(false)
             .after_release(|connection, _| Box::pin(is_outside_transaction(connection)));
-        let give_up = Instant::now() + BUSY_TIMEOUT;
+        let give_up = Instant::now() + OPEN_TIMEOUT;
         let connected = loop {
             match pool_options.clone().connect_with(options.clone()).await {
                 // Another process creates the file at this moment. SQLite does not wait for that by itself.
@@ -175,26 +179,38 @@ impl SqliteFile {
             run: format!("{} {}:{}", crate::clock::boot().0, metadata.dev(), metadata.ino()).into(),
             changes: Arc::new(Changes::open(path).map_err(|error| unavailable(&error))?),
         };
-        if file.is_migrated().await {
-            // Compares the checksums only. With `run`, this future would not be `Send`.
-            migrations()
-                .run_direct(None, &mut *file.pool.acquire().await?, false)
-                .await?;
-        } else {
-            // The migrator has no lock for SQLite, and two processes may open an empty file at once.
-            let mut transaction = file.begin().await?;
-            migrations().run_direct(None, &mut *transaction, false).await?;
-            transaction.commit().await?;
-        }
-        sqlx::query(CREATE_RESERVATIONS).execute(&file.pool).await?;
-        sqlx::raw_sql(CREATE_HISTORY).execute(&file.pool).await?;
-        sqlx::raw_sql(CREATE_SCHEDULE).execute(&file.pool).await?;
-        sqlx::raw_sql(CREATE_INCIDENT_DETAILS).execute(&file.pool).await?;
-        let copy = file.copy().await?;
+        let copy = loop {
+            match file.set_up().await {
+                Err(DatabaseError::Conflict(_)) if Instant::now() < give_up => {
+                    tokio::time::sleep(CREATION_PAUSE).await;
+                }
+                copy => break copy?,
+            }
+        };
         if !copy.is_nil() {
             file.run = format!("{} {copy}", file.run).into();
         }
         Ok(file)
+    }
+
+    /// Creates the tables that are missing, and returns the identity of this copy. It is safe to repeat.
+    async fn set_up(&self) -> Result<Uuid, DatabaseError> {
+        if self.is_migrated().await {
+            // Compares the checksums only. With `run`, this future would not be `Send`.
+            migrations()
+                .run_direct(None, &mut *self.pool.acquire().await?, false)
+                .await?;
+        } else {
+            // The migrator has no lock for SQLite, and two processes may open an empty file at once.
+            let mut transaction = self.begin().await?;
+            migrations().run_direct(None, &mut *transaction, false).await?;
+            transaction.commit().await?;
+        }
+        sqlx::query(CREATE_RESERVATIONS).execute(&self.pool).await?;
+        sqlx::raw_sql(CREATE_HISTORY).execute(&self.pool).await?;
+        sqlx::raw_sql(CREATE_SCHEDULE).execute(&self.pool).await?;
+        sqlx::raw_sql(CREATE_INCIDENT_DETAILS).execute(&self.pool).await?;
+        self.copy().await
     }
 
     /// Identifies the present copy of the file. If an older one is in its place, that gets a new identity: see [`restored_file`](super::restored_file).
