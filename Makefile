@@ -131,7 +131,7 @@ check: ## Run continuous integration with all versions and combinations, then th
 LAST_RELEASE := 697daf3
 test-semver: ## Compare the public Rust API with that of the last release
 	@tools/install-dependencies semver
-	cargo semver-checks --package fencegate --default-features --baseline-rev $(LAST_RELEASE) --release-type minor
+	cargo semver-checks --package fencegate --baseline-rev $(LAST_RELEASE) --release-type minor
 
 model: ## Explore the model of the fencing protocol: every state, and every defect
 	@tools/install-dependencies build
