@@ -177,14 +177,8 @@ impl RequestRejection {
 
     /// Returns a condition that is true if this one is, and otherwise rejects the request.
     pub(crate) fn unless(self, condition: &str, subject: &str) -> String {
-        [
-            "case when ",
-            condition,
-            " then true else ",
-            &self.raise(subject),
-            " end",
-        ]
-        .concat()
+        let raise = self.raise(subject);
+        format!("case when {condition} then true else {raise} end")
     }
 
     /// Returns the rejection that an error stands for, and its subject.
