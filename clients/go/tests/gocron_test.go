@@ -13,7 +13,7 @@ import (
 	"github.com/go-co-op/gocron/v2"
 )
 
-// scheduleReports is the recipe of docs/scheduled-jobs.md.
+// scheduleReports is the recipe of examples/schedulers/README.md.
 func scheduleReports(
 	s gocron.Scheduler, locks *fencegate.Client, every time.Duration, now func() time.Time,
 	report func(ctx context.Context, scheduled time.Time) error,

@@ -53,6 +53,8 @@ def run(code, **names):
 
 PAGE = blocks("docs/python.md")
 JOBS = blocks("docs/scheduled-jobs.md")
+SCHEDULERS_PAGE = "examples/schedulers/README.md"
+SCHEDULERS = blocks(SCHEDULERS_PAGE)
 ROUTES = blocks("docs/passing-a-token.md")
 MODELS = {
     "Python": test_sqlalchemy.Invoice,
@@ -107,7 +109,7 @@ def test_apscheduler_recipe_loses_no_tick_in_a_pause(fence: str) -> None:
         if len(attempts) == 1:
             raise OSError
 
-    recipe = JOBS["APScheduler"].replace('"report"', f'"{fence}"')
+    recipe = SCHEDULERS["APScheduler"].replace('"report"', f'"{fence}"')
     names = run(recipe, send_report=send_report, locks=fencegate.Client(URL))
     scheduler = names["scheduler"]
     scheduler.start(paused=True)
@@ -127,7 +129,7 @@ def test_celery_recipe_loses_no_day_while_beat_is_paused(fence: str) -> None:
     app, billed = celery.Celery(broker="memory://", backend="cache+memory://"), []
     app.conf.update(task_always_eager=True, result_expires=None)
     app.now = Mock(return_value=datetime(2026, 12, 7, 2, tzinfo=timezone.utc))
-    recipe = JOBS["Celery beat"].replace('"nightly"', f'"{fence}"')
+    recipe = SCHEDULERS["Celery beat"].replace('"nightly"', f'"{fence}"')
     run(recipe, app=app, bill=billed.append, locks=fencegate.Client(test_django.connection))
     beat = celery.beat.Scheduler(app)
     for today in (7, 11):
@@ -137,7 +139,7 @@ def test_celery_recipe_loses_no_day_while_beat_is_paused(fence: str) -> None:
 
 
 def test_cron_recipe_loses_no_day_while_cron_is_paused(fence: str, tmp_path: Path) -> None:
-    (script,) = re.findall(r"```sh\n(today=.*?)```", (ROOT / "docs/scheduled-jobs.md").read_text(), re.DOTALL)
+    (script,) = re.findall(r"```sh\n(today=.*?)```", (ROOT / SCHEDULERS_PAGE).read_text(), re.DOTALL)
     script = script.replace("$(date -I)", "$1").replace("fencegate run nightly", f'"$0" run {fence}')
     bill = '#!/bin/sh\n[ "$1" = 2026-12-06 ] && mkdir failed && exit 3\necho "${1##*-}"'
     (tmp_path / "bill.sh").write_text(bill)
@@ -179,7 +181,7 @@ def test_celery_recipe_bills_each_day_once_through_kills(fence: str, sql: Sql) -
     faults = ["kill", "error", "kill after the commit"]
     sql("create table day_bill (day date); create table day_fault (day date, kind text)")
     sql("insert into day_fault select * from unnest(%s::date[], %s::text[])", days, faults)
-    recipe = JOBS["Celery beat"].replace('"nightly"', f'"{fence}"').replace("wait=", "ttl=3, wait=")
+    recipe = SCHEDULERS["Celery beat"].replace('"nightly"', f'"{fence}"').replace("wait=", "ttl=3, wait=")
     app = celery.Celery(broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"], set_as_current=False)
     tasks = [app.send_task("__main__.nightly", [day], queue=fence) for day in days]
     command = [sys.executable, Path(__file__).with_name("celery_worker.py"), recipe]

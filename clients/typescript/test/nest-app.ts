@@ -1,5 +1,5 @@
 /**
- * The recipe for NestJS in docs/scheduled-jobs.md, with seconds for hours. The test turns the calendar. DELAY
+ * The recipe for NestJS in examples/schedulers, with seconds for hours. The test turns the calendar. DELAY
  * sets this instance's clock back.
  */
 import 'reflect-metadata'

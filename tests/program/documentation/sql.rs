@@ -91,7 +91,7 @@ fn table_of_errors_is_complete() {
 /// pg_cron sends its command as this test does.
 #[tokio::test]
 async fn recipe_for_pg_cron_bills_each_day_once_through_a_failure_and_a_pause() {
-    let page = include_str!("../../../docs/scheduled-jobs.md");
+    let page = include_str!("../../../examples/schedulers/README.md");
     let recipe = page.split("```plpgsql\n").nth(1).unwrap();
     let backend = Backend::postgres().await;
     let mut session = backend.session().await;

@@ -23,7 +23,7 @@ import org.springframework.context.annotation.AnnotationConfigApplicationContext
 import org.springframework.scheduling.annotation.EnableScheduling;
 import org.springframework.scheduling.annotation.Scheduled;
 
-/** The recipe of docs/scheduled-jobs.md, under Spring's own scheduler. */
+/** The recipe of examples/schedulers/README.md, under Spring's own scheduler. */
 class ScheduledTest {
   private static final System.Logger LOG = System.getLogger("reports");
 
@@ -74,7 +74,7 @@ class ScheduledTest {
   void manualShowsThisRecipe() throws Exception {
     String source = Files.readString(Path.of("src/test/java/fencegate/boot/ScheduledTest.java"));
     String recipe = source.substring(source.indexOf("    @Scheduled"), source.indexOf("\n  }\n"));
-    assertTrue(
-        Files.readString(Path.of("../../docs/scheduled-jobs.md")).contains(recipe.stripIndent()));
+    String page = Files.readString(Path.of("../../examples/schedulers/README.md"));
+    assertTrue(page.contains(recipe.stripIndent()));
   }
 }
