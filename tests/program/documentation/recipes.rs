@@ -1,4 +1,4 @@
-//! docs/passing-a-token.md: the recipes for services without a client, run as they are on the page.
+//! docs/passing-a-token.md: the recipes for services without a client, run as they are shown.
 
 use crate::{
     support::{
@@ -86,13 +86,15 @@ async fn only_the_holder_pays(files: &[(&str, &str)], command: &str) {
 #[tokio::test]
 async fn php_refuses_a_stale_caller() {
     installed_programs::find("php", "php-cli php-pgsql", &[]);
-    only_the_holder_pays(&[("index.php", recipe("php"))], "php -S 127.0.0.1:").await;
+    let route = include_str!("../../../examples/token_routes/pay.php");
+    only_the_holder_pays(&[("index.php", route)], "php -S 127.0.0.1:").await;
 }
 
 #[tokio::test]
 async fn rails_refuses_a_stale_caller() {
+    let controller = include_str!("../../../examples/token_routes/invoices_controller.rb");
     let files = [
-        ("controller.rb", recipe("ruby")),
+        ("controller.rb", controller),
         ("application.rb", RAILS_APPLICATION),
     ];
     only_the_holder_pays(&files, "ruby application.rb ").await;
