@@ -14,7 +14,10 @@ pub fn start_relay(server_port: u16, delay: Duration) -> u16 {
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            let server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
+            // At the end of a run, a gateway may reconnect after Postgres has stopped.
+            let Ok(server) = TcpStream::connect(("127.0.0.1", server_port)) else {
+                continue;
+            };
             forward(client.try_clone().unwrap(), server.try_clone().unwrap(), delay);
             forward(server, client, Duration::ZERO);
         }
