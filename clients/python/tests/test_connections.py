@@ -170,7 +170,8 @@ def test_notification_ends_a_pause(
             sql("update fencegate.waiter set expires_at = now() + '1 min' where fence = %s", fence)
         assert waiter.result(timeout=20).release()
     network.silence()
-    sql("select pg_terminate_backend(pid) from pg_stat_activity where query ilike 'listen%%'")
+    # The idle listener may have closed its connection already.
+    sql("select count(pg_terminate_backend(pid)) from pg_stat_activity where query ilike 'listen%%'")
 
 
 def test_release_before_the_listener_is_ready_ends_a_pause(
