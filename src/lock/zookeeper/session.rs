@@ -63,6 +63,9 @@ const MAX_WATCHED_BYTES: usize = 96 * 1024;
 /// How often a waiter without a watch checks the queue.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The pause before a request is repeated after a broken connection.
+const RESEND_PAUSE: Duration = Duration::from_millis(10);
+
 /// A session. Clones share it. It times out after the last clone was dropped.
 #[derive(Clone)]
 pub(super) struct Session {
@@ -509,8 +512,9 @@ where
 {
     loop {
         match send().await {
-            // The next request waits until the client has reconnected.
-            Err(error) if is_disconnected(&error) => {}
+            // The next request waits until the client has reconnected. But if the client's runtime has ended,
+            // each request fails at once, and without the pause no timeout or shutdown could stop this loop.
+            Err(error) if is_disconnected(&error) => sleep(RESEND_PAUSE).await,
             answer => return answer,
         }
     }

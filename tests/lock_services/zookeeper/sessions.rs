@@ -315,6 +315,31 @@ async fn lock_expires_after_its_runtime_ended() {
     }
 }
 
+/// The session stays disconnected for ever, and rejects each request at once. A retry that never yielded would
+/// block its thread, and with it the shutdown of a runtime.
+#[tokio::test]
+async fn request_ends_if_its_session_lost_its_runtime_during_an_outage() {
+    let mut ensemble = Ensemble::start().await;
+    let locks = ensemble.process().await;
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let (sender, renewed) = tokio::sync::oneshot::channel();
+    // Detached, so that the test fails instead of hanging.
+    std::thread::spawn(move || {
+        let held = runtime().unwrap().block_on(async {
+            let held = acquire(&locks, waiting(Duration::from_secs(40))).await.unwrap();
+            ensemble.server.kill9();
+            let renewal = tokio::time::timeout(Duration::from_secs(1), locks.renew(&held.fence, &held.token));
+            assert!(!matches!(renewal.await, Ok(Ok(_))));
+            held
+        });
+        let renewed = runtime().unwrap().block_on(locks.renew(&held.fence, &held.token));
+        drop(sender.send((renewed, ensemble)));
+    });
+    let answer = tokio::time::timeout(CONDITION_TIMEOUT * 2, renewed).await;
+    let (renewed, _ensemble) = answer.expect("the renewal blocks its thread").unwrap();
+    assert!(renewed.as_ref().is_err_and(Error::is_retryable), "{renewed:?}");
+}
+
 /// Lets time pass for this process's timers, but not for the server.
 async fn skip(duration: Duration) {
     tokio::time::pause();
