@@ -32,11 +32,11 @@ handler = defined?(Rackup) ? Rackup::Handler::WEBrick : Rack::Handler::WEBrick
 handler.run(InvoicesController.action(:pay), Host: "127.0.0.1", Port: ARGV[0])
 "#;
 
-fn recipe(language: &str) -> &'static str {
+fn function_for_postgrest() -> &'static str {
     let (_, recipes) = include_str!("../../../docs/passing-a-token.md")
         .split_once("## Without a client")
         .unwrap();
-    let (_, block) = recipes.split_once(&format!("```{language}\n")).unwrap();
+    let (_, block) = recipes.split_once("```sql\n").unwrap();
     block.split("```").next().unwrap()
 }
 
@@ -103,7 +103,7 @@ async fn rails_refuses_a_stale_caller() {
 #[tokio::test]
 async fn function_for_postgrest_refuses_a_stale_caller() {
     let (_backend, mut session, [stale, current]) = invoice_and_tokens().await;
-    session.must(recipe("sql")).await;
+    session.must(function_for_postgrest()).await;
     for (method, token, result) in [
         ("PATCH", &stale, Err("ZF001".to_owned())),
         ("GET", &stale, Ok(1)),
