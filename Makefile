@@ -128,7 +128,7 @@ check: ## Run continuous integration with all versions and combinations, then th
 		.ci/run model each-feature test-semver test-dist-of-tests test-deploy \
 		test-rust-libraries test-service-versions test-kubernetes test-failover test-outages
 
-LAST_RELEASE := 697daf3
+LAST_RELEASE := bb09f72
 test-semver: ## Compare the public Rust API with that of the last release
 	@tools/install-dependencies semver
 	cargo semver-checks --package fencegate --baseline-rev $(LAST_RELEASE) --release-type minor
