@@ -3,6 +3,10 @@
 //! The database calls every token stale that is not the fence's current one. Only after that refusal does the
 //! gateway ask whether the token belongs to another fence, so a successful request pays nothing for it.
 
+use std::time::Duration;
+
+use tokio::time::timeout;
+
 use super::{
     Gateway,
     auth::{Principal, Right},
@@ -16,6 +20,9 @@ use crate::{
     store::Operation,
     token::{Token, TokenDigest},
 };
+
+/// How long a refusal waits for the lookups of others. In a crowd, most refusals go without the hint.
+const MAX_LOOKUP_WAIT: Duration = Duration::from_millis(50);
 
 impl Gateway {
     /// Reports the token of a read or a write that has failed, if it was refused, and returns the error
@@ -74,12 +81,11 @@ impl Gateway {
         fence: &FenceName,
         token: &TokenDigest,
     ) -> Option<MisplacedToken> {
-        let lookup = async {
-            let _permit = self.token_lookups.acquire().await;
-            MisplacedToken::find(&**self.locks.fences(), fence, token).await
-        };
-        let lookup = tokio::time::timeout(self.config.probe_timeout, lookup);
-        let mut misplaced = lookup.await.ok()??;
+        let _permit = timeout(MAX_LOOKUP_WAIT, self.token_lookups.acquire())
+            .await
+            .ok()?;
+        let lookup = MisplacedToken::find(&**self.locks.fences(), fence, token);
+        let mut misplaced = timeout(self.config.probe_timeout, lookup).await.ok()??;
         misplaced.owner.take_if(|owner| !client.has(Right::Read, owner));
         Some(misplaced)
     }

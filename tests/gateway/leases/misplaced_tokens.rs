@@ -1,10 +1,11 @@
 //! The token of one fence in a request for another.
 
+use fencegate::internal::gateway::Config;
 use serde_json::json;
 
 use super::tokens::fenced_requests;
 use crate::{
-    in_process_gateway::GatewayBackend,
+    in_process_gateway::{GatewayBackend, InProcessGateway},
     rows::ServedTables,
     support::{
         eventually,
@@ -129,4 +130,23 @@ async fn rows_functions_and_bulk_writes_name_the_fence_among_thousands() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("belongs to another fence, \"a\""), "{error}");
+}
+
+#[tokio::test]
+async fn refusal_does_not_wait_for_the_lookup_of_another() {
+    let backend = GatewayBackend::postgres().await;
+    let (proxy, url) = backend.database_proxy().await;
+    let mut config = Config::default();
+    config.probe_timeout = 10 * CONDITION_TIMEOUT;
+    let client = InProcessGateway::start(&url, None, config).await.client();
+    let token = client.acquire("a").await;
+    proxy.pause_at_request(|request| String::from_utf8_lossy(request).contains("fence_of_token"));
+    // Each lookup hangs until its statement times out, after five seconds.
+    let refusal = async || client.renew("b", &token).await.problem(412, "lease-lost");
+    let started = std::time::Instant::now();
+    tokio::select! {
+        _ = refusal() => {}
+        _ = refusal() => {}
+    }
+    assert!(started.elapsed().as_secs() < 5);
 }
