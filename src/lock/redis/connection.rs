@@ -7,7 +7,7 @@ use std::sync::Arc;
 use redis::{ErrorKind, FromRedisValue, RedisError, RedisResult, ScriptInvocation, ServerErrorKind};
 
 use super::{
-    connector::Connector, release_waiters::ReleaseWaiters, server_connection::ServerConnection,
+    LOCK_SCRIPT, connector::Connector, release_waiters::ReleaseWaiters, server_connection::ServerConnection,
     url::RedisServer,
 };
 use crate::{
@@ -92,9 +92,11 @@ impl RedisConnection {
         script: &ScriptInvocation<'_>,
     ) -> RedisResult<T> {
         // With the key, so that a cluster routes the probe to the same master. The client library would go on
-        // asking a master that hangs, and has been replaced.
+        // asking a master that hangs, and has been replaced. And with the script, because a server that pauses
+        // writes holds back scripts: a plain read on a new connection would make this one look dead.
         let probe = |mut redis: ServerConnection| async move {
-            match redis::cmd("PTTL").arg(key).exec_async(&mut redis).await {
+            let mut status = LOCK_SCRIPT.key(key);
+            match status.arg("status").arg("").invoke_async(&mut redis).await {
                 Err(error) if error.redirect_node().is_some() => Ok(()),
                 probed => probed,
             }

@@ -84,6 +84,18 @@ async fn waiters_dropped_at_random_leave_no_lock() {
     one.acquire(&waiting("a")).await.unwrap();
 }
 
+/// As during a planned failover. The pause outlasts the search for a faster connection.
+#[tokio::test]
+async fn acquisition_waits_while_the_server_pauses_writes() {
+    let server = Redis::start().await;
+    let locks = locks(&server.url());
+    locks.acquire(&request("first")).await.unwrap();
+    let mut pause = redis::cmd("client");
+    pause.arg(&["pause", "3000", "write"]);
+    pause.exec_async(&mut server.connect().await).await.unwrap();
+    locks.acquire(&waiting("a")).await.unwrap();
+}
+
 /// Waits for `a` in a runtime that ends when `event` has happened.
 fn wait_in_own_runtime(locks: &RedisLocks, event: impl AsyncFnOnce()) {
     let runtime = tokio::runtime::Builder::new_current_thread()
