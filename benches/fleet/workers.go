@@ -1,9 +1,11 @@
 // The workers of main.py. They send what fencegate's clients send, each over a TLS connection of its own.
 // For each line on standard input, the program prints the figures since the previous line as JSON.
+// The lines "arrive" and "leave" also start and stop a crowd of further waiters.
 package main
 
 import (
 	"bufio"
+	"context"
 	"crypto/tls"
 	"encoding/json"
 	"flag"
@@ -21,12 +23,14 @@ const (
 	ttl           = 30 * time.Second
 	wait          = 50 * time.Second
 	writeInterval = 30 * time.Second
+	crowdRamp     = 10 * time.Second
 )
 
 var (
 	holders  = flag.Int("holders", 0, "the number of holders, each with its own fence")
 	standbys = flag.Int("standbys", 0, "the number of workers that wait for one of those fences")
 	ramp     = flag.Duration("ramp", 0, "the time in which all holders start, and then all standbys")
+	crowd    = flag.Int("crowd", 0, "the number of waiters in the crowd")
 )
 
 type figures struct {
@@ -45,14 +49,15 @@ var (
 )
 
 type worker struct {
+	ctx       context.Context
 	transport *http.Transport
 	fence     int
 	token     string
 }
 
-func newWorker(fence int) *worker {
+func newWorker(ctx context.Context, fence int) *worker {
 	// With a TLS configuration of its own, the transport uses HTTP/1.
-	return &worker{transport: &http.Transport{TLSClientConfig: &tls.Config{}}, fence: fence}
+	return &worker{ctx: ctx, transport: &http.Transport{TLSClientConfig: &tls.Config{}}, fence: fence}
 }
 
 func randomHex() string {
@@ -62,7 +67,7 @@ func randomHex() string {
 // send records the request, and returns its status, or 0 if there is no response.
 func (w *worker) send(kind, method, path, body string, timeout time.Duration) int {
 	url := fmt.Sprintf("%s/v1/fences/tenant:%d/%s", os.Getenv("GATEWAY_URL"), w.fence, path)
-	request, err := http.NewRequest(method, url, strings.NewReader(body))
+	request, err := http.NewRequestWithContext(w.ctx, method, url, strings.NewReader(body))
 	if err != nil {
 		panic(err)
 	}
@@ -83,9 +88,13 @@ func (w *worker) send(kind, method, path, body string, timeout time.Duration) in
 			w.token = token
 		}
 	}
+	if w.ctx.Err() != nil {
+		return status
+	}
 	mutex.Lock()
 	defer mutex.Unlock()
-	if status/100 == 2 || (kind == "wait" && status == http.StatusConflict) {
+	isWaiter := kind == "wait" || kind == "crowd"
+	if status/100 == 2 || (isWaiter && status == http.StatusConflict) {
 		current.Seconds[kind] = append(current.Seconds[kind], time.Since(sent).Seconds())
 	} else {
 		current.Failures[fmt.Sprint(kind, " ", status)]++
@@ -93,13 +102,13 @@ func (w *worker) send(kind, method, path, body string, timeout time.Duration) in
 	return status
 }
 
-// acquire returns when the successful request was sent.
+// acquire returns when the successful request was sent. It also ends with the worker's context.
 func (w *worker) acquire(kind string) time.Time {
 	body := fmt.Sprintf(`{"ttl":"%s","wait":"%s","nonce":"%s"}`, ttl, wait, randomHex())
 	for {
 		sent := time.Now()
 		status := w.send(kind, "POST", "lease", body, wait+30*time.Second)
-		if status == http.StatusCreated {
+		if status == http.StatusCreated || w.ctx.Err() != nil {
 			return sent
 		}
 		if status != http.StatusConflict {
@@ -136,10 +145,10 @@ func (w *worker) hold(renewed time.Time) {
 
 func runFence(fence int) {
 	time.Sleep(*ramp * time.Duration(fence) / time.Duration(*holders))
-	holder := newWorker(fence)
+	holder := newWorker(context.Background(), fence)
 	acquired := holder.acquire("acquire")
 	for standby := fence; standby < *standbys; standby += *holders {
-		time.AfterFunc(*ramp, func() { newWorker(fence).acquire("wait") })
+		time.AfterFunc(*ramp, func() { newWorker(context.Background(), fence).acquire("wait") })
 	}
 	holder.hold(acquired)
 	mutex.Lock()
@@ -147,12 +156,30 @@ func runFence(fence int) {
 	current.Lost++
 }
 
+func runCrowd(ctx context.Context) {
+	for number := 0; number < *crowd; number++ {
+		waiter := newWorker(ctx, number%*holders)
+		time.AfterFunc(crowdRamp*time.Duration(number)/time.Duration(*crowd), func() {
+			waiter.acquire("crowd")
+			waiter.transport.CloseIdleConnections()
+		})
+	}
+}
+
 func main() {
 	flag.Parse()
+	crowdContext, leave := context.WithCancel(context.Background())
+	defer leave()
 	for fence := 0; fence < *holders; fence++ {
 		go runFence(fence)
 	}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		switch lines.Text() {
+		case "arrive":
+			runCrowd(crowdContext)
+		case "leave":
+			leave()
+		}
 		mutex.Lock()
 		ended := current
 		current = newFigures()
