@@ -17,8 +17,17 @@ struct Queue<T, A> {
     free_senders: usize,
 }
 
+/// The order in which waiting items get into a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    /// A renewal or a release. It never waits behind a crowd of acquisitions.
+    Holder,
+    Acquisition,
+}
+
 struct Waiting<T, A> {
-    key: String,
+    key: Option<String>,
+    priority: Priority,
     item: T,
     answer: oneshot::Sender<A>,
 }
@@ -44,7 +53,8 @@ impl<T: Send + 'static, A: Send + 'static> Batches<T, A> {
     /// Returns `None` if there was no answer, because the task that sends batches has ended. The batch may have been sent.
     pub(crate) async fn send<F>(
         &self,
-        key: &str,
+        key: Option<&str>,
+        priority: Priority,
         item: T,
         send: impl Fn(Vec<T>) -> F + Send + 'static,
     ) -> Option<A>
@@ -54,8 +64,17 @@ impl<T: Send + 'static, A: Send + 'static> Batches<T, A> {
         let (answer, answered) = oneshot::channel();
         let is_sender_free = {
             let mut queue = self.0.lock();
-            let key = key.to_owned();
-            queue.waiting.push(Waiting { key, item, answer });
+            let position = queue.waiting.partition_point(|other| other.priority <= priority);
+            let key = key.map(str::to_owned);
+            queue.waiting.insert(
+                position,
+                Waiting {
+                    key,
+                    priority,
+                    item,
+                    answer,
+                },
+            );
             let is_sender_free = queue.free_senders > 0;
             queue.free_senders -= usize::from(is_sender_free);
             is_sender_free
@@ -95,9 +114,8 @@ impl<T: Send + 'static, A: Send + 'static> Sender<T, A> {
             return None;
         }
         let mut keys = HashSet::new();
-        let is_next =
-            |waiting: &mut Waiting<T, A>| keys.len() < MAX_BATCH_SIZE && keys.insert(waiting.key.clone());
-        let batch = queue.waiting.extract_if(.., is_next);
+        let is_next = |waiting: &mut Waiting<T, A>| waiting.key.clone().is_none_or(|key| keys.insert(key));
+        let batch = queue.waiting.extract_if(.., is_next).take(MAX_BATCH_SIZE);
         Some(batch.map(|waiting| (waiting.item, waiting.answer)).unzip())
     }
 }
@@ -110,5 +128,34 @@ impl<T: Send + 'static, A: Send + 'static> Drop for Sender<T, A> {
             queue.waiting.clear();
             queue.free_senders += 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn holder_overtakes_a_crowd_of_acquisitions() {
+        let batches = Batches::<usize, usize>::new(1);
+        let sent = Arc::new(Mutex::new(Vec::new()));
+        let send = |item, priority| {
+            let sent = sent.clone();
+            batches.send(None, priority, item, move |batch: Vec<usize>| {
+                sent.lock().push(batch.clone());
+                async { batch }
+            })
+        };
+        let mut items: Vec<_> = (1..=MAX_BATCH_SIZE)
+            .map(|item| send(item, Priority::Acquisition))
+            .collect();
+        items.push(send(0, Priority::Holder));
+        join_all(items).await;
+        assert_eq!(
+            *sent.lock(),
+            [Vec::from_iter(0..MAX_BATCH_SIZE), vec![MAX_BATCH_SIZE]]
+        );
     }
 }

@@ -33,6 +33,12 @@ impl Moment {
     pub fn elapsed(self) -> Duration {
         Self::now().0.saturating_sub(self.0)
     }
+
+    /// How long before it the clock last showed a multiple of `period`.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn since_multiple_of(self, period: Duration) -> Duration {
+        Duration::from_nanos_u128(self.0.as_nanos() % period.as_nanos().max(1))
+    }
 }
 
 impl std::ops::Add<Duration> for Moment {

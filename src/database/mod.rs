@@ -40,7 +40,9 @@ pub enum DatabaseError {
     #[error("{0}")]
     LockedElsewhere(String),
     /// Too many calls wait for the database. Nothing was changed.
-    #[error("too many writes are waiting for the database, and nothing was changed: try again later")]
+    #[error(
+        "too many writes are waiting for the database, which may be overloaded, and nothing was changed: try again later"
+    )]
     Overloaded,
     /// Postgres rolled the transaction back at its `transaction_timeout`. Nothing was changed.
     #[error(

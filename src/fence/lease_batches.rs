@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use uuid::Uuid;
 
 use crate::{
-    batches::Batches,
+    batches::{Batches, Priority},
     database::postgres::{
         POOL_MAX_IDLE_WITHOUT_PING, PgSession, PrimaryPool, column, run_alone, whole_microseconds,
     },
@@ -68,9 +68,15 @@ impl LeaseBatches {
             return false;
         }
         let (fence, connection) = (replacement.fence.clone(), self.connection.clone());
-        let replaced = self.replacements.send(&fence, replacement, move |batch| {
-            successes(batch.len(), replace_tokens(connection.clone(), batch))
-        });
+        let priority = match replacement.released {
+            Some(_) => Priority::Holder,
+            None => Priority::Acquisition,
+        };
+        let replaced = self
+            .replacements
+            .send(Some(&fence), priority, replacement, move |batch| {
+                successes(batch.len(), replace_tokens(connection.clone(), batch))
+            });
         replaced.await.unwrap_or(false)
     }
 
@@ -82,9 +88,11 @@ impl LeaseBatches {
     pub(super) async fn renew(&self, fence: &FenceName, token: &Token) -> bool {
         let pool = self.pool.clone();
         let lease = (fence.clone(), token.clone());
-        let renewed = self.renewals.send(fence.as_str(), lease, move |batch| {
-            successes(batch.len(), renew_many(pool.clone(), batch))
-        });
+        let renewed = self
+            .renewals
+            .send(Some(fence.as_str()), Priority::Holder, lease, move |batch| {
+                successes(batch.len(), renew_many(pool.clone(), batch))
+            });
         renewed.await.unwrap_or(false)
     }
 }

@@ -259,6 +259,11 @@ pub trait Fences: Jobs + FenceAdmin {
     /// Returns the state that [`Fences::take`] compares.
     async fn state(&self, fence: &FenceName) -> Result<FenceState, Error>;
 
+    /// Sends a cheap request that waits behind the acquisitions of this process. Its duration shows their queue.
+    async fn probe(&self, fence: &FenceName) {
+        let _ = self.state(fence).await;
+    }
+
     /// Acquires a fence, if no other client holds it or has reserved it: a lease that this database itself grants.
     ///
     /// # Cancel safety

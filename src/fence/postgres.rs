@@ -49,6 +49,8 @@ const END_OWN_WRITERS: &str = "
 #[derive(Clone)]
 pub struct PostgresFences {
     pool: database::PrimaryPool,
+    /// The half of the pool that acquisitions may use, so that a crowd of them leaves connections to holders.
+    acquisitions: database::PrimaryPool,
     batches: LeaseBatches,
     notifications: Notifications,
     id: OnceCell<DatabaseId>,
@@ -59,6 +61,7 @@ impl PostgresFences {
     pub fn new(pool: impl Into<database::PrimaryPool>) -> Self {
         let pool = pool.into();
         Self {
+            acquisitions: pool.half(),
             batches: LeaseBatches::new(pool.clone()),
             notifications: Notifications::new(pool.clone()),
             id: OnceCell::new(),
@@ -68,7 +71,7 @@ impl PostgresFences {
 
     /// Asks for any slot of a fence, in one queue with the other waiters for its slots.
     async fn acquire_slot(&self, request: &AcquireRequest, slots: u32) -> Result<Acquisition, Error> {
-        let row = database::run_alone(&self.pool, || {
+        let row = database::run_alone(&self.acquisitions, || {
             sqlx::query(
                 "select token, fence, extract(epoch from pause)::float8 as pause
                    from fencegate.acquire_slot($1, $2, $3, $4, $5, $6)",
@@ -152,7 +155,7 @@ impl Fences for PostgresFences {
     }
 
     async fn state(&self, fence: &FenceName) -> Result<FenceState, Error> {
-        let row = database::run_alone(&self.pool, || {
+        let row = database::run_alone(&self.acquisitions, || {
             sqlx::query("select number, server_run, generation from fencegate.fence_state($1)")
                 .bind(fence.as_str())
         })
@@ -182,7 +185,7 @@ impl Fences for PostgresFences {
                    from fencegate.acquire_many(array[$1], $2, $3, $4, over => $5, waits => $6)"
             }
         };
-        let row = database::run_alone(&self.pool, || {
+        let row = database::run_alone(&self.acquisitions, || {
             let query = sqlx::query(statement)
                 .bind(request.fence.as_str())
                 .bind(database::whole_microseconds(request.ttl))
@@ -211,7 +214,7 @@ impl Fences for PostgresFences {
         nonce: &Nonce,
         lock_ttl: Option<Duration>,
     ) -> Result<Option<Token>, Error> {
-        let row = database::run_alone(&self.pool, || {
+        let row = database::run_alone(&self.acquisitions, || {
             sqlx::query("select fencegate.repeat_grant($1, $2)")
                 .bind(fence.as_str())
                 .bind(Uuid::from_bytes(nonce.0))
@@ -269,7 +272,7 @@ impl Fences for PostgresFences {
             take("select fencegate.take($1, $2, $3, $4, $5, $6, $7, $8, $9, ttl => $10)")
                 .bind(request.ttl.map(database::whole_microseconds))
         };
-        let row = match database::run_alone(&self.pool, with_ttl).await {
+        let row = match database::run_alone(&self.acquisitions, with_ttl).await {
             Err(DatabaseError::NotMigrated(_)) => {
                 database::run_alone(&self.pool, || take(older_schema::TAKE)).await
             }
@@ -401,11 +404,11 @@ impl Jobs for PostgresFences {
     }
 
     async fn run_state(&self, fence: &FenceName, run: RunRequest) -> Result<RunState, Error> {
-        schedule::run_state(&self.pool, fence, run).await
+        schedule::run_state(&self.acquisitions, fence, run).await
     }
 
     async fn begin_run(&self, fence: &FenceName, token: &Token, run: RunRequest) -> Result<bool, Error> {
-        schedule::begin_run(&self.pool, fence, token, run).await
+        schedule::begin_run(&self.acquisitions, fence, token, run).await
     }
 
     async fn end_run(&self, fence: &FenceName, token: &Token, outcome: Outcome) -> Result<RunEnd, Error> {

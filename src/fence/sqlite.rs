@@ -276,6 +276,11 @@ impl Fences for SqliteFences {
         })
     }
 
+    /// A read would not wait for the file's one writer.
+    async fn probe(&self, _: &FenceName) {
+        let _ = self.file.begin().await;
+    }
+
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error> {
         let fence = &request.fence;
         let mut transaction = self.file.begin().await?;

@@ -17,6 +17,8 @@
 //! and on condition that no retry has got it. It releases a token only if the lock service says that the lock
 //! is over.
 //!
+//! All steps of an attempt happen within one turn of [`admission`], which keeps crowds from delaying renewals.
+//!
 //! The clock decides only whether a holder is displaced needlessly, never whether two may write.
 
 use std::{
@@ -39,7 +41,7 @@ use crate::{
     database::DatabaseError,
     error::Error,
     fence::{FenceState, Release, TakeCondition, TakeRequest},
-    lock::{Lock, LockRequest, LockService, Poll, QueuePlace, Term},
+    lock::{Lock, LockRequest, LockService, Poll, QueuePlace, Term, admission},
     name::FenceName,
     retry::random_part,
     token::{Nonce, Secret, Token},
@@ -70,16 +72,16 @@ impl Locks {
         asked.check()?;
         let span =
             tracing::debug_span!(target: SPAN_TARGET, "acquire", %fence, lock_service = %self.service_name());
-        async {
+        let acquisition = async {
             match (self.queue_for_fence(fence, asked).await, &self.service) {
                 (Err(held @ Error::Held { .. }), Some(service)) if asked.options.nonce.is_some() => {
                     Box::pin(self.confirm_held(service, fence, asked, held)).await
                 }
                 (acquired, _) => acquired,
             }
-        }
-        .instrument(span)
-        .await
+        };
+        let admitted = self.admission.run(asked.options.wait, acquisition);
+        admitted.instrument(span).await
     }
 
     /// Waits in the local queue, and then for the lock.
@@ -90,16 +92,26 @@ impl Locks {
     ) -> Result<LeaseGrant, Error> {
         let options = &asked.options;
         let give_up = Moment::now() + options.wait;
+        // Before the local queue: a first waiter that has not even begun would make the fence look held.
+        admission::take_turn().await?;
+        let is_repeated = async {
+            let is_repeated = matches!(self.is_repeated(fence, options).await, Ok(true));
+            if !is_repeated && !give_up.has_passed() {
+                admission::give_up_turn();
+            }
+            is_repeated
+        };
         let place = tokio::select! {
             biased;
-            Some(place) = self.queues.first_place(fence, give_up) => place,
+            Some(place) = self.queues.first_place(fence, give_up) => Some(place),
             // Otherwise the caller would wait for its own lease, behind clients that wait for it, too.
-            Ok(true) = self.is_repeated(fence, options) => self.queues.place(fence),
-            else => match (&options.nonce, &self.service) {
-                // The first waiter may be an earlier attempt of the caller, so the database decides.
-                (Some(_), None) => self.queues.place(fence),
-                _ => return Err(self.held(fence).await),
-            },
+            true = is_repeated => Some(self.queues.place(fence)),
+            // The first waiter may be an earlier attempt of the caller, so the database decides.
+            else => (options.nonce.is_some() && self.service.is_none()).then(|| self.queues.place(fence)),
+        };
+        admission::take_turn().await?;
+        let Some(place) = place else {
+            return Err(self.held(fence).await);
         };
         // Boxed, because of many waiters only the first gets here. The others need no memory for it.
         match &self.service {
@@ -119,11 +131,13 @@ impl Locks {
         place: QueuePlace,
     ) -> Result<LeaseGrant, Error> {
         let (poll, mut pauses, warning) = (place.poll(), Poll::queue_pauses(), Once::new());
+        admission::take_turn().await?;
         let mut request = DatabaseRequest::new(self, fence, asked, give_up, place).await?;
         // Subscribe before asking, so that no release is missed in between.
         let mut notifications = self.fences.notifications(request.nonce());
         let mut keeps_place = true;
         loop {
+            admission::take_turn().await?;
             let advised = match request.send(keeps_place).await? {
                 Response::Granted(grant) => return Ok(grant),
                 Response::Changed => {
@@ -170,7 +184,9 @@ impl Locks {
     ) -> Result<LeaseGrant, Error> {
         let (options, is_reserved) = (&asked.options, asked.kind.reservation().is_some());
         let mut restarts = 0;
+        let mut pauses = Poll::pauses();
         loop {
+            admission::take_turn().await?;
             // A new one for each attempt, so that late requests of an earlier attempt do not affect this one.
             let nonce = options.nonce.clone().unwrap_or_else(Nonce::random);
             let before = self.states.get(&*self.fences, fence).await?;
@@ -239,8 +255,11 @@ impl Locks {
                 continue;
             }
             restarts += 1;
-            if restarts > MAX_RESTARTS && give_up.has_passed() {
-                return Err(self.held(fence).await);
+            if restarts > MAX_RESTARTS {
+                if give_up.has_passed() {
+                    return Err(self.held(fence).await);
+                }
+                place.poll().pause(pauses.next_pause()).await;
             }
         }
     }
@@ -264,6 +283,7 @@ impl Locks {
                 pause += random_part(MAX_CONNECTION_PAUSE);
             }
             poll.pause(pause.min(give_up.remaining())).await;
+            admission::take_turn().await?;
         }
         Ok(())
     }

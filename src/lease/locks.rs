@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
@@ -16,7 +17,7 @@ use crate::{
         Fences, Outcome, Release,
         rejections::{RejectionLog, RejectionSource},
     },
-    lock::{LocalQueues, LockRequest, LockService, Term},
+    lock::{HEALTH_CHECK_FENCE, LocalQueues, LockRequest, LockService, Term, admission::Admission},
     name::{FenceName, NameError},
     token::Token,
 };
@@ -71,6 +72,7 @@ pub struct Locks {
     pub(super) fences: Arc<dyn Fences>,
     pub(super) states: StateCache,
     pub(super) queues: LocalQueues,
+    pub(crate) admission: Arc<Admission>,
     pub(super) rejections: RejectionLog,
     /// The runtime that the connections belong to. `None`: that of the caller, as in the gateway.
     pub(super) runtime: Option<&'static Handle>,
@@ -242,6 +244,24 @@ impl Locks {
     }
 }
 
+/// Returns the queue for acquisitions. Its probe visits the servers in the same order as they do, so that it
+/// stays behind those that were admitted before it.
+fn new_admission(fences: Arc<dyn Fences>, service: Option<Arc<dyn LockService>>) -> Arc<Admission> {
+    let name = service.as_ref().map(|service| service.name());
+    let probe = move || {
+        let (fences, service) = (fences.clone(), service.clone());
+        let probe = async move {
+            let fence = HEALTH_CHECK_FENCE.parse().expect("the name is valid");
+            fences.probe(&fence).await;
+            if let Some(service) = service {
+                service.probe(&fence).await;
+            }
+        };
+        probe.boxed()
+    };
+    Admission::new(name, Box::new(probe))
+}
+
 /// The protocol, for leases and for the gateway.
 #[doc(hidden)]
 impl Locks {
@@ -249,6 +269,7 @@ impl Locks {
     pub fn new(fences: Arc<dyn Fences>, service: Option<Arc<dyn LockService>>) -> Self {
         Self {
             rejections: RejectionLog::new(fences.clone(), RejectionSource::Guard),
+            admission: new_admission(fences.clone(), service.clone()),
             service,
             fences,
             states: StateCache::default(),

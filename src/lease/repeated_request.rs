@@ -129,7 +129,7 @@ impl Locks {
                     );
                     return Err(DatabaseError::Conflict(cause).into());
                 }
-                Occupant::Unknown => tokio::time::sleep(pauses.next_pause()).await,
+                Occupant::Unknown => Poll::default().pause(pauses.next_pause()).await,
             }
             held = match self.queue_for_fence(fence, &retry).await {
                 Err(held @ Error::Held { .. }) => held,

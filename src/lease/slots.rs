@@ -10,7 +10,7 @@ use crate::{
     clock::Moment,
     database::DatabaseError,
     error::Error,
-    lock::Poll,
+    lock::{Poll, admission},
     name::{FenceName, NameError},
     token::Nonce,
 };
@@ -71,15 +71,18 @@ impl Locks {
     ) -> Result<LeaseGrant, Error> {
         options.check()?;
         let (slots, give_up) = (name.slots(limit)?, Moment::now() + options.wait);
+        let wait = options.wait;
         let acquired = if self.service.is_none() && self.fences.has_queue() {
             let asked = Acquire {
                 options,
                 kind: LeaseKind::Slot(limit),
             };
             let place = self.queues.place(name);
-            Box::pin(self.acquire_from_database(name, &asked, give_up, place)).await
+            let acquisition = Box::pin(self.acquire_from_database(name, &asked, give_up, place));
+            self.admission.run(wait, acquisition).await
         } else {
-            Box::pin(self.poll_slots(name, &slots, &options, give_up)).await
+            let acquisition = Box::pin(self.poll_slots(name, &slots, &options, give_up));
+            self.admission.run(wait, acquisition).await
         };
         match acquired {
             // The fence of that name is another lock, so its holder is not in the way.
@@ -98,11 +101,16 @@ impl Locks {
         options: &AcquireOptions,
         give_up: Moment,
     ) -> Result<LeaseGrant, Error> {
-        if let Some(nonce) = &options.nonce
-            && let Some(slot) = self.repeated_slot(name, nonce).await?
-            && let Some(grant) = self.try_slot(&slot, options).await?
-        {
-            return Ok(grant);
+        if let Some(nonce) = &options.nonce {
+            admission::take_turn().await?;
+            if let Some(slot) = self.repeated_slot(name, nonce).await?
+                && let Some(grant) = self.try_slot(&slot, options).await?
+            {
+                return Ok(grant);
+            }
+            if !give_up.has_passed() {
+                admission::give_up_turn();
+            }
         }
         // One local queue for each limit. A caller that does not get to its front still tries once: another
         // slot may be free.
@@ -126,6 +134,7 @@ impl Locks {
         slots: &[FenceName],
         options: &AcquireOptions,
     ) -> Result<Option<LeaseGrant>, Error> {
+        admission::take_turn().await?;
         let held = self.held_slots(name).await?;
         for slot in slots.iter().filter(|slot| !held.contains(slot)) {
             if let Some(grant) = self.try_slot(slot, options).await? {

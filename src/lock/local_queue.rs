@@ -12,6 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 
+use super::admission;
 use crate::{clock::Moment, name::FenceName, retry::Backoff};
 
 /// Pauses between two attempts, where the lock service does not notify the next waiter. They double from the first to the second.
@@ -171,8 +172,11 @@ impl Poll {
         Backoff::new(Duration::from_millis(1), LONGEST_POLL_PAUSE)
     }
 
-    /// Waits for the end of a pause, or for a release in this process.
+    /// Waits for the end of a pause, or for a release in this process. The acquisition gives up its turn.
     pub async fn pause(&self, pause: Duration) {
+        if !pause.is_zero() {
+            admission::give_up_turn();
+        }
         let _ = tokio::time::timeout(pause, self.0.notified()).await;
     }
 }

@@ -14,6 +14,7 @@
 //!
 //! Locks that Postgres or SQLite grant need no service: [`Fences::acquire`](crate::fence::Fences::acquire) grants lock and token at once.
 
+pub(crate) mod admission;
 #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
 mod certificates;
 #[cfg(feature = "etcd")]
@@ -53,8 +54,8 @@ use crate::{
 /// Prefix of all lock keys, unless the URL names another one.
 pub const DEFAULT_PREFIX: &str = "fencegate/locks";
 
-/// The lock that [`LockService::check`] requests. The database has no such fence.
-const HEALTH_CHECK_FENCE: &str = "fencegate:health";
+/// The lock that [`LockService::check`] requests, and that probes read. The database has no such fence.
+pub(crate) const HEALTH_CHECK_FENCE: &str = "fencegate:health";
 
 /// The default TTL of leases, so that the check shares their ZooKeeper session.
 const HEALTH_CHECK_TTL: Duration = Duration::from_secs(30);
@@ -82,8 +83,8 @@ pub struct LockRequest {
     pub wait: Duration,
     /// Polling, for services that do not notify the next waiter. A release in this process ends the pause between two attempts.
     #[cfg_attr(
-        not(feature = "redis"),
-        allow(dead_code, reason = "the other services notify the next waiter")
+        not(any(feature = "etcd", feature = "zookeeper", feature = "redis")),
+        allow(dead_code, reason = "only lock services read it")
     )]
     pub(crate) poll: Poll,
 }
@@ -177,6 +178,9 @@ pub trait LockService: LockServiceAdmin {
     /// Acquires a lock, and waits up to `request.wait` while another client holds it. The local queue calls this for one waiter
     /// at a time, and for a client that has the lock already.
     ///
+    /// The caller has a turn of the module `admission`. The service gives it up while it waits for a holder,
+    /// and takes a new one before its next request.
+    ///
     /// # Errors
     /// [`Error::Held`] when the wait is over.
     ///
@@ -217,6 +221,11 @@ pub trait LockService: LockServiceAdmin {
     async fn is_external_lock(&self, fence: &FenceName, number: i64) -> Result<bool, Error> {
         let _ = (fence, number);
         Ok(false)
+    }
+
+    /// Sends a cheap request that waits behind the requests of this process. Its duration shows their queue.
+    async fn probe(&self, fence: &FenceName) {
+        let _ = self.status(fence).await;
     }
 
     /// Checks that the service grants locks to this client, by acquiring and releasing one. A read would not

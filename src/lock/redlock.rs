@@ -27,7 +27,7 @@ use async_trait::async_trait;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{
-    Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
+    Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term, admission,
     redis::{RedisLocks, StoredLock, finish_in_background, held_error},
     slow_servers::HEDGE_DELAY,
 };
@@ -229,6 +229,7 @@ impl LockService for Redlock {
     async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
         let subscriptions = OnceLock::new();
         let attempt = || async {
+            admission::take_turn().await?;
             let lock = self.try_acquire(request).await?;
             if lock.is_none() && !request.wait.is_zero() {
                 subscriptions.get_or_init(|| {

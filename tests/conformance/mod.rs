@@ -2,6 +2,7 @@
 
 mod cases;
 mod history;
+mod load;
 mod retries;
 mod slots;
 mod two_services;

@@ -8,9 +8,11 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use self::traffic::Traffic;
 use super::{eventually, eventually::CONDITION_TIMEOUT, ports::Port};
 
 mod connection;
+mod traffic;
 
 /// Forwards all data until a test calls one of the methods. Dropping it closes all connections.
 pub struct Proxy {
@@ -29,6 +31,7 @@ struct NetworkState {
     /// A connection holds back its requests from the first piece of data for which this is true.
     pauses_at: Option<fn(&[u8]) -> bool>,
     delay: Duration,
+    traffic: Arc<Traffic>,
     /// The number of cuts so far: a connection ends when it grows.
     cuts: u64,
     /// The number of times that open connections went silent for good: those that were open before do not pass anything on.
@@ -65,6 +68,10 @@ impl Proxy {
 
     pub fn addr(&self) -> SocketAddr {
         ([127, 0, 0, 1], self.port.number()).into()
+    }
+
+    pub fn traffic(&self) -> Arc<Traffic> {
+        self.network.borrow().traffic.clone()
     }
 
     /// Resets every connection, now. New ones get through.

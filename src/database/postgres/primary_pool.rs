@@ -19,7 +19,10 @@ use sqlx::{
     pool::PoolConnection,
     postgres::{PgConnectOptions, PgListener, PgPoolOptions},
 };
-use tokio::time::Instant;
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::Instant,
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -45,6 +48,8 @@ pub struct PrimaryPool {
     /// `None` if the pool was made by the caller.
     servers: Option<Arc<ServerGroup>>,
     has_logged_in: Arc<AtomicBool>,
+    /// The connections that statements may use through this value; `None` for all.
+    share: Option<Arc<Semaphore>>,
     /// For a pool of one: see [`ConnectionShortage::close_idle`].
     _close_idle: Option<Arc<AbortOnDropHandle<()>>>,
 }
@@ -161,12 +166,31 @@ impl PrimaryPool {
             pool,
             servers: Some(servers),
             has_logged_in: Arc::default(),
+            share: None,
             _close_idle: close_idle,
         }
     }
 
     pub(crate) fn shares(&self) -> PoolShares {
         PoolShares::of(self.pool.options().get_max_connections())
+    }
+
+    /// Returns the same pool for statements that may use only half of its connections at a time.
+    pub(crate) fn half(&self) -> Self {
+        let connections = self.pool.options().get_max_connections().div_ceil(2);
+        Self {
+            share: Some(Arc::new(Semaphore::new(connections as usize))),
+            ..self.clone()
+        }
+    }
+
+    /// Waits until a statement fits into the share of this value, for as long as it would wait for the pool.
+    pub(super) async fn reserve(&self) -> Result<Option<SemaphorePermit<'_>>, DatabaseError> {
+        let Some(share) = &self.share else {
+            return Ok(None);
+        };
+        let permit = tokio::time::timeout(self.pool.options().get_acquire_timeout(), share.acquire()).await;
+        Ok(permit.map_err(|_| sqlx::Error::PoolTimedOut)?.ok())
     }
 
     fn several_servers(&self) -> Option<&Arc<ServerGroup>> {
@@ -545,6 +569,7 @@ impl From<PgPool> for PrimaryPool {
             pool,
             servers: None,
             has_logged_in: Arc::default(),
+            share: None,
             _close_idle: None,
         }
     }

@@ -121,6 +121,7 @@ async fn fetch<'q>(
     pool: &PrimaryPool,
     statement: impl Fn() -> PgQuery<'q>,
 ) -> Result<Result<Vec<PgRow>, sqlx::Error>, DatabaseError> {
+    let _share = pool.reserve().await?;
     with_connection(pool, |mut connection| {
         let statement = statement();
         async move { fetch_on(pool, &mut connection, statement).await }

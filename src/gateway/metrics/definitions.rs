@@ -65,6 +65,8 @@ metrics! {
         "Leases that were acquired or renewed through this gateway and have not ended since, as far as it knows. With several gateways, this overcounts: query the view `fencegate.fences` instead.";
     WAITING, Gauge, "lease_requests_waiting", [],
         "Lease requests that are waiting.";
+    QUEUED, Gauge, "acquisitions_queued", [],
+        "Lease requests that wait for their turn to send requests to the lock service and the database. Those that wait for a holder are not counted.";
     JOB_LAST_SUCCESS, Gauge, "job_last_success_timestamp_seconds", ["fence"],
         "When a run of the job last succeeded, in seconds since 1970, or 0 if the history has no success. Only for the fences in `--monitor-job`.";
     WRITES, Counter, "writes_total", ["kind", "outcome"],

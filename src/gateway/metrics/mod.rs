@@ -243,6 +243,7 @@ impl Gateway {
             .saturating_sub(self.lease_waiters.available_permits());
         metrics.set(&LEASES, &[], metrics.leases.count());
         metrics.set(&WAITING, &[], waiting);
+        metrics.set(&QUEUED, &[], self.locks.admission.queue_length());
         metrics.set(&BATCH_QUEUE, &[], load.queued_writes);
         metrics.set(&STORE_CONNECTIONS, &["busy"], load.busy_connections);
         metrics.set(&STORE_CONNECTIONS, &["idle"], load.idle_connections);

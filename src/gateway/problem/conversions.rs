@@ -5,6 +5,7 @@ use super::{ApiError, types::*};
 use crate::{
     database::DatabaseError,
     error::{Error, Refusal, RefusalReason},
+    lock::admission::OVERLOADED,
     name::NameError,
     store::{MergeError, RowError, StoreError},
     token::TokenError,
@@ -50,6 +51,9 @@ impl From<Error> for ApiError {
             Error::LeaseLost => Self::new(LEASE_LOST, detail),
             Error::Refused(refusal) => Self::from(&*refusal),
             Error::Database(error) => error.into(),
+            Error::LockServiceUnavailable { detail, .. } if detail == OVERLOADED => {
+                Self::new(LOCK_SERVICE_UNAVAILABLE, detail)
+            }
             Error::LockServiceUnavailable { .. } => Self::new(
                 LOCK_SERVICE_UNAVAILABLE,
                 "the lock service is unavailable: leases cannot be acquired or renewed, and external locks cannot \
@@ -185,7 +189,7 @@ impl From<DatabaseError> for ApiError {
             DatabaseError::LockedElsewhere(text) => return Self::new(LOCK_EXTERNAL, text),
             DatabaseError::Overloaded => (
                 STORE_BUSY,
-                "the gateway or the database has too much work, and nothing was changed: try again later. If \
+                "the gateway or the database is overloaded, and nothing was changed: try again later. If \
                  requests wait for connections to Postgres, raise the gateway's --store-connections",
             ),
             DatabaseError::OutcomeUnknown(_) => (

@@ -14,6 +14,7 @@ use crate::{
     error::Error,
     fence::{RunRequest, ScheduledTime, ScheduledTimeError},
     lease::{AcquireOptions, Lease, LeaseGrant, Locks, OuterLeases, context, outages::is_outage},
+    lock::{Poll, admission},
     name::{FenceName, NameError},
     retry::Backoff,
 };
@@ -101,6 +102,16 @@ impl Locks {
         run: RunRequest,
         options: AcquireOptions,
     ) -> Result<Result<LeaseGrant, Skip>, Error> {
+        let wait = options.wait;
+        self.admission.run(wait, self.poll_run(fence, run, options)).await
+    }
+
+    async fn poll_run(
+        &self,
+        fence: &FenceName,
+        run: RunRequest,
+        options: AcquireOptions,
+    ) -> Result<Result<LeaseGrant, Skip>, Error> {
         let give_up = Moment::now() + options.wait;
         let options = AcquireOptions {
             wait: Duration::ZERO,
@@ -109,6 +120,7 @@ impl Locks {
         options.check()?;
         let (mut pauses, mut is_last) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), false);
         loop {
+            admission::take_turn().await?;
             if let Some(skip) = self.skip_unless_due(fence, run).await? {
                 return Ok(Err(skip));
             }
@@ -120,7 +132,7 @@ impl Locks {
             }
             is_last = give_up.has_passed();
             let pause = pauses.next_pause();
-            tokio::time::sleep(pause.min(give_up.remaining())).await;
+            Poll::default().pause(pause.min(give_up.remaining())).await;
         }
     }
 

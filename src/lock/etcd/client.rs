@@ -15,17 +15,20 @@ use std::{
     time::Duration,
 };
 
-use etcd_client::{Client, Compare, CompareOp, Error as EtcdError, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use etcd_client::{Compare, CompareOp, Error as EtcdError, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::{
-    errors::{describe, is_transient},
+    connection::EtcdConnection,
+    errors::{copy_transient, describe, is_transient},
     member::EtcdMember,
+    reads::QueuedRead,
     url::{EtcdUrl, url_error},
 };
 use crate::{
-    batches::Batches,
+    batches::{Batches, Priority},
     clock::Moment,
     error::Error,
     lock::{
@@ -45,7 +48,11 @@ const RETRY_PERIOD: Duration = Duration::from_secs(3);
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// How many batches are sent at the same time. etcd writes them to its disk together where it can.
+/// The least time between two hedges, until one of them has shown that another member is faster. A hedge for
+/// every slow request would double the load of a cluster that is only busy.
+const HEDGE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How many batches of writes are sent at the same time. etcd writes them to its disk together where it can.
 const PARALLEL_BATCHES: usize = 4;
 
 /// Connections to the members of a cluster.
@@ -54,7 +61,9 @@ pub(super) struct EtcdClient {
     pub(super) members: Vec<EtcdMember>,
     /// Index of the member that gets the requests, modulo their number.
     preferred: AtomicUsize,
-    batches: Batches<Txn, Result<Written, EtcdError>>,
+    next_hedge: Mutex<Moment>,
+    writes: Batches<Txn, Result<Written, EtcdError>>,
+    pub(super) reads: Batches<QueuedRead, ()>,
 }
 
 /// The answer to a transaction, and the revision that it made.
@@ -83,14 +92,10 @@ impl EtcdClient {
             address,
             members,
             preferred: AtomicUsize::new(random as usize),
-            batches: Batches::new(PARALLEL_BATCHES),
+            next_hedge: Mutex::new(Moment::now()),
+            writes: Batches::new(PARALLEL_BATCHES),
+            reads: Batches::new(1),
         })
-    }
-
-    /// Sends a transaction that only reads.
-    pub(super) async fn read(&self, txn: &Txn) -> Result<TxnResponse, Error> {
-        self.send(async |etcd| etcd.kv_client().txn(txn.clone()).await)
-            .await
     }
 
     /// Sends a transaction once, in a batch with those for other fences. After a transient error, etcd may have executed it, or may do so
@@ -99,19 +104,23 @@ impl EtcdClient {
         self: &Arc<Self>,
         fence: &FenceName,
         txn: Txn,
+        priority: Priority,
     ) -> Result<Written, EtcdError> {
         let client = self.clone();
-        let written = self.batches.send(fence.as_str(), txn, move |txns| {
-            let client = client.clone();
-            async move { client.write_batch(txns).await }
-        });
+        let written = self
+            .writes
+            .send(Some(fence.as_str()), priority, txn, move |txns| {
+                let client = client.clone();
+                async move { client.write_batch(txns).await }
+            });
         let written = in_time(written).await?;
         written.ok_or_else(|| io::Error::other("the task that sends batches has ended"))?
     }
 
-    /// Sends a transaction until it is answered. etcd may execute it several times.
+    /// Sends a holder's transaction until it is answered. etcd may execute it several times.
     pub(super) async fn write(self: &Arc<Self>, fence: &FenceName, txn: Txn) -> Result<Written, Error> {
-        self.repeat(|| self.write_once(fence, txn.clone())).await
+        self.repeat(|| self.write_once(fence, txn.clone(), Priority::Holder))
+            .await
     }
 
     async fn write_batch(&self, txns: Vec<Txn>) -> Vec<Result<Written, EtcdError>> {
@@ -129,10 +138,7 @@ impl EtcdClient {
                 let revision = batch.revision;
                 answers.map(|answer| Ok(Written { revision, answer })).collect()
             }
-            Err(error) if is_transient(&error) => {
-                let copy = || io::Error::new(io::ErrorKind::ConnectionAborted, describe(&error));
-                txns.iter().map(|_| Err(copy().into())).collect()
-            }
+            Err(error) if is_transient(&error) => txns.iter().map(|_| Err(copy_transient(&error))).collect(),
             // etcd refused one of them, and executed none.
             Err(_) => join_all(txns.iter().map(|txn| self.write_alone(txn))).await,
         }
@@ -140,7 +146,7 @@ impl EtcdClient {
 
     async fn write_alone(&self, txn: &Txn) -> Result<Written, EtcdError> {
         let index = self.preferred.load(Ordering::Relaxed);
-        let write = async |etcd: Arc<Client>| etcd.kv_client().txn(txn.clone()).await;
+        let write = async |etcd: Arc<EtcdConnection>| etcd.kv_client().txn(txn.clone()).await;
         let answer = tokio::select! {
             biased;
             answer = in_time(self.send_to(index, &write)) => answer??,
@@ -155,7 +161,7 @@ impl EtcdClient {
     /// Waits until the cluster has executed a write that began well after this call. An earlier write to the
     /// member at `index` is then probably lost: that member hangs, or has forwarded it to a former leader.
     async fn until_overtaken(&self, index: usize) {
-        let write = async |etcd: Arc<Client>| etcd.kv_client().txn(self.empty_write()).await;
+        let write = async |etcd: Arc<EtcdConnection>| etcd.kv_client().txn(self.empty_write()).await;
         loop {
             sleep(HEDGE_DELAY).await;
             let sent = Moment::now();
@@ -175,15 +181,26 @@ impl EtcdClient {
     }
 
     /// Sends a request with hedging and retries. etcd may execute it several times.
-    pub(super) async fn send<T, F>(&self, request: impl Fn(Arc<Client>) -> F) -> Result<T, Error>
+    pub(super) async fn send<T, F>(&self, request: impl Fn(Arc<EtcdConnection>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, EtcdError>>,
     {
-        self.repeat(|| self.send_hedged(self.preferred.load(Ordering::Relaxed), &request))
+        self.repeat(|| self.send_once(&request)).await
+    }
+
+    /// Sends a request with hedging, but without retries and without a timeout.
+    pub(super) async fn send_once<T, F>(
+        &self,
+        request: &impl Fn(Arc<EtcdConnection>) -> F,
+    ) -> Result<T, EtcdError>
+    where
+        F: Future<Output = Result<T, EtcdError>>,
+    {
+        self.send_hedged(self.preferred.load(Ordering::Relaxed), request)
             .await
     }
 
-    async fn repeat<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>
+    pub(super) async fn repeat<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, EtcdError>>,
     {
@@ -199,7 +216,7 @@ impl EtcdClient {
     async fn send_hedged<T, F>(
         &self,
         first: usize,
-        request: &impl Fn(Arc<Client>) -> F,
+        request: &impl Fn(Arc<EtcdConnection>) -> F,
     ) -> Result<T, EtcdError>
     where
         F: Future<Output = Result<T, EtcdError>>,
@@ -208,13 +225,35 @@ impl EtcdClient {
         let attempt = || {
             let index = next;
             next = next.wrapping_add(1);
-            self.send_to(index, request)
+            async move {
+                while index != first && !self.may_hedge(first) {
+                    sleep(HEDGE_INTERVAL).await;
+                }
+                self.send_to(index, request).await
+            }
         };
         hedge(HEDGE_DELAY, attempt, is_transient).await
     }
 
+    /// Returns whether a request that is slow at the member with this index may go to another one now.
+    fn may_hedge(&self, index: usize) -> bool {
+        if self.preferred.load(Ordering::Relaxed) != index {
+            return true;
+        }
+        let mut next_hedge = self.next_hedge.lock();
+        let is_due = next_hedge.has_passed();
+        if is_due {
+            *next_hedge = Moment::now() + HEDGE_INTERVAL;
+        }
+        is_due
+    }
+
     /// Sends a request to the member at `index`. The result decides which member gets later requests.
-    async fn send_to<T, F>(&self, index: usize, request: &impl Fn(Arc<Client>) -> F) -> Result<T, EtcdError>
+    async fn send_to<T, F>(
+        &self,
+        index: usize,
+        request: &impl Fn(Arc<EtcdConnection>) -> F,
+    ) -> Result<T, EtcdError>
     where
         F: Future<Output = Result<T, EtcdError>>,
     {

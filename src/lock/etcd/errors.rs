@@ -1,5 +1,7 @@
 //! Classification of etcd's errors.
 
+use std::io;
+
 use etcd_client::Error as EtcdError;
 
 /// Returns `true` if another member may answer, or this one a little later.
@@ -11,6 +13,11 @@ pub(super) fn is_transient(error: &EtcdError) -> bool {
         EtcdError::IoError(_) | EtcdError::WatchError(_) | EtcdError::LeaseKeepAliveError(_) => true,
         error => is_connection_failure(error) || is_overloaded(error) || is_of_learner(error),
     }
+}
+
+/// Copies a transient error, for each request of the batch that it has failed.
+pub(super) fn copy_transient(error: &EtcdError) -> EtcdError {
+    io::Error::new(io::ErrorKind::ConnectionAborted, describe(error)).into()
 }
 
 /// Returns `true` for an error that no member has sent.

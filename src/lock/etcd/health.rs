@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use etcd_client::{AlarmAction, AlarmType, Client, ResponseHeader, StatusResponse};
+use etcd_client::{AlarmAction, AlarmType, ResponseHeader, StatusResponse};
 
 use super::{
     client::EtcdClient,
+    connection::EtcdConnection,
     errors::{is_denied, is_lease_not_found},
     member::EtcdMember,
 };
@@ -28,7 +29,7 @@ impl EtcdClient {
     /// and then answers for etcd.
     pub(super) async fn check_renewable(&self) -> Result<(), Error> {
         let lease = getrandom::u64().map_or(i64::MAX, |random| (random >> 1).cast_signed());
-        let renew = async |etcd: Arc<Client>| match etcd.lease_client().keep_alive(lease).await {
+        let renew = async |etcd: Arc<EtcdConnection>| match etcd.lease_client().keep_alive(lease).await {
             Err(error) if is_lease_not_found(&error) => Ok(()),
             renewed => renewed.map(drop),
         };
@@ -45,7 +46,7 @@ impl EtcdClient {
     }
 
     pub(super) async fn facts(&self, member: &EtcdMember) -> Result<Facts, Error> {
-        let status = async |etcd: Arc<Client>| etcd.maintenance_client().status().await;
+        let status = async |etcd: Arc<EtcdConnection>| etcd.maintenance_client().status().await;
         let status = in_time(member.send(status)).await;
         let mut facts = match status.unwrap_or_else(|timeout| Err(timeout.into())) {
             Ok(status) => self.facts_of_status(member, &status),
@@ -56,7 +57,7 @@ impl EtcdClient {
         let listed = self.members.len().to_string();
         facts.settings.insert("members in URL", listed);
         // The user may lack the rights for the others.
-        let others = async |etcd: Arc<Client>| {
+        let others = async |etcd: Arc<EtcdConnection>| {
             let members = etcd.cluster_client().member_list().await?;
             let alarms = etcd
                 .maintenance_client()

@@ -2,10 +2,11 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use etcd_client::{Certificate, Client, ConnectOptions, Error as EtcdError, Identity, TlsOptions};
+use etcd_client::{Certificate, ConnectOptions, Error as EtcdError, Identity, TlsOptions};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::{
+    connection::EtcdConnection,
     errors::{is_authentication_off, is_connection_failure, is_denied, is_login_missing},
     url::EtcdUrl,
 };
@@ -18,7 +19,7 @@ use crate::{
     server_url::UrlSource,
 };
 
-/// While requests or watches are open. A member closes connections with pings at shorter intervals than 5 s, or
+/// While requests, watches or keep-alive streams are open. A member closes connections with pings at shorter intervals than 5 s, or
 /// without requests (`--grpc-keepalive-min-time`).
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -43,7 +44,7 @@ struct MemberConnector {
 
 #[derive(Clone)]
 struct MemberClient {
-    etcd: Arc<Client>,
+    etcd: Arc<EtcdConnection>,
     /// Locked while logging in, so that concurrent requests log in once.
     last_login: Arc<Mutex<Option<Moment>>>,
 }
@@ -74,7 +75,7 @@ impl EtcdMember {
     }
 
     /// Sends a request, without a timeout.
-    pub(super) async fn send<T, F>(&self, request: impl Fn(Arc<Client>) -> F) -> Result<T, EtcdError>
+    pub(super) async fn send<T, F>(&self, request: impl Fn(Arc<EtcdConnection>) -> F) -> Result<T, EtcdError>
     where
         F: Future<Output = Result<T, EtcdError>>,
     {
@@ -87,7 +88,7 @@ impl EtcdMember {
     async fn send_with_login<T, F>(
         &self,
         client: &MemberClient,
-        request: impl Fn(Arc<Client>) -> F,
+        request: impl Fn(Arc<EtcdConnection>) -> F,
     ) -> Result<T, EtcdError>
     where
         F: Future<Output = Result<T, EtcdError>>,
@@ -105,7 +106,7 @@ impl EtcdMember {
             // In a task that outlives the request. Checking a password is expensive, so a busy member would
             // never catch up if each retry began another login.
             _ => {
-                let login = log_in(Client::clone(&client.etcd), self.current_login(), last_login);
+                let login = log_in(client.etcd.clone(), self.current_login(), last_login);
                 tokio::spawn(login).await.map_err(io::Error::other)??;
             }
         }
@@ -119,15 +120,16 @@ impl EtcdMember {
 }
 
 async fn log_in(
-    mut etcd: Client,
+    etcd: Arc<EtcdConnection>,
     login: Option<(String, String)>,
     mut last_login: OwnedMutexGuard<Option<Moment>>,
 ) -> Result<(), EtcdError> {
-    match etcd.update_user(login).await {
+    let (user, password) = login.unwrap_or_default();
+    match etcd.log_in(user, password).await {
         Ok(()) => *last_login = Some(Moment::now()),
         // After `auth disable`, etcd rejects requests that still carry a token.
         Err(error) if is_authentication_off(&error) => {
-            etcd.update_user(None).await?;
+            etcd.forget_login();
             *last_login = None;
         }
         Err(error) => return Err(error),
@@ -165,7 +167,7 @@ impl Connect for MemberConnector {
             options = options.with_tls(tls);
         }
         Ok(MemberClient {
-            etcd: Arc::new(Client::connect([self.address.as_str()], Some(options)).await?),
+            etcd: Arc::new(EtcdConnection::new(&self.address, options).await?),
             last_login: Arc::default(),
         })
     }

@@ -7,41 +7,46 @@
 //! - Each key is attached to an etcd lease. If the client dies, the lease expires, and etcd deletes the key.
 //! - An etcd lease, a session, serves one lock at a time. After a release it is spare and serves the next lock, which
 //!   saves a consensus round.
-//! - Requests for several fences that are sent at the same time share a transaction.
+//! - Writes that are sent at the same time share a transaction, and so do reads. Leases share keep-alive streams.
 //! - A request that puts a key is sent once. If its answer is lost, etcd may still execute it later. So its lease is
 //!   revoked, which also deletes the key, and serves no other lock.
 //! - If the owner of a lock requests it again, the lock's key is attached to a new lease. So undoing
 //!   either request does not end the lock.
 
 mod client;
+mod connection;
 mod errors;
 mod health;
+mod held;
+mod keep_alive;
 mod member;
 mod queue;
+mod reads;
 mod session;
 mod url;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use etcd_client::{Client, SortOrder, Txn, TxnOp};
+use etcd_client::{SortOrder, Txn, TxnOp};
 use futures::future::{join_all, try_join};
 use parking_lot::Mutex;
-use uuid::Uuid;
 
 pub use self::url::EtcdUrl;
 use self::{
     client::{EtcdClient, RetryLimit, retry_pauses},
     errors::is_lease_not_found,
+    held::{HeldKey, HeldKeys},
     queue::{QueueKey, sorted},
     session::{EtcdSession, SpareSessions},
 };
 use super::{
     HEALTH_CHECK_FENCE, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server,
-    Term, keep_lock_of_other_database,
+    Term, admission, keep_lock_of_other_database,
 };
 use crate::{
     background_release::{self, UndoGuard},
+    batches::Priority,
     clock::Moment,
     database::DatabaseId,
     error::Error,
@@ -50,8 +55,8 @@ use crate::{
     token::LockOwner,
 };
 
-/// Minimum number of held locks at which the expired ones are removed.
-const MIN_CLEANUP_SIZE: usize = 1024;
+/// How often a request joins the queue if it loses its key, even if the wait is over.
+const MIN_ATTEMPTS: u32 = 4;
 
 /// The lock service in an etcd cluster. Clones share their connections.
 #[derive(Debug, Clone)]
@@ -59,22 +64,6 @@ pub struct EtcdLocks {
     client: Arc<EtcdClient>,
     sessions: SpareSessions,
     held: Arc<Mutex<HeldKeys>>,
-}
-
-/// The locks that this process acquired, until it releases them.
-#[derive(Debug, Default)]
-struct HeldKeys {
-    keys: HashMap<(FenceName, LockOwner), HeldKey>,
-    /// Number of locks at which the expired ones are removed: other processes may have released them.
-    cleanup_size: usize,
-}
-
-#[derive(Debug, Clone)]
-struct HeldKey {
-    key: QueueKey,
-    session: EtcdSession,
-    /// The request that got the lock.
-    request: Uuid,
 }
 
 #[async_trait]
@@ -87,7 +76,19 @@ impl LockService for EtcdLocks {
         let give_up = Moment::now() + request.wait;
         let mut retry_limit = RetryLimit::new();
         let mut pauses = retry_pauses();
+        let mut attempts = 0;
         loop {
+            // One lost session is usual. If each new one ends, too, more haste would not help.
+            if attempts >= MIN_ATTEMPTS && give_up.has_passed() {
+                let cause =
+                    io::Error::other(format!("the request lost its key or its lease {attempts} times"));
+                return Err(self.client.error(&cause.into()));
+            }
+            if attempts > 1 {
+                request.poll.pause(pauses.next_pause()).await;
+                admission::take_turn().await?;
+            }
+            attempts += 1;
             let mut session = self.sessions.take(request.ttl).await?;
             let revoke = self.revoke_on_drop(&request.fence, &session);
             let (key, holder) = match self.join_queue(request, &session).await {
@@ -98,6 +99,7 @@ impl LockService for EtcdLocks {
                     continue;
                 }
                 Err(error) if retry_limit.allows(&error) => {
+                    attempts -= 1;
                     tokio::time::sleep(pauses.next_pause()).await;
                     continue;
                 }
@@ -138,7 +140,8 @@ impl LockService for EtcdLocks {
             key.filter(|key| key.is_of(owner)).ok_or(Error::LeaseLost)
         };
         // Sent with the read, so that a slow etcd delays the renewal only once.
-        let held = self.held.lock().keys.get(&(fence.clone(), *owner)).cloned();
+        let lock = (fence.clone(), *owner);
+        let held = self.held.lock().keys.get(&lock).cloned();
         let known_lease = held.map(|held| held.session.lease);
         let renew_known = async {
             match known_lease {
@@ -150,9 +153,20 @@ impl LockService for EtcdLocks {
         if known_lease != Some(key.lease) {
             is_alive = self.sessions.keep_alive(key.lease).await?;
         }
-        is_alive
-            .then(|| Term::new(sent, key.ttl()))
-            .ok_or(Error::LeaseLost)
+        if !is_alive {
+            return Err(Error::LeaseLost);
+        }
+        let term = Term::new(sent, key.ttl());
+        self.held.lock().set_term(&lock, key.lease, term);
+        Ok(term)
+    }
+
+    async fn keep_alive(&self, fence: &FenceName, owner: &LockOwner) -> Result<Term, Error> {
+        let delay = self.held.lock().renewal_delay(&(fence.clone(), *owner));
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
+        self.renew(fence, owner).await
     }
 
     async fn release(&self, fence: &FenceName, owner: &LockOwner) -> Result<bool, Error> {
@@ -287,9 +301,8 @@ impl EtcdLocks {
 
     /// Returns the key that holds the lock of a fence, and the number of all its keys.
     async fn first_key(&self, fence: &FenceName) -> Result<(Option<QueueKey>, u64), Error> {
-        let (queue, first) = (self.queue(fence), sorted(SortOrder::Ascend));
-        let get = async |etcd: Arc<Client>| etcd.kv_client().get(queue.clone(), Some(first.clone())).await;
-        let mut answer = self.client.send(get).await?;
+        let first = (self.queue(fence).into_bytes(), Some(sorted(SortOrder::Ascend)));
+        let [mut answer] = self.client.read([first], Priority::Holder).await?;
         Ok((
             answer.take_kvs().pop().map(QueueKey::from),
             answer.count().unsigned_abs(),
@@ -314,27 +327,6 @@ impl EtcdLocks {
     /// The beginning of all keys of a fence.
     fn queue(&self, fence: &FenceName) -> String {
         format!("{}/{fence}/", self.client.address.prefix)
-    }
-}
-
-impl HeldKeys {
-    fn insert(&mut self, request: &LockRequest, key: QueueKey, session: EtcdSession) -> Lock {
-        if self.keys.len() >= self.cleanup_size {
-            self.keys
-                .retain(|_, held| !held.session.term.deadline.has_passed());
-            self.cleanup_size = (self.keys.len() * 2).max(MIN_CLEANUP_SIZE);
-        }
-        let lock = Lock {
-            number: Some(key.create_revision),
-            term: session.term,
-        };
-        let held = HeldKey {
-            key,
-            session,
-            request: request.id,
-        };
-        self.keys.insert((request.fence.clone(), request.owner), held);
-        lock
     }
 }
 

@@ -4,19 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{
-    Client, Compare, CompareOp, Error as EtcdError, EventType, GetOptions, KeyValue, PutOptions, SortOrder,
+    Compare, CompareOp, Error as EtcdError, EventType, GetOptions, KeyValue, PutOptions, SortOrder,
     SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse, WatchFilterType, WatchOptions, WatchStream,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{EtcdLocks, held_error, session::EtcdSession};
+use super::{EtcdLocks, connection::EtcdConnection, held_error, session::EtcdSession};
 use crate::{
     background_release::UndoGuard,
+    batches::Priority,
     clock::Moment,
     database::DatabaseId,
     error::Error,
-    lock::{LockRequest, LockServiceAdmin, Term},
+    lock::{LockRequest, LockServiceAdmin, Term, admission},
     name::FenceName,
     token::LockOwner,
 };
@@ -66,7 +67,7 @@ impl EtcdLocks {
         let txn = Txn::new().when([is_free]).and_then([put()]);
         let written = self
             .client
-            .write_once(&request.fence, txn.or_else(otherwise))
+            .write_once(&request.fence, txn.or_else(otherwise), Priority::Acquisition)
             .await?;
         let holder = read_key(&written.answer);
         let key = QueueKey {
@@ -115,13 +116,11 @@ impl EtcdLocks {
         key: &QueueKey,
         give_up: Moment,
     ) -> Result<bool, Error> {
-        let previous = sorted(SortOrder::Descend).with_max_create_revision(key.create_revision - 1);
-        let previous = TxnOp::get(self.queue(&request.fence), Some(previous));
-        let look = Txn::new().when([key.exists()]).and_then([previous]);
         let mut watched: Option<(Vec<u8>, WatchStream)> = None;
         let long_wait = Moment::now() + LONG_WAIT;
         let mut short_session = None;
         loop {
+            admission::take_turn().await?;
             if !self.sessions.refresh(session).await? {
                 return Ok(false);
             }
@@ -136,10 +135,13 @@ impl EtcdLocks {
                     return Ok(false);
                 }
             }
-            let answer = self.client.read(&look).await?;
-            let Some(previous) = read_key(&answer) else {
-                let Some((short, revoke)) = short_session.filter(|_| answer.succeeded()) else {
-                    return Ok(answer.succeeded());
+            let (exists, previous) = self.read_position(&request.fence, key).await?;
+            if !exists {
+                return Ok(false);
+            }
+            let Some(previous) = previous else {
+                let Some((short, revoke)) = short_session else {
+                    return Ok(true);
                 };
                 let attach = key.attach(short.lease, key.lease);
                 let answer = self.client.write(&request.fence, attach).await?.answer;
@@ -164,10 +166,11 @@ impl EtcdLocks {
                 Some((key, events)) if *key == previous.key => {
                     let pause = match &short_session {
                         None if session.term.ttl > WAITING_TTL => long_wait.remaining(),
-                        None => session.term.renewal_interval(),
-                        Some((short, _)) => short.term.renewal_interval(),
+                        None => until_shared_poll(session.term),
+                        Some((short, _)) => until_shared_poll(short.term),
                     };
                     let pause = give_up.remaining().min(pause);
+                    admission::give_up_turn();
                     if timeout(pause, until_deleted(events)).await.is_ok() {
                         watched = None;
                     }
@@ -176,6 +179,25 @@ impl EtcdLocks {
                 _ => watched = Some((previous.key.clone(), self.watch(&previous.key).await?)),
             }
         }
+    }
+
+    /// Returns whether a key is still in the queue, and the key before it.
+    async fn read_position(
+        &self,
+        fence: &FenceName,
+        key: &QueueKey,
+    ) -> Result<(bool, Option<QueueKey>), Error> {
+        let earlier = sorted(SortOrder::Descend).with_max_create_revision(key.create_revision - 1);
+        let gets = [
+            (key.key.clone(), Some(GetOptions::new().with_keys_only())),
+            (self.queue(fence).into_bytes(), Some(earlier)),
+        ];
+        let [own, mut earlier] = self.client.read(gets, Priority::Acquisition).await?;
+        let exists = own
+            .kvs()
+            .iter()
+            .any(|own| own.create_revision() == key.create_revision);
+        Ok((exists, earlier.take_kvs().pop().map(QueueKey::from)))
     }
 
     /// Attaches a waiting key to a short session. Returns that session and what revokes it, or `None` if the key may have its old one still.
@@ -189,7 +211,7 @@ impl EtcdLocks {
         // Sent once: a late duplicate would attach the holder's key to this session.
         let attached = self
             .client
-            .write_once(fence, key.attach(key.lease, short.lease))
+            .write_once(fence, key.attach(key.lease, short.lease), Priority::Acquisition)
             .await;
         let is_attached = attached.is_ok_and(|written| written.answer.succeeded());
         Ok(is_attached.then_some((short, revoke)))
@@ -197,7 +219,7 @@ impl EtcdLocks {
 
     /// Watches a key from now on. A watch from an earlier revision gets its events up to 100 ms late.
     async fn watch(&self, key: &[u8]) -> Result<WatchStream, Error> {
-        let begin = async |etcd: Arc<Client>| {
+        let begin = async |etcd: Arc<EtcdConnection>| {
             let deletions = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
             let mut events = etcd.watch_client().watch(key, Some(deletions)).await?;
             match events.message().await? {
@@ -271,6 +293,13 @@ pub(super) fn sorted(order: SortOrder) -> GetOptions {
         .with_prefix()
         .with_sort(SortTarget::Create, order)
         .with_limit(1)
+}
+
+/// Returns a waiter's pause until it renews its session. The pause ends up to a tenth early, at the same moment
+/// as those of other waiters, so that their reads share a transaction.
+fn until_shared_poll(term: Term) -> Duration {
+    let interval = term.renewal_interval();
+    interval - (Moment::now() + interval).since_multiple_of(interval / 10)
 }
 
 /// Returns the key that a transaction read, if it read one.

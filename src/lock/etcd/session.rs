@@ -4,10 +4,9 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use etcd_client::Client;
 use parking_lot::Mutex;
 
-use super::{client::EtcdClient, errors::is_lease_not_found};
+use super::{client::EtcdClient, connection::EtcdConnection, errors::is_lease_not_found};
 use crate::{background_release, clock::Moment, error::Error, lock::Term, name::FenceName};
 
 /// Minimum part of its TTL that a session has left when it begins to serve a lock.
@@ -54,7 +53,7 @@ impl SpareSessions {
     pub(super) async fn grant(&self, ttl: Duration) -> Result<EtcdSession, Error> {
         let requested_ttl = whole_seconds(ttl);
         let sent = Moment::now();
-        let grant = async |etcd: Arc<Client>| etcd.lease_client().grant(requested_ttl, None).await;
+        let grant = async |etcd: Arc<EtcdConnection>| etcd.lease_client().grant(requested_ttl, None).await;
         let granted = self.client.send(grant).await?;
         let ttl = Duration::from_secs(granted.ttl().unsigned_abs());
         Ok(EtcdSession {
@@ -94,9 +93,9 @@ impl SpareSessions {
 
     /// Renews an etcd lease. Returns `false` if it has ended.
     pub(super) async fn keep_alive(&self, lease: i64) -> Result<bool, Error> {
-        let renew = async |etcd: Arc<Client>| match etcd.lease_client().keep_alive(lease).await {
+        let renew = async |etcd: Arc<EtcdConnection>| match etcd.keep_alives.renew(lease).await {
             Err(error) if is_lease_not_found(&error) => Ok(false),
-            renewed => renewed.map(|_| true),
+            renewed => renewed,
         };
         self.client.send(renew).await
     }
@@ -108,7 +107,7 @@ impl SpareSessions {
 
     /// Revokes an etcd lease, which deletes the key that is attached to it.
     pub(super) async fn revoke(&self, lease: i64) -> Result<(), Error> {
-        let revoke = async |etcd: Arc<Client>| match etcd.lease_client().revoke(lease).await {
+        let revoke = async |etcd: Arc<EtcdConnection>| match etcd.lease_client().revoke(lease).await {
             Err(error) if is_lease_not_found(&error) => Ok(()),
             revoked => revoked.map(drop),
         };

@@ -42,11 +42,13 @@ if operation == 'renew' then
 end
 
 -- Returns 1 if the lock was released, 0 if another one is held, nothing if there is none. Without the right to
--- publish, waiters find out by polling.
-if operation == 'release' then
+-- publish, waiters find out by polling. 'undo' wakes no waiter.
+if operation == 'release' or operation == 'undo' then
     if matches then
         redis.call('del', KEYS[1])
-        redis.pcall('publish', KEYS[1], '')
+        if operation == 'release' then
+            redis.pcall('publish', KEYS[1], '')
+        end
     end
     return value and (matches and 1 or 0)
 end

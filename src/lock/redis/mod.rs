@@ -39,7 +39,7 @@ use self::{
     release_subscription::ReleaseSubscription,
 };
 use super::{
-    Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
+    Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term, admission,
     certificates::Certificates,
     keep_lock_of_other_database,
     slow_servers::{HEDGE_DELAY, in_time},
@@ -67,8 +67,8 @@ static LOCK_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!
 pub struct RedisLocks {
     connection: Arc<RedisConnection>,
     prefix: Arc<str>,
-    /// Whether the server stores when it was first used, as [`Redlock`](super::redlock::Redlock) needs it.
-    stores_first_use: bool,
+    /// Whether the server is one of a [`Redlock`](super::redlock::Redlock), and stores when it was first used.
+    is_of_redlock: bool,
 }
 
 /// Answer of one server to a request for a lock.
@@ -121,7 +121,7 @@ impl RedisLocks {
         let locks = url.servers.into_iter().map(|server| Self {
             connection: Arc::new(RedisConnection::new(server, source.clone(), certificates.clone())),
             prefix: url.prefix.as_str().into(),
-            stores_first_use: service == "redlock",
+            is_of_redlock: service == "redlock",
         });
         Ok(locks.collect())
     }
@@ -163,7 +163,7 @@ impl RedisLocks {
         let no_attempt = attempt_prefix(request, Uuid::nil());
         let ttl_ms = request.ttl.as_nanos().div_ceil(1_000_000);
         let mut script = self.script("acquire", &request.fence, &owner_prefix(&request.owner));
-        if self.stores_first_use {
+        if self.is_of_redlock {
             script.key(format!("{}//first-use", self.prefix));
         }
         script
@@ -206,7 +206,10 @@ impl RedisLocks {
         ttl: Duration,
     ) {
         let expiry = Moment::now() + ttl;
-        let script = self.script("release", &fence, &attempt);
+        // While one server of a Redlock lacks the holder's key, each poll gets the lock there and undoes it. A
+        // published release would end the waiter's own pause.
+        let operation = if self.is_of_redlock { "undo" } else { "release" };
+        let script = self.script(operation, &fence, &attempt);
         // On the same connection, the release cannot overtake the request.
         let mut redis = connection.client.clone();
         let released = timeout(HEDGE_DELAY, script.invoke_async(&mut redis)).await;
@@ -335,6 +338,7 @@ impl LockService for RedisLocks {
     async fn acquire(&self, request: &LockRequest) -> Result<Lock, Error> {
         let subscription = OnceLock::new();
         let attempt = || async {
+            admission::take_turn().await?;
             let sent = Moment::now();
             let answer = self.try_acquire(request, sent + FAILOVER_TIMEOUT).await?;
             if let Some(release_on_drop) = answer.acquired {

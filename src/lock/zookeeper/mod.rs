@@ -57,8 +57,8 @@ use self::{
     tls::ZookeeperTls,
 };
 use super::{
-    Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term,
-    keep_lock_of_other_database, slow_servers::in_time,
+    Facts, Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Poll, Server, Term,
+    admission, keep_lock_of_other_database, slow_servers::in_time,
 };
 use crate::{
     background_release, clock::Moment, database::DatabaseId, error::Error, name::FenceName,
@@ -122,6 +122,11 @@ impl ZookeeperLocks {
         // Sent together. The server handles both in this order, so the queue contains the new znode.
         let joined = join(session.create(&path_prefix, &data), session.queue(queue));
         let (created, names) = session.unless_stalled(joined.map(Ok)).await?;
+        // There is nothing to delete, and the search for it would be refused for ever.
+        if created == Err(ZkError::NoAuth) {
+            delete_on_drop.disarm();
+            return Err(ZkError::NoAuth);
+        }
         if created == Err(ZkError::NoNode) {
             delete_on_drop.disarm();
             let prefix = &self.connector.address.prefix;
@@ -175,6 +180,9 @@ impl ZookeeperLocks {
             tokio::select! {
                 waited = session.with_failover(wait) => waited?,
                 () = session.ended() => return Err(ZkError::SessionExpired),
+            }
+            if let Err(overloaded) = admission::take_turn().await {
+                return Ok(Err(overloaded));
             }
             sent = Moment::now();
             let list =
@@ -265,9 +273,10 @@ impl ZookeeperLocks {
         let queue = &self.connector.address.queue_path(fence);
         let read = |via: Session| async move { via.holder(queue).await };
         let session = self.sessions.for_status().await?;
+        let login = session.login();
         let holder = match session.with_failover(read).await {
             Err(_) if session.is_over() => read(self.sessions.for_status().await?).await,
-            Err(ZkError::NoAuth) if self.sessions.log_in_again(&session).await => read(session).await,
+            Err(ZkError::NoAuth) if self.sessions.log_in_again(&session, &login).await => read(session).await,
             holder => holder,
         };
         holder.map_err(|error| self.sessions.error(error))
@@ -286,13 +295,14 @@ impl ZookeeperLocks {
             let data = holder.data_of(owner).ok_or(Error::LeaseLost)?;
             let queue = self.connector.address.queue_path(fence);
             let session = self.sessions.for_lock(&queue, data.ttl()).await?;
+            let login = session.login();
             match self.adopt(&session, key.clone(), &holder, data).await {
                 Ok(lock) => return Ok(lock),
                 // Another renewal has adopted the lock first, or the lock has ended.
                 Err(ZkError::NoNode) => {}
                 Err(error) if error == STALLED => {}
                 Err(ZkError::NoAuth)
-                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session).await => {}
+                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session, &login).await => {}
                 Err(error) => return Err(self.sessions.error(error)),
             }
         }
@@ -343,9 +353,15 @@ impl ZookeeperLocks {
     async fn queue_up_with_retries(&self, request: &LockRequest, give_up: Moment) -> Result<Lock, Error> {
         let queue = self.connector.address.queue_path(&request.fence);
         let mut attempts = 0;
+        let mut pauses = Poll::pauses();
         loop {
+            if attempts >= MIN_ATTEMPTS {
+                request.poll.pause(pauses.next_pause()).await;
+            }
             attempts += 1;
+            admission::take_turn().await?;
             let session = self.sessions.for_lock(&queue, request.ttl).await?;
+            let login = session.login();
             match self.queue_up(&session, request, give_up).await {
                 Err(error) if error == STALLED => attempts -= 1,
                 // The queue did not exist yet, or the client lost its place in it.
@@ -353,7 +369,7 @@ impl ZookeeperLocks {
                     if (error == ZkError::NoNode || session.is_over())
                         && (attempts < MIN_ATTEMPTS || !give_up.has_passed()) => {}
                 Err(ZkError::NoAuth)
-                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session).await => {}
+                    if attempts < MIN_ATTEMPTS && self.sessions.log_in_again(&session, &login).await => {}
                 answer => return answer.unwrap_or_else(|error| Err(self.sessions.error(error))),
             }
         }
@@ -420,6 +436,13 @@ impl LockService for ZookeeperLocks {
             Some(held) if held.request == Some(request.id) => self.delete_held(&held).await.map(drop),
             _ => Ok(()),
         }
+    }
+
+    /// Each session has its own queue, so a request in only one of them could miss the crowd.
+    async fn probe(&self, _: &FenceName) {
+        let sessions = self.sessions.all().await;
+        let sync = |via: Session| async move { via.sync().await };
+        join_all(sessions.iter().map(|session| session.with_failover(sync))).await;
     }
 
     async fn is_external_lock(&self, fence: &FenceName, number: i64) -> Result<bool, Error> {

@@ -28,7 +28,7 @@ use crate::{
     clock::Moment,
     database::DatabaseId,
     lock::{
-        LockRequest,
+        LockRequest, admission,
         slow_servers::{find_faster_connection, in_time},
     },
     name::FenceName,
@@ -282,6 +282,11 @@ impl Session {
         }
     }
 
+    /// Returns the login that was sent last.
+    pub(super) fn login(&self) -> Option<Vec<u8>> {
+        self.login.lock().clone()
+    }
+
     /// Adds a login, and returns whether the session has it now. The session keeps its earlier login, and so
     /// the access to the znodes of its locks.
     pub(super) async fn add_login(&self, login: Vec<u8>) -> bool {
@@ -303,6 +308,11 @@ impl Session {
         in_time(until_answered(send))
             .await
             .unwrap_or(Err(ZkError::Timeout))
+    }
+
+    /// Waits until the server has handled all earlier requests of this session.
+    pub(super) async fn sync(&self) -> Result<(), ZkError> {
+        self.request(|| self.client.sync("/")).await
     }
 
     /// Creates a znode at the end of a queue, and returns its `czxid`; `None` if the connection broke before the
@@ -421,14 +431,18 @@ impl Session {
         }))
     }
 
-    /// Waits until a znode is deleted, at most for `limit`. May return earlier.
+    /// Waits until a znode is deleted, at most for `limit`. May return earlier. The acquisition gives up its turn.
     pub(super) async fn wait_until_deleted(&self, path: &str, limit: Duration) -> Result<(), ZkError> {
         let Ok(_watched) = self.free_watch_bytes.try_acquire_many(path.len() as u32) else {
+            admission::give_up_turn();
             sleep(POLL_INTERVAL.min(limit)).await;
             return Ok(());
         };
         match self.request(|| self.client.get_and_watch_data(path)).await {
-            Ok((.., watch)) => drop(timeout(limit, watch.changed()).await),
+            Ok((.., watch)) => {
+                admission::give_up_turn();
+                let _ = timeout(limit, watch.changed()).await;
+            }
             Err(ZkError::NoNode) => {}
             Err(error) => return Err(error),
         }

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -93,6 +94,18 @@ impl Sessions {
     /// server allows.
     pub(super) async fn for_lock(self: &Arc<Self>, queue: &str, ttl: Duration) -> Result<Session, Error> {
         self.get(ttl, |session| session.reserve_znode(queue)).await
+    }
+
+    /// Returns all sessions. Waits for those that are being established.
+    pub(super) async fn all(&self) -> Vec<Session> {
+        let slots: Vec<_> = self
+            .slots
+            .lock()
+            .values()
+            .map(|slot| slot.sessions.clone())
+            .collect();
+        let sessions = slots.iter().map(|slot| async { slot.lock().await.clone() });
+        join_all(sessions).await.concat()
     }
 
     /// Returns the first session for this TTL that `accept` takes, and begins one if there is none.
@@ -195,12 +208,12 @@ impl Sessions {
         *self.limit.lock() = Some(SessionLimit { longest, checked });
     }
 
-    /// Adds the present login to a session that may have begun with an earlier one, and returns whether the
-    /// session has it now.
-    pub(super) async fn log_in_again(&self, session: &Session) -> bool {
+    /// Adds the present login to a session whose request was refused under the login `refused`. Returns
+    /// whether the session has another one now, so that a retry can succeed.
+    pub(super) async fn log_in_again(&self, session: &Session, refused: &Option<Vec<u8>>) -> bool {
         match self.connector.login() {
-            Some(login) => session.add_login(login).await,
-            None => false,
+            Some(login) if Some(&login) != refused.as_ref() => session.add_login(login).await,
+            _ => false,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Leases: acquiring, renewing, releasing, and releases by force.
 
+mod admission;
 mod caller_token;
 mod external_locks;
 mod misplaced_tokens;

@@ -2,6 +2,7 @@
 //! `tests/fault_injection` test its locks together with a database.
 
 mod batches;
+mod costs;
 mod hanging_member;
 mod learner;
 mod leases;

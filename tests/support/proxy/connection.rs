@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::watch;
 
-use super::{NetworkState, PendingReplyCut};
+use super::{NetworkState, PendingReplyCut, Traffic};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 
@@ -55,8 +55,10 @@ async fn pass(
     let (mut server_reads, mut server_writes) = to_server.split();
 
     let triggered = Mutex::new(None);
+    let traffic = network.borrow().traffic.clone();
     let requests = forward_one_way(
         (&mut client_reads, &mut server_writes),
+        Some(&traffic),
         network.clone(),
         |now, chunk| {
             now.requests_silent
@@ -75,6 +77,7 @@ async fn pass(
     let mut caught = None;
     let replies = forward_one_way(
         (&mut server_reads, &mut client_writes),
+        None,
         network.clone(),
         |now, _| now.replies_silent || now.silences > silences,
         |_| {
@@ -106,6 +109,7 @@ async fn pass(
 /// at the end.
 async fn forward_one_way(
     (from, to): (&mut ReadHalf<'_>, &mut WriteHalf<'_>),
+    traffic: Option<&Traffic>,
     mut network: watch::Receiver<NetworkState>,
     is_silent: impl Fn(&NetworkState, &[u8]) -> bool,
     mut see: impl FnMut(&[u8]) -> Result<()>,
@@ -124,6 +128,9 @@ async fn forward_one_way(
         see(&chunk[..length])?;
         if length == 0 {
             return to.shutdown().await;
+        }
+        if let Some(traffic) = traffic {
+            traffic.pass(length).await;
         }
         to.write_all(&chunk[..length]).await?;
     }

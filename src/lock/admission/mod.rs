@@ -1,0 +1,259 @@
+//! Admission control: acquisitions take turns, so that a crowd of them costs no holder its lease.
+//!
+//! Renewals share the servers with acquisitions. If a thousand acquisitions began at once, each renewal would
+//! wait behind them, and each lost lease would bring one more acquisition. So an acquisition sends requests
+//! only while it has a *turn*:
+//!
+//! - Turns are given in the order of arrival. Renewals, releases and writes need none.
+//! - A turn lasts for a whole attempt, so that an attempt which has begun also finishes.
+//! - A waiter gives its turn up while it waits for a holder, and takes a new one for each poll.
+//!
+//! The number of turns follows the servers: see [`ConcurrencyLimit`].
+
+mod concurrency_limit;
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep, timeout},
+};
+
+use self::concurrency_limit::{ConcurrencyLimit, Load, MIN_LIMIT};
+use super::slow_servers::request_timeout;
+use crate::{clock::Moment, database::DatabaseError, error::Error};
+
+/// The pause between two probes. It lets the attempts that were just admitted reach the servers first.
+const PROBE_PAUSE: Duration = Duration::from_millis(50);
+
+/// The detail of [`Error::LockServiceUnavailable`] for an acquisition that got no turn.
+pub(crate) const OVERLOADED: &str = "this request waited too long behind other acquisitions, so the lock \
+    service or the database may be overloaded. No lease was granted: try again later";
+
+/// Sends a cheap request along the path of an acquisition. Only its duration counts.
+pub(crate) type Probe = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// The queue of all acquisitions of one [`Locks`](crate::Locks).
+pub(crate) struct Admission {
+    /// The name of the lock service; `None` if the database grants the leases.
+    service: Option<&'static str>,
+    probe: Probe,
+    /// The turns that are free. Tokio's semaphore is fair.
+    free: Semaphore,
+    state: Mutex<State>,
+}
+
+struct State {
+    limit: usize,
+    /// The turns that exist. They exceed a limit that has just fallen, until enough attempts have ended.
+    turns: usize,
+    /// The acquisitions that have a turn, or wait for one.
+    demand: usize,
+    /// Whether [`Admission::regulate`] is running.
+    is_regulated: bool,
+    /// Whether an attempt has ended, so that the connections are open.
+    is_warm: bool,
+}
+
+/// An acquisition, as the task that runs it knows it.
+struct Acquisition {
+    admission: Arc<Admission>,
+    /// When it stops waiting for a turn.
+    deadline: Moment,
+    turn: Mutex<Option<Turn>>,
+}
+
+tokio::task_local! {
+    static ACQUISITION: Arc<Acquisition>;
+}
+
+/// Waits for a turn, unless the present acquisition has one. Does nothing outside [`Admission::run`].
+///
+/// # Errors
+/// A retryable error if the acquisition's wait and its request timeout are over first.
+///
+/// # Cancel safety
+/// Yes: the acquisition leaves the queue.
+pub(crate) async fn take_turn() -> Result<(), Error> {
+    let Ok(acquisition) = ACQUISITION.try_with(Arc::clone) else {
+        return Ok(());
+    };
+    if acquisition.turn.lock().is_none() {
+        let admission = &acquisition.admission;
+        let turn = timeout(acquisition.deadline.remaining(), Turn::wait(admission)).await;
+        *acquisition.turn.lock() = Some(turn.map_err(|_| admission.overloaded())?);
+    }
+    Ok(())
+}
+
+/// Ends the turn of the present acquisition, which is about to wait for a holder.
+pub(crate) fn give_up_turn() {
+    let _ = ACQUISITION.try_with(|acquisition| acquisition.turn.lock().take());
+}
+
+impl Admission {
+    pub(crate) fn new(service: Option<&'static str>, probe: Probe) -> Arc<Self> {
+        Arc::new(Self {
+            service,
+            probe,
+            free: Semaphore::new(MIN_LIMIT),
+            state: Mutex::new(State {
+                limit: MIN_LIMIT,
+                turns: MIN_LIMIT,
+                demand: 0,
+                is_regulated: false,
+                is_warm: false,
+            }),
+        })
+    }
+
+    /// Runs an acquisition that may wait this long for a holder. Its turn ends with it.
+    ///
+    /// An acquisition that is part of another one, such as that of a job or a slot, shares its turn.
+    pub(crate) fn run<F: Future>(
+        self: &Arc<Self>,
+        wait: Duration,
+        acquisition: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let context = ACQUISITION.try_with(Arc::clone).unwrap_or_else(|_| {
+            Arc::new(Acquisition {
+                admission: self.clone(),
+                deadline: Moment::now() + wait + request_timeout(),
+                turn: Mutex::default(),
+            })
+        });
+        ACQUISITION.scope(context, acquisition)
+    }
+
+    /// Returns the number of acquisitions that wait for a turn.
+    pub(crate) fn queue_length(&self) -> usize {
+        self.load().waiting
+    }
+
+    fn load(&self) -> Load {
+        let state = self.state.lock();
+        let running = state.demand.min(state.turns);
+        Load {
+            running,
+            waiting: state.demand - running,
+        }
+    }
+
+    fn overloaded(&self) -> Error {
+        match self.service {
+            Some(service) => Error::LockServiceUnavailable {
+                service: service.into(),
+                detail: OVERLOADED.into(),
+            },
+            None => DatabaseError::Overloaded.into(),
+        }
+    }
+
+    /// Probes the servers and adjusts the limit, for as long as the demand exceeds the lowest limit.
+    async fn regulate(&self) {
+        let (mut limit, is_warm) = {
+            let state = self.state.lock();
+            (ConcurrencyLimit::new(state.limit), state.is_warm)
+        };
+        // The time for connecting and logging in would make a near server look like a distant one.
+        if !is_warm {
+            (self.probe)().await;
+        }
+        while self.state.lock().demand > MIN_LIMIT {
+            let running = self.load().running;
+            let sent = Instant::now();
+            (self.probe)().await;
+            let probe = sent.elapsed();
+            let waiting = self.load().waiting;
+            let turns = limit.update(probe, Load { running, waiting });
+            tracing::debug!(?probe, running, waiting, turns, "limit of acquisitions adjusted");
+            self.set_limit(turns);
+            sleep(PROBE_PAUSE).await;
+        }
+        self.set_limit(limit.for_next_crowd());
+    }
+
+    fn set_limit(&self, limit: usize) {
+        let mut state = self.state.lock();
+        state.limit = limit;
+        if limit > state.turns {
+            self.free.add_permits(limit - state.turns);
+            state.turns = limit;
+        } else {
+            state.turns -= self.free.forget_permits(state.turns - limit);
+        }
+    }
+
+    /// Starts the task that adjusts the limit, if it is needed and not running.
+    fn start_regulator(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if state.demand <= MIN_LIMIT || std::mem::replace(&mut state.is_regulated, true) {
+            return;
+        }
+        drop(state);
+        let regulator = Regulator(self.clone());
+        tokio::spawn(async move {
+            regulator.0.regulate().await;
+            let admission = regulator.0.clone();
+            drop(regulator);
+            // The demand may have risen again since the last check.
+            admission.start_regulator();
+        });
+    }
+}
+
+impl fmt::Debug for Admission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Admission").finish_non_exhaustive()
+    }
+}
+
+/// Marks the end of [`Admission::regulate`], also if its runtime ends.
+struct Regulator(Arc<Admission>);
+
+impl Drop for Regulator {
+    fn drop(&mut self) {
+        self.0.state.lock().is_regulated = false;
+    }
+}
+
+/// A turn, or the position in the queue for one, until it is dropped.
+struct Turn {
+    admission: Arc<Admission>,
+    has_begun: bool,
+}
+
+impl Turn {
+    async fn wait(admission: &Arc<Admission>) -> Self {
+        admission.state.lock().demand += 1;
+        let mut turn = Self {
+            admission: admission.clone(),
+            has_begun: false,
+        };
+        admission.start_regulator();
+        let permit = admission.free.acquire().await;
+        permit.expect("the semaphore is never closed").forget();
+        turn.has_begun = true;
+        turn
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut state = self.admission.state.lock();
+        state.demand -= 1;
+        if self.has_begun {
+            state.is_warm = true;
+            if state.turns > state.limit {
+                state.turns -= 1;
+            } else {
+                self.admission.free.add_permits(1);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

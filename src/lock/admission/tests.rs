@@ -1,0 +1,160 @@
+//! The queue and its limit, against a model of a server, on Tokio's paused clock.
+
+use futures::{
+    FutureExt,
+    future::{join, join_all},
+};
+use tokio::time::sleep_until;
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+const SECOND: Duration = Duration::from_secs(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+/// Handles one request after the other, and is a round trip away.
+struct Server {
+    service_time: Duration,
+    round_trip: Mutex<Duration>,
+    free_at: Mutex<Instant>,
+    longest_queue: Mutex<Duration>,
+}
+
+impl Server {
+    fn new(requests_per_second: u32, round_trip: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            service_time: SECOND / requests_per_second,
+            round_trip: Mutex::new(round_trip),
+            free_at: Mutex::new(Instant::now()),
+            longest_queue: Mutex::default(),
+        })
+    }
+
+    async fn request(self: Arc<Self>) {
+        let done = {
+            let mut free_at = self.free_at.lock();
+            *free_at = Instant::now().max(*free_at) + self.service_time;
+            let mut longest = self.longest_queue.lock();
+            *longest = free_at.duration_since(Instant::now()).max(*longest);
+            *free_at + *self.round_trip.lock()
+        };
+        sleep_until(done).await;
+    }
+
+    /// Sends acquisitions of two requests each from a new process. Returns how long they took.
+    async fn crowd(self: &Arc<Self>, size: usize) -> Duration {
+        let server = self.clone();
+        let admission = Admission::new(None, Box::new(move || server.clone().request().boxed()));
+        self.crowd_through(&admission, size).await
+    }
+
+    async fn crowd_through(self: &Arc<Self>, admission: &Arc<Admission>, size: usize) -> Duration {
+        let started = Instant::now();
+        let acquire = || async {
+            take_turn().await.unwrap();
+            self.clone().request().await;
+            self.clone().request().await;
+        };
+        join_all((0..size).map(|_| admission.run(HOUR, acquire()))).await;
+        started.elapsed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_server_is_kept_busy_with_a_short_queue() {
+    let server = Server::new(100, MILLISECOND);
+    let elapsed = server.crowd(2000).await;
+    assert!(elapsed < 46 * SECOND, "{elapsed:?}");
+    assert!(*server.longest_queue.lock() < SECOND / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn processes_do_not_take_each_others_load_for_distance() {
+    let server = Server::new(200, MILLISECOND);
+    let process = async |delay| {
+        sleep(SECOND * delay).await;
+        server.crowd(5000).await
+    };
+    join_all((0..4).map(process)).await;
+    let longest = *server.longest_queue.lock();
+    assert!(longest < 2 * SECOND, "{longest:?}");
+}
+
+/// The first probes take as long as those of a distant server would.
+#[tokio::test(start_paused = true)]
+async fn stall_is_not_taken_for_distance() {
+    let server = Server::new(100, MILLISECOND);
+    let probed = server.clone();
+    let stalls = Mutex::new(vec![SECOND * 3 / 2; 2]);
+    let probe = move || {
+        let stall = sleep(stalls.lock().pop().unwrap_or_default());
+        join(stall, probed.clone().request()).map(drop).boxed()
+    };
+    server
+        .crowd_through(&Admission::new(None, Box::new(probe)), 2000)
+        .await;
+    let longest = *server.longest_queue.lock();
+    assert!(longest < SECOND, "{longest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_server_gets_a_whole_crowd_at_a_time() {
+    let server = Server::new(100_000, SECOND);
+    let probed = server.clone();
+    let admission = Admission::new(None, Box::new(move || probed.clone().request().boxed()));
+    let first = server.crowd_through(&admission, 2000).await;
+    assert!(first < 8 * SECOND, "{first:?}");
+    sleep(HOUR).await;
+    let second = server.crowd_through(&admission, 2000).await;
+    assert!(second < 3 * SECOND, "{second:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_becomes_slow_during_a_crowd_is_not_left_at_the_lowest_limit() {
+    let server = Server::new(1000, MILLISECOND);
+    let slow_down = async {
+        sleep(SECOND).await;
+        *server.round_trip.lock() = SECOND;
+    };
+    let (elapsed, ()) = tokio::join!(server.crowd(3000), slow_down);
+    // Eight at a time would take ten minutes.
+    assert!(elapsed < 40 * SECOND, "{elapsed:?}");
+}
+
+/// Returns a queue whose limit stays the lowest, and acquisitions that occupy all its turns.
+async fn full_queue() -> (Arc<Admission>, Vec<Turn>) {
+    let admission = Admission::new(Some("etcd"), Box::new(|| std::future::pending().boxed()));
+    let turns = join_all((0..MIN_LIMIT).map(|_| Turn::wait(&admission))).await;
+    (admission, turns)
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_passes_its_turn_on_and_queues_up_again() {
+    let (admission, mut turns) = full_queue().await;
+    let order = Mutex::new(Vec::new());
+    let poll_twice = async |name| {
+        for _ in 0..2 {
+            take_turn().await.unwrap();
+            order.lock().push(name);
+            give_up_turn();
+        }
+    };
+    let free_one_turn = async {
+        sleep(SECOND).await;
+        assert_eq!(admission.queue_length(), 3);
+        turns.pop();
+    };
+    let waiters = ['a', 'b', 'c'].map(|name| admission.run(HOUR, poll_twice(name)));
+    tokio::join!(join_all(waiters), free_one_turn);
+    assert_eq!(String::from_iter(order.into_inner()), "abcabc");
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquisition_without_a_turn_fails_after_its_wait_and_its_timeout() {
+    let (admission, _turns) = full_queue().await;
+    let started = Instant::now();
+    let error = admission.run(30 * SECOND, take_turn()).await.unwrap_err();
+    assert_eq!(started.elapsed().as_secs_f64().round(), 40.0);
+    assert!(error.is_retryable() && error.to_string().contains("overloaded"));
+    assert_eq!(admission.queue_length(), 0);
+}

@@ -1,0 +1,80 @@
+//! Acquisitions that wait for their turn, because a server does not keep up.
+
+use std::time::Duration;
+
+use fencegate::internal::gateway::Config;
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use serde_json::json;
+
+use crate::{
+    in_process_gateway::{GatewayBackend, InProcessGateway},
+    operations::outages::until_metric,
+    support::{Proxy, eventually::CONDITION_TIMEOUT},
+};
+
+/// Starts a gateway whose requests to etcd pass a proxy.
+async fn start(lease_timeout: Duration) -> (GatewayBackend, Proxy, InProcessGateway) {
+    let mut backend = GatewayBackend::etcd().await;
+    let proxy = Proxy::start(backend.etcd.as_ref().unwrap().endpoint()).await;
+    backend.locks = Some(format!("etcd://{}", proxy.addr()));
+    let configure = |config: &mut Config| config.lease_timeout = lease_timeout;
+    let gateway = backend.gateway_with(configure).await;
+    (backend, proxy, gateway)
+}
+
+#[tokio::test]
+async fn metric_shows_the_queue_until_each_acquisition_has_had_its_turn() {
+    let (_backend, proxy, gateway) = start(4 * CONDITION_TIMEOUT).await;
+    let client = gateway.client();
+    proxy.pause();
+    let acquire = async |number| client.lease(&format!("f{number}"), json!({})).await.expect(201);
+    let observe = async {
+        until_metric(&client, "acquisitions_queued 12").await;
+        proxy.resume();
+    };
+    tokio::join!(join_all((0..20).map(acquire)), observe);
+    until_metric(&client, "acquisitions_queued 0").await;
+}
+
+#[tokio::test]
+async fn acquisition_without_a_turn_is_overloaded_and_sends_nothing_to_etcd() {
+    let (backend, proxy, gateway) = start(Duration::from_secs(3)).await;
+    let client = gateway.client();
+    proxy.pause();
+    let acquire = async |number| {
+        let response = client.lease(&format!("f{number}"), json!({})).await;
+        response.problem(503, "lock-service-unavailable")
+    };
+    let problems = join_all((0..100).map(acquire)).await;
+    assert!(problems.iter().all(|problem| problem["retryable"] == true));
+    let details = problems.iter().map(|problem| problem["detail"].as_str().unwrap());
+    let overloaded = details.filter(|detail| detail.contains("overloaded")).count();
+    assert!(overloaded >= 50, "{problems:?}");
+
+    // The requests that the proxy has held back reach etcd before this one.
+    proxy.resume();
+    client.acquire("later").await;
+    let leases = backend.etcd.as_ref().unwrap().control(&["lease", "list"]);
+    assert!(leases.lines().count() < 80, "{leases}");
+}
+
+#[tokio::test]
+async fn stuck_acquisitions_leave_connections_to_renewals() {
+    let backend = GatewayBackend::postgres().await;
+    let (proxy, url) = backend.database_proxy().await;
+    let gateway = InProcessGateway::start(&url, None, Config::default()).await;
+    let client = gateway.client();
+    let token = client.acquire("held").await;
+    proxy.pause_at_request(|request| String::from_utf8_lossy(request).contains("stuck"));
+    let acquire = async |number| client.lease(&format!("stuck{number}"), json!({})).await;
+    let mut acquisitions: FuturesUnordered<_> = (0..40).map(acquire).collect();
+    let renewal = async {
+        // Time for the acquisitions to take every connection that they may.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        client.renew("held", &token).await.expect(200);
+    };
+    tokio::select! {
+        _ = renewal => {}
+        _ = acquisitions.next() => panic!("the renewal has waited for an acquisition"),
+    }
+}

@@ -1,0 +1,85 @@
+//! The gRPC calls that renewals cost etcd.
+
+use fencegate::{Error, internal::lock::LockService};
+use futures::future::join_all;
+
+use super::*;
+
+/// Returns how many calls of a method etcd has begun.
+async fn calls(server: &Etcd, method: &str) -> u64 {
+    let name = format!("grpc_server_started_total{{grpc_method=\"{method}\"");
+    let metrics = server.metrics().await;
+    let line = metrics.lines().find(|line| line.starts_with(&name)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+async fn acquire_many(locks: &EtcdLocks, count: usize) -> Vec<LockRequest> {
+    let mut requests = Vec::new();
+    for number in 0..count {
+        let mut request = once();
+        request.fence = format!("f{number}").parse().unwrap();
+        locks.acquire(&request).await.unwrap();
+        requests.push(request);
+    }
+    requests
+}
+
+#[tokio::test]
+async fn renewals_of_different_locks_share_a_stream() {
+    let server = Etcd::start().await;
+    let locks = connect(server.endpoint()).await;
+    for request in acquire_many(&locks, 20).await {
+        locks.renew(&request.fence, &request.owner).await.unwrap();
+    }
+    // A stall of the machine adds a hedged request.
+    assert!(calls(&server, "LeaseKeepAlive").await < 5);
+}
+
+#[tokio::test]
+async fn renewals_that_share_a_read_get_their_own_results_and_write_nothing() {
+    let server = Etcd::start().await;
+    let locks = connect(server.endpoint()).await;
+    let requests = acquire_many(&locks, 100).await;
+    // The keys go, and their leases stay. So only the read can tell that these locks are over.
+    let mut client = plain_client(&server).await;
+    for request in requests.iter().step_by(3) {
+        let queue = format!("fencegate/locks/{}/", request.fence);
+        let all = etcd_client::DeleteOptions::new().with_prefix();
+        client.delete(queue, Some(all)).await.unwrap();
+    }
+    let reads = async || calls(&server, "Range").await + calls(&server, "Txn").await;
+    let reads_before = reads().await;
+    let log_before = client.status().await.unwrap().raft_index();
+
+    let renewals = requests
+        .iter()
+        .map(|request| locks.renew(&request.fence, &request.owner));
+    for (index, renewal) in join_all(renewals).await.iter().enumerate() {
+        match renewal {
+            Err(Error::LeaseLost) => assert_eq!(index % 3, 0),
+            renewal => assert!(renewal.is_ok() && index % 3 != 0, "{index}: {renewal:?}"),
+        }
+    }
+    let sent = reads().await - reads_before;
+    assert!(sent <= 50, "100 renewals sent {sent} reads");
+    assert_eq!(client.status().await.unwrap().raft_index(), log_before);
+}
+
+/// Some versions reject even a transaction that only reads.
+#[tokio::test]
+async fn renewals_that_share_a_read_work_in_a_full_cluster() {
+    let server = Etcd::builder()
+        .flag("--quota-backend-bytes=1000000")
+        .start()
+        .await;
+    let locks = connect(server.endpoint()).await;
+    let requests = acquire_many(&locks, 10).await;
+    let mut client = plain_client(&server).await;
+    while client.put("filler", vec![0; 100_000], None).await.is_ok() {}
+    let renewals = requests
+        .iter()
+        .map(|request| locks.renew(&request.fence, &request.owner));
+    for renewal in join_all(renewals).await {
+        renewal.unwrap();
+    }
+}
