@@ -4,37 +4,85 @@
 import datetime
 import decimal
 import enum
+import functools
 import uuid
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
-from fastapi import Depends, Request, Response
+from fastapi import BackgroundTasks, Depends, Request, Response
 
 from ._client.client import Client
+from ._lease.errors import logger
 from ._lease.lease import Lease
 from ._route import Refusal, Route
 
 _SCALARS = (str, int, float, decimal.Decimal, uuid.UUID, datetime.date)
+
+# The routes whose late writes have been logged: the id of the endpoint, the method and the path.
+_reported: set[tuple[int, str, str]] = set()
 
 
 def require_token(client: Client, name: str) -> Any:
     """Returns a dependency that adopts the lease whose token is in `Fencing-Token`. Its value is the lease.
 
         @app.post("/invoices/{number}/pay", dependencies=[require_token(locks, "invoice:{number}")])
+        def pay(number: int, session: Annotated[Session, Depends(transaction, scope="function")]): ...
+
+    A dependency that commits needs `scope="function"`. Without it, FastAPI commits after it has sent the
+    response. The caller may have released the lock by then, so the write is lost although it got a 200.
+    Such a route is logged as a warning, once.
 
     The fence's name may have the parameters of the path, with the types that the route declares for them.
     """
     route = Route(client, name)
 
-    async def adopt(request: Request) -> AsyncIterator[Lease]:
+    # It keeps the default scope, so that it outlasts the dependencies that commit, and guards their writes.
+    async def adopt(request: Request, tasks: BackgroundTasks) -> AsyncIterator[Lease]:
         # A dependency can only raise. Starlette looks for the handler of its error in this table.
         handlers, _ = request.scope["starlette.exception_handlers"]
         handlers.setdefault(Refusal, _respond)
         values = [value for header in Route.HEADERS for value in request.headers.getlist(header)]
         async with route.guarding_async(values, _path_values(request)) as lease:
-            yield lease
+            late_writes = _LateWrites(request, lease)
+            tasks.add_task(late_writes.watch)
+            try:
+                yield lease
+            finally:
+                late_writes.report_refusal()
 
     return Depends(adopt)
+
+
+class _LateWrites:
+    """Warns of a write or a commit that follows the response, and so races with the caller's release."""
+
+    def __init__(self, request: Request, lease: Lease) -> None:
+        route = request.scope["route"]
+        self._route = (id(route.endpoint), request.method, route.path)
+        self._lease = lease
+        self._was_admitted = False
+
+    async def watch(self) -> None:
+        """A background task: FastAPI runs it after the response, and before it ends the dependencies."""
+        self._was_admitted = not self._lease._was_refused()
+        self._lease._open_transactions().watch(functools.partial(_warn_of_late_write, self._route))
+
+    def report_refusal(self) -> None:
+        """The watch sees only the writes that the database has admitted."""
+        if self._was_admitted and self._lease._was_refused():
+            _warn_of_late_write(self._route)
+
+
+def _warn_of_late_write(route: tuple[int, str, str]) -> None:
+    if route not in _reported:
+        _reported.add(route)
+        logger.warning(
+            "the route %s %s writes or commits after its response, so the write is lost if the caller has "
+            "released the lock by then. Commit in the endpoint, or declare the dependency that commits as "
+            'Depends(..., scope="function"). A background task needs a lock of its own, in '
+            "fencegate.unguarded()",
+            *route[1:],
+        )
 
 
 def _path_values(request: Request) -> dict[str, object]:

@@ -21,6 +21,7 @@ from .._lease.errors import (
     NoAnswer,
     OpenTransaction,
     OutcomeUnknown,
+    framework_remedy,
     is_database_error,
     logger,
     message,
@@ -101,7 +102,7 @@ class Block:
             self._release(lease, None, failed=True)
             raise OpenTransaction(
                 f'the work under the lock "{self.name}" left a transaction open that had written: '
-                "commit or roll back before it returns"
+                f"commit or roll back before it returns{framework_remedy()}"
             )
         self._conclude(lease, error)
 

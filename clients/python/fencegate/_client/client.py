@@ -116,6 +116,9 @@ class Client:
         limit: lets this many clients hold the lock, each in a slot of its own.
         once: no client gets the lock again within this time from its acquisition.
         max_hold: after this time, the lock is no longer renewed.
+
+        Commit inside the block. In FastAPI, declare the lock's async dependency before that of the session,
+        and give both `scope="function"`.
         """
         options = lock_options(ttl, wait, label, limit, once, max_hold)
         if limit is not None and (others or once is not None):
@@ -150,6 +153,9 @@ class Client:
         """Guards a block by the lease of another process. It neither renews nor releases that lease.
 
         token: its `lease.token`, also that of several locks.
+
+        Commit inside the block. In FastAPI, give `scope="function"` to the dependency that commits, and not
+        to the one that adopts.
         """
         return Adopted(self._require_database("adopt"), name, token)
 

@@ -18,6 +18,7 @@ from psycopg import sql
 from psycopg.pq import TransactionStatus
 
 from .._drivers import Secret, plain_cursor, unwrap
+from .._lease.transactions import note_commit
 from .guard import MARK, Guard, Tokens, committing, sessions
 from .methods import Method, blocking, replace_method, within, within_async
 from .pipeline import Pipeline
@@ -235,6 +236,11 @@ def _guard_copy_async(original: Method) -> Method:
     return asynccontextmanager(copy)
 
 
+def _committing(connection: Any) -> AbstractContextManager[None]:
+    note_commit(connection)
+    return committing(connection)
+
+
 # psycopg sends the commands of `tpc_begin` and of a `transaction()` block without a cursor.
 def _beginning(connection: Any, xid: object) -> AbstractContextManager[None]:
     return observing(connection, lambda: "begin")
@@ -247,14 +253,16 @@ def _entering_block(block: Any) -> AbstractContextManager[None]:
 def _leaving_block(block: Any, _kind: object, error: object, _trace: object) -> AbstractContextManager[None]:
     name = f'"{block.savepoint_name}"'
     rollback = f"rollback to {name}; " if error or block.force_rollback else ""
+    if not (rollback or block.savepoint_name):  # The outermost block commits.
+        note_commit(block.connection)
     return observing(block.connection, lambda: f"{rollback}release {name}")
 
 
-replace_method(unwrap(psycopg.Connection), "commit", within(committing))
+replace_method(unwrap(psycopg.Connection), "commit", within(_committing))
 replace_method(unwrap(psycopg.Connection), "tpc_begin", within(_beginning))
 replace_method(psycopg.Transaction, "__enter__", within(_entering_block))
 replace_method(psycopg.Transaction, "__exit__", within(_leaving_block))
-replace_method(unwrap(psycopg.AsyncConnection), "commit", within_async(committing))
+replace_method(unwrap(psycopg.AsyncConnection), "commit", within_async(_committing))
 replace_method(unwrap(psycopg.AsyncConnection), "tpc_begin", within_async(_beginning))
 replace_method(psycopg.AsyncTransaction, "__aenter__", within_async(_entering_block))
 replace_method(psycopg.AsyncTransaction, "__aexit__", within_async(_leaving_block))

@@ -23,7 +23,7 @@ from psycopg2 import extensions, sql
 from .._drivers import Secret, unwrap
 from .._lease.context import held
 from .._lease.errors import LeaseLost, logger
-from .._lease.transactions import transactions
+from .._lease.transactions import note_commit, transactions
 from .guard import MARK, Guard, GuardedStore, Session, committing, sessions
 from .methods import Method, blocking, complete
 from .statement import Text
@@ -117,6 +117,7 @@ def add_factory(parameters: MutableMapping[str, Any]) -> None:
 def before_commit(connection: Any, *, is_two_phase: bool = False) -> None:
     """Enters the fences, if the transaction has written past the guarded cursors."""
     session = sessions.get(connection := unwrap(connection))
+    note_commit(connection)
     if transaction := transactions.get(connection):  # An unguarded cursor may begin the next one.
         transaction.forget_writes()
     if session and held() and connection.info.transaction_status == extensions.TRANSACTION_STATUS_INTRANS:

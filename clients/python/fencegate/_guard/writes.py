@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from .._lease.errors import sqlstate
-from .._lease.transactions import Transaction, forget_ended_transaction, transactions
-from .statement import ENDINGS, Text, savepoint_name, split
+from .._lease.transactions import Transaction, forget_ended_transaction, note_commit, transactions
+from .statement import ENDINGS, Text, has_commit, savepoint_name, split
 
 _DDL = frozenset({"create", "alter", "drop", "truncate", "comment", "grant", "revoke", "refresh"})
 _DML = frozenset({"insert", "update", "delete", "merge"})
@@ -37,6 +37,9 @@ def observing(
 ) -> Iterator[None]:
     """For the block that sends a statement."""
     forget_ended_transaction(connection)
+    transaction = transactions.get(connection)
+    if transaction and transaction.on_write and isinstance(sql := text(), str | bytes) and has_commit(sql):
+        note_commit(connection)
     try:
         yield
     except Exception as error:
@@ -63,7 +66,7 @@ def _note_success(transaction: Transaction, text: Text, completion: Completion) 
         return
     for name, command in commands:
         if name in _DDL:
-            transaction.has_written = True
+            transaction.note_write()
         elif name == "savepoint":
             transaction.set_savepoint(savepoint_name(command))
         elif name == "release":
@@ -73,7 +76,7 @@ def _note_success(transaction: Transaction, text: Text, completion: Completion) 
         elif name in ENDINGS:
             transaction.forget_writes()
     if commands and _shows_open_write(commands, completion):
-        transaction.has_written = True
+        transaction.note_write()
 
 
 def _shows_open_write(commands: list[tuple[str, str]], completion: Completion) -> bool:

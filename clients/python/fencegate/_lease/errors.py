@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import re
+import sys
 import traceback
 from collections.abc import Iterator, Mapping
 from typing import Any, Literal
@@ -112,6 +113,16 @@ class GatewayUnavailable(GatewayError, NoAnswer):
 
 class OldSchema(Error):
     """The database lacks a function that the client has called."""
+
+
+def framework_remedy() -> str:
+    """The end of the message about an uncommitted write. FastAPI ends dependencies in reverse order."""
+    if "fastapi" not in sys.modules:
+        return ""
+    return (
+        ". If the lock and the session are dependencies of FastAPI, declare the lock first, and give both "
+        'scope="function"'
+    )
 
 
 def sqlstate(error: BaseException | None) -> str | None:

@@ -7,6 +7,7 @@ transaction back, only this record is left. _guard/writes.py keeps it up to date
 from __future__ import annotations
 
 import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -22,6 +23,13 @@ class Transaction:
         self.has_failed = False
         # Those that were set after the first write. A rollback to any other savepoint undoes all writes.
         self._savepoints: list[str] = []
+        # Called at each write, and at the commit of any.
+        self.on_write: Callable[[], None] | None = None
+
+    def note_write(self) -> None:
+        self.has_written = True
+        if self.on_write:
+            self.on_write()
 
     def forget_writes(self) -> None:
         self.has_written = False
@@ -52,15 +60,30 @@ def forget_ended_transaction(connection: Any) -> None:
         transactions.pop(connection, None)
 
 
+def note_commit(connection: Any) -> None:
+    """Call it before a commit is sent."""
+    transaction = transactions.get(connection)
+    if transaction and transaction.on_write and transaction.has_written and is_left_open(connection):
+        transaction.on_write()
+
+
 class OpenTransactions:
     """The transactions of one lease that the application has not ended. Any thread may use it."""
 
     def __init__(self) -> None:
         self._entered: weakref.WeakKeyDictionary[Any, Transaction] = weakref.WeakKeyDictionary()
+        self._on_write: Callable[[], None] | None = None
 
     def add(self, connection: object) -> None:
         if type(connection).__weakrefoffset__:  # The proxies of asyncpg's pool allow no weak references.
-            self._entered[connection] = transactions.setdefault(connection, Transaction())
+            self._entered[connection] = transaction = transactions.setdefault(connection, Transaction())
+            transaction.on_write = transaction.on_write or self._on_write
+
+    def watch(self, on_write: Callable[[], None]) -> None:
+        """From now on, calls the function at each write under the lease, and at each commit of a write."""
+        self._on_write = on_write
+        for transaction in self._snapshot().values():
+            transaction.on_write = on_write
 
     def discard_closed(self) -> None:
         for connection in filter(is_closed, self._snapshot()):

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from .._connection.connection import REQUEST_TIMEOUT
-from .._lease.errors import LockHeld, OpenTransaction, is_outage, logger, message, sqlstate
+from .._lease.errors import LockHeld, OpenTransaction, framework_remedy, is_outage, logger, message, sqlstate
 from .._lease.grant import State
 from .._threads import clock, in_thread
 from .database import Usage
@@ -196,7 +196,7 @@ class Releaser:
 def open_transaction(grant: OwnGrant) -> OpenTransaction:
     return OpenTransaction(
         f'commit before you release the lock "{grant.name}": a transaction that has written under it '
-        "is still open"
+        f"is still open{framework_remedy()}"
     )
 
 
