@@ -9,6 +9,7 @@ import os
 import sys
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -38,6 +39,10 @@ async def wait_in_thread(function: Callable[[], Result]) -> Result:
 
     If the caller is cancelled, the function still runs to its end.
     """
+    return await start_in_thread(function)[1]
+
+
+def start_in_thread(function: Callable[[], Result]) -> tuple[threading.Thread, asyncio.Future[Result]]:
     loop = asyncio.get_running_loop()
     future: asyncio.Future[Result] = loop.create_future()
 
@@ -58,8 +63,7 @@ async def wait_in_thread(function: Callable[[], Result]) -> Result:
         with suppress(RuntimeError):  # The loop is closed.
             loop.call_soon_threadsafe(finish, result, error)
 
-    in_thread(run)
-    return await future
+    return in_thread(run), future
 
 
 class Worker:
@@ -181,3 +185,23 @@ class PerProcess(Generic[Result]):
             )
             self._values.setdefault(process, self._make())
         return self._values[process]
+
+
+_releasing: PerProcess[weakref.WeakKeyDictionary[threading.Thread, None]] = PerProcess(
+    weakref.WeakKeyDictionary
+)
+
+
+def join_at_exit(thread: threading.Thread) -> None:
+    """For a thread that releases a lease. It is a daemon, which the exit would otherwise cut short."""
+    _releasing.get()[thread] = None
+
+
+def join_releasing_threads(end: float) -> bool:
+    """Waits for those threads, and for any that they add. Returns false if one still runs at `end`."""
+    while True:
+        threads = (reference() for reference in _releasing.get().keyrefs())
+        running = next((thread for thread in threads if thread and thread.is_alive()), None)
+        if running is None or clock() >= end:
+            return running is None
+        running.join(end - clock())

@@ -34,7 +34,7 @@ from .._service.postgres import Postgres
 from .._service.service import AdoptedGrant, LockService, Options, OwnGrant
 from .._service.uncommitted import has_disconnected_write, has_uncommitted_write
 from .._service.verdict import end_run
-from .._threads import wait_in_thread
+from .._threads import join_at_exit, start_in_thread, wait_in_thread
 from .options import require_name
 from .watch import Watch
 
@@ -93,9 +93,15 @@ class Block:
         lease = self._end()
         if self._watch and self._watch.end():
             # The task was cancelled because the lock was lost.
-            await wait_in_thread(lambda: self._finish(lease, lease._loss()))
+            await self._finish_in_thread(lease, lease._loss())
             raise lease._loss_after_cancellation() from None
-        await wait_in_thread(lambda: self._finish(lease, error))
+        await self._finish_in_thread(lease, error)
+
+    async def _finish_in_thread(self, lease: Lease, error: Raised) -> None:
+        """The end of `asyncio.run` cancels this wait, and the process may exit right after that."""
+        thread, finished = start_in_thread(lambda: self._finish(lease, error))
+        join_at_exit(thread)
+        await finished
 
     def _finish(self, lease: Lease, error: Raised) -> None:
         if error is None and self._has_uncommitted_write(lease):
@@ -175,9 +181,11 @@ class Lock(Block):
         await asyncio.sleep(0)  # A task that is already cancelled must not request the lock.
         await self._prepare_async()
         acquisition = Acquisition(self._service, self._names, self._options)
+        thread, acquired = start_in_thread(acquisition.run)
         try:
-            lease = await wait_in_thread(acquisition.run)
+            lease = await acquired
         except BaseException:
+            join_at_exit(thread)  # Its last request may still be granted.
             acquisition.cancel()
             raise
         self._watch = Watch(lease, self._options.ttl)

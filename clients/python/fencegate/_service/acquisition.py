@@ -15,7 +15,7 @@ from .._lease.context import current, held, holder_of
 from .._lease.errors import Error, LockHeld, NoAnswer, OldSchema, Skipped, logger, lost_answer, message
 from .._lease.grant import Grant
 from .._lease.lease import Lease
-from .._threads import clock, in_thread
+from .._threads import clock, in_thread, join_at_exit
 from .database import Database
 from .local_queue import local_queue
 from .outer import OuterGrant, outer_fences, outer_tokens
@@ -76,7 +76,7 @@ class Acquisition:
         if interrupt := self._interrupt:
             interrupt()
         if lease:
-            in_thread(lambda: lease._release(unused=True))
+            join_at_exit(in_thread(lambda: lease._release(unused=True)))
 
     def on_cancel(self, interrupt: Callable[[], None] | None) -> None:
         """Sets the function that ends the present request."""
@@ -137,14 +137,19 @@ class Acquisition:
             return True
 
         def run() -> None:
-            if undo() or self.options.is_job or not pending.acquire(blocking=False):
+            if not (undo() or self.options.is_job):
+                with suppress(RuntimeError):  # The exit waits for the first try, but not for an outage.
+                    in_thread(repeat)
+
+        def repeat() -> None:
+            if not pending.acquire(blocking=False):
                 return
             while clock() < expiry and not undo():
                 time.sleep(UNDO_PAUSE)
             pending.release()
 
         with suppress(RuntimeError):
-            in_thread(run)
+            join_at_exit(in_thread(run))
 
     def time_until_warning(self) -> float:
         return max(0, self._warn_at - clock()) if self._own_lease() else math.inf

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from .._connection.connection import REQUEST_TIMEOUT
 from .._lease.errors import LockHeld, OpenTransaction, framework_remedy, is_outage, logger, message, sqlstate
 from .._lease.grant import State
-from .._threads import clock, in_thread
+from .._threads import clock, in_thread, join_releasing_threads
 from .database import Usage
 
 if TYPE_CHECKING:
@@ -212,6 +212,15 @@ def release_at_exit(service: LockService) -> None:
 def _release_all() -> None:
     exiting.set()
     end = clock() + EXIT_TIMEOUT
+    # Running releases come first, because they know how their work has ended. One that hangs must leave time
+    # for the other leases.
+    have_finished = join_releasing_threads(end - EXIT_TIMEOUT / 2)
+    _release_remaining(end)
+    if not have_finished and join_releasing_threads(end):
+        _release_remaining(end)
+
+
+def _release_remaining(end: float) -> None:
     for service in list(_services):
         try:
             # A forked process has a renewer and a releaser of its own, without the leases of its parent.
