@@ -141,8 +141,10 @@ const jobEndings = {
     lease = own
     await commands.begin(value)
   },
+  'forget-fail': (...job) => jobEndings.forget(...job).then(() => jobEndings.fail(...job)),
   'forget-hold': (...job) => jobEndings.forget(...job).then(hold),
   'forget-abort': (...job) => jobEndings.forget(...job).then(() => ignoreErrorOf('select 1/0')),
+  'forget-abort-fail': (...job) => jobEndings['forget-abort'](...job).then(() => jobEndings.fail(...job)),
   async retry(...job) {
     await jobEndings['forget-hold'](...job)
     await ignoreErrorOf('select 1')

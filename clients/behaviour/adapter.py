@@ -267,13 +267,13 @@ def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, 
                 write(value)
                 print("written", flush=True)
                 own.wait(1)
-            case "forget" | "forget-abort":
+            case "forget" | "forget-fail" | "forget-abort" | "forget-abort-fail":
                 begin(value)
             case "swallow":
                 write_until_refused(f"-{value}")
             case "nest":
                 locks.once_for(name, scheduled_time, lambda: None)
-        if ending.endswith("abort"):
+        if "abort" in ending:
             run_and_ignore_error(b"select 1/0")
         if ending.endswith("fail"):
             raise WorkFailed

@@ -457,10 +457,13 @@ async fn end_with_open_transaction(
     }
     match variant {
         "hold" => hold().await?,
-        "abort" => _ = transaction.execute("select 1/0").await,
+        "abort" | "abort-fail" => _ = transaction.execute("select 1/0").await,
         _ => {}
     }
     *left_open = Some(transaction);
+    if variant.ends_with("fail") {
+        return Err("failed".into());
+    }
     Ok(())
 }
 

@@ -53,6 +53,7 @@ GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
                                forget: does `begin VALUE`, and returns
                                forget-hold: does `begin VALUE`, answers `written`, and returns as `hold` does
                                forget-abort: as `forget`, after it has ignored the error of `select 1/0` there
+                               forget-fail, forget-abort-fail: as those endings, but then ends with an error
                                linger: does `write VALUE`, answers `written`, and returns a second later
                                hold:   the same, but returns once the file GO_FILE exists
                                hold-fail: as `hold`, but then ends with an error

@@ -122,6 +122,10 @@ func (a *adapter) job(scheduled, name, value, ending string) fencegate.Work {
 			return errors.Join(a.write(ctx, value), a.beginAndAbort())
 		case "forget-abort":
 			return a.beginAndAbort(value)
+		case "forget-fail":
+			return cmp.Or(a.begin(sql.LevelDefault, value), errWorkFailed)
+		case "forget-abort-fail":
+			return cmp.Or(a.beginAndAbort(value), errWorkFailed)
 		case "hold-fail":
 			defer reportAndHold()
 			return cmp.Or(a.write(ctx, value), errWorkFailed)

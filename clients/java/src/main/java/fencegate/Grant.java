@@ -52,6 +52,9 @@ final class Grant {
 
     /** Whether the work has left it failed, or without its session. Only its own thread may ask. */
     boolean isAborted();
+
+    /** Whether the work under this grant has begun it, and has got an error that aborted it. */
+    boolean wasAbortedBy(Grant grant);
   }
 
   /** The lock in another service that the grant fences. */
@@ -318,6 +321,19 @@ final class Grant {
       }
     }
     return hasLostWrite;
+  }
+
+  /**
+   * For work that has failed: the release no longer waits for the transactions that it has begun in
+   * this thread, and has left aborted. Its caller may still recover an older one by a savepoint.
+   */
+  void dropAbandonedTransactions() {
+    for (Object open : transactions.keySet()) {
+      if (isOwn(open, own -> own.wasAbortedBy(this))) {
+        noteAborted(isOwn(open, Transaction::hasWritten));
+        removeTransaction(open, false);
+      }
+    }
   }
 
   /**

@@ -82,6 +82,9 @@ final class Guard implements Grant.Transaction {
   /** The grants under which the program has turned autocommit off, or has sent {@code begin}. */
   private List<Grant> begunUnder = List.of();
 
+  /** The grants under which the transaction has begun, also if a pool has turned autocommit off. */
+  private List<Grant> origin = List.of();
+
   /** From when on the transaction counts as paused, unless it runs another statement. */
   private Deadline pausedFrom = Deadline.never();
 
@@ -97,7 +100,10 @@ final class Guard implements Grant.Transaction {
     siblings.add(this);
   }
 
-  /** Adds a new lease to the thread's open transactions: JPA writes only when they commit. */
+  /**
+   * Adds a new lease to the thread's open transactions: JPA writes only when they commit. An
+   * abandoned one gets the lease only with its next statement, or the release would wait forever.
+   */
   static void joinOpenTransactions(ActiveLeases leases, Lease lease) {
     for (Guard guard : BORROWED.get().toArray(new Guard[0])) {
       try {
@@ -105,12 +111,39 @@ final class Guard implements Grant.Transaction {
             && guard.user == Thread.currentThread()
             && !guard.isBetweenTransactions
             && !guard.connection.getAutoCommit()) {
-          guard.join(lease.grants());
+          if (!guard.isAbandoned()) {
+            guard.join(lease.grants());
+          }
           guard.enclosesLease = true;
         }
       } catch (SQLException e) {
         Errors.LOG.log(System.Logger.Level.DEBUG, "a closed connection has no transaction", e);
       }
+    }
+  }
+
+  /** Whether a block has begun the transaction, and has left it aborted, or has failed. */
+  private boolean isAbandoned() throws SQLException {
+    if (origin.isEmpty() || origin.stream().anyMatch(Grant::isInBlock)) {
+      return false;
+    }
+    return connection.isAborted() || origin.stream().anyMatch(grant -> grant.outcome.hasFailed());
+  }
+
+  @Override
+  public boolean wasAbortedBy(Grant grant) {
+    try {
+      return origin.contains(grant) && connection.isAborted();
+    } catch (SQLException e) {
+      return false;
+    }
+  }
+
+  /** Called before anything that may begin a transaction. */
+  private void noteOrigin() throws SQLException {
+    if (grants.isEmpty()) {
+      List<Grant> active = leases.grants();
+      origin = active.isEmpty() || connection.state() == IDLE ? active : List.of();
     }
   }
 
@@ -202,8 +235,10 @@ final class Guard implements Grant.Transaction {
       if (!hasLease()) {
         leases.noteStatementWithoutLease();
       }
+      origin = List.of();
       return call.run();
     }
+    noteOrigin();
     join(leases.grants());
     var text = new StatementText(texts);
     boolean endsItsTransaction = connection.isAutocommit() && !text.begins();
@@ -366,6 +401,7 @@ final class Guard implements Grant.Transaction {
    * transaction for it. The caller passes that to {@link #endCopy}.
    */
   boolean beginCopy() throws SQLException {
+    noteOrigin();
     join(leases.grants());
     boolean isAutocommit = connection.isAutocommit();
     try {
@@ -451,6 +487,7 @@ final class Guard implements Grant.Transaction {
       return commit(call);
     }
     isBetweenTransactions = false;
+    noteOrigin();
     begunUnder = leases.grants();
     enter.noteTransactionControl();
     return call.run();
@@ -593,6 +630,7 @@ final class Guard implements Grant.Transaction {
     grants.clear();
     writes.clear();
     enclosesLease = false;
+    origin = List.of();
     enter.forgetTransaction();
     refusal = null;
     ended.forEach(grant -> grant.removeTransaction(this, mayBeOpen));

@@ -42,6 +42,7 @@ final class Jobs {
           lease.markSucceeded();
         } else {
           lease.markFailed();
+          lease.grants().forEach(Grant::dropAbandonedTransactions);
         }
         lease.grants().forEach(grant -> grant.removeTransaction(job, false));
       }
@@ -125,7 +126,12 @@ final class Jobs {
     return lease.wrap(
         () -> {
           Context.replace(Context.current().withAcquired(lease));
-          job.run(lease);
+          try {
+            job.run(lease);
+          } catch (Exception | Error e) {
+            lease.grants().forEach(Grant::dropAbandonedTransactions);
+            throw e;
+          }
           lease.grants().forEach(Jobs::judgeOpenTransactions);
           return null;
         });

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.*;
 import com.zaxxer.hikari.HikariDataSource;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Savepoint;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -41,6 +42,74 @@ class JobsTest {
 
   private void assertOutcome(String outcome) throws Exception {
     assertEquals(List.of(outcome), historyAfterRelease(fence));
+  }
+
+  /** The table in clients/behaviour has the case for two fences, and a pool in autocommit. */
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void retrySucceedsAfterItsJobHasLeakedAnAbortedConnection(boolean isPoolInAutocommit)
+      throws Exception {
+    String table = invoices();
+    pool.setAutoCommit(isPoolInAutocommit);
+    var leaked = new Connection[1];
+    Job<SQLException> leaking =
+        lease -> {
+          leaked[0] = source.getConnection();
+          leaked[0].setAutoCommit(false);
+          pay(leaked[0], table, 1);
+          execute(leaked[0], "select 1/0");
+        };
+    Job<SQLException> retry =
+        lease -> {
+          try (Connection connection = source.getConnection()) {
+            connection.setAutoCommit(true);
+            pay(connection, table, 2);
+          }
+        };
+    assertThrows(SQLException.class, () -> LOCKS.onceFor(fence, "2026-01-01", leaking));
+    try (Connection connection = leaked[0]) {
+      assertEquals(JobResult.RAN, LOCKS.onceFor(fence, "2026-01-01", retry));
+      assertEquals(JobResult.ALREADY_DONE, LOCKS.onceFor(fence, "2026-01-01", retry));
+      connection.rollback();
+    }
+    assertEquals(List.of(2), paid(table));
+  }
+
+  @Test
+  void callerKeepsItsTransactionAfterAJobHasAbortedIt() throws Exception {
+    String table = invoices();
+    try (Connection connection = source.getConnection()) {
+      connection.setAutoCommit(false);
+      Savepoint savepoint = connection.setSavepoint();
+      Job<SQLException> failing =
+          lease -> {
+            pay(connection, table, 1);
+            execute(connection, "select 1/0");
+          };
+      assertThrows(SQLException.class, () -> LOCKS.oncePer(fence, PERIOD, failing));
+      connection.rollback(savepoint);
+      pay(connection, table, 2);
+      connection.commit();
+    }
+    assertEquals(List.of(2), paid(table));
+  }
+
+  /** As with JPA over a lazy connection, which writes the second job's changes at the commit. */
+  @Test
+  void transactionThatASuccessfulJobHasBegunIsGuardedByTheNextJob() throws Exception {
+    String table = invoices();
+    try (Connection connection = source.getConnection()) {
+      Job<SQLException> first =
+          lease -> {
+            connection.setAutoCommit(false);
+            execute(connection, "select from " + table);
+          };
+      LOCKS.oncePer(name(), PERIOD, first);
+      LOCKS.oncePer(fence, PERIOD, lease -> {});
+      steal(fence);
+      assertThrows(LeaseLostException.class, () -> pay(connection, table, 1));
+    }
+    assertEquals(List.of(), paid(table));
   }
 
   @ParameterizedTest

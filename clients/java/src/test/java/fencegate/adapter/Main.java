@@ -333,7 +333,7 @@ public final class Main {
         begin(List.of("begin", value));
         reportAndHold();
       }
-      case "forget-abort" -> {
+      case "forget-abort", "forget-abort-fail" -> {
         begin(List.of("begin", value));
         ignoreErrorOf("select 1/0");
       }
@@ -368,7 +368,7 @@ public final class Main {
         System.out.println("written");
         Thread.sleep(1000);
       }
-      case "forget" -> begin(List.of("begin", value));
+      case "forget", "forget-fail" -> begin(List.of("begin", value));
       default -> write(own, value);
     }
     if (ending.endsWith("fail")) {
