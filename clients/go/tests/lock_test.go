@@ -196,3 +196,38 @@ func TestCloseEndsWorkAndWaits(t *testing.T) {
 	expect(t, <-results, fencegate.ErrClosed)
 	expect(t, f.locks.Do(t.Context(), f.name, nothing), fencegate.ErrClosed)
 }
+
+func TestReleaseDoesNotWaitForAcquisitions(t *testing.T) {
+	f := newFixture(t, pgxConnector(directURL))
+	const blocked = `select coalesce(string_agg(pid || '@' || waitstart, ','), '') from pg_locks
+		where waitstart is not null`
+	var crowd []string
+	for i := range 6 {
+		crowd = append(crowd, fmt.Sprint(f.name, "-", i))
+	}
+	expect(t, f.locks.DoAll(t.Context(), crowd, nothing), nil)
+	slow := must(admin.Begin())
+	defer slow.Rollback()
+	must(slow.Exec("select from fencegate.current_token where name = any ($1) for update", crowd))
+	arrivals := make(chan error, len(crowd))
+	var before []string
+	expect(t, f.locks.Do(t.Context(), f.name, func(context.Context) error {
+		for _, name := range crowd {
+			go func() { arrivals <- f.locks.Do(t.Context(), name, nothing) }()
+		}
+		eventually(t, "the acquisitions wait for their rows", func() bool {
+			before = strings.Split(ask[string](blocked), ",")
+			return len(before) >= 2
+		})
+		return nil
+	}), nil)
+	equal(t, f.isHeld(), false)
+	after := ask[string](blocked)
+	for _, wait := range before { // The release has not waited until one of them gave up.
+		equal(t, strings.Contains(after, wait), true)
+	}
+	expect(t, slow.Rollback(), nil)
+	for range crowd {
+		expect(t, <-arrivals, nil)
+	}
+}

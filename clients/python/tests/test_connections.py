@@ -267,6 +267,50 @@ main()
     )
 
 
+@pytest.mark.parametrize("moment", ["leading", "granted"])
+def test_exit_waits_for_the_release_of_a_cancelled_task(fence: str, sql: Sql, moment: str) -> None:
+    """Each request begins late, so that the exit would overtake it."""
+    program = f"""
+import asyncio, time, fencegate, psycopg
+from fencegate._service.database import Database
+ask, has_sent = Database.ask, []
+def ask_slowly(*arguments, **options):
+    time.sleep(0.2)
+    row = ask(*arguments, **options)
+    has_sent.append(True)
+    time.sleep(0.2)
+    return row
+Database.ask = ask_slowly
+async def main():
+    terms = []
+    async def work(lease):
+        terms.append(lease)
+        await asyncio.Event().wait()
+    leader = asyncio.create_task(fencegate.Client({URL!r}).lead({fence!r}, work, ttl=600))
+    while not (terms if {moment!r} == "leading" else has_sent):
+        await asyncio.sleep(0.01)
+    leader.cancel()
+asyncio.run(main())
+"""
+    assert python(program).wait() == 0
+    assert sql("select number = 1 and not held from fencegate.fences where name = %s", fence)
+
+
+def test_release_does_not_wait_for_acquisitions(fence: str, sql: Sql) -> None:
+    locks, crowd = Client(URL), [f"{fence}:{number}" for number in range(6)]
+    assert locks.lock(*crowd).acquire().release()
+    holder = locks.lock(fence, ttl=600).acquire()
+    with ThreadPoolExecutor(len(crowd)) as pool, psycopg.connect(URL) as slow:
+        slow.execute("select from fencegate.current_token where name = any (%s) for update", [crowd])
+        arrivals = [pool.submit(locks.lock(name).acquire) for name in crowd]
+        blocked = "select array(select pid || ' ' || waitstart from pg_locks where not granted)"
+        eventually(lambda: len(list(filter(None, sql(blocked)))) >= 2)
+        before = set(filter(None, sql(blocked)))
+        assert holder.release()
+        assert before <= set(sql(blocked))  # The release has not waited until one of them gave up.
+    assert all(arrival.result().release() for arrival in arrivals)
+
+
 def test_dropped_lease_is_reported(fence: str, caplog: pytest.LogCaptureFixture) -> None:
     Client(URL).lock(fence, ttl=1).acquire()
     gc.collect()

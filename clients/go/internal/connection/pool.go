@@ -25,6 +25,13 @@ const (
 // Pool sends queries whose parameters and columns are texts. It is no sql.DB, which would repeat requests
 // unnoticed, and would wait for a driver that ignores its deadline, as lib/pq does on a silent connection.
 type Pool struct {
+	*connections
+	// Only a lane has these. A request takes a turn, and then a slot.
+	turns chan struct{}
+}
+
+// connections is what a pool shares with its lanes.
+type connections struct {
 	connector driver.Connector
 	slots     chan struct{}
 
@@ -45,7 +52,12 @@ type Conn struct {
 
 // NewPool returns a pool that connects on demand.
 func NewPool(connector driver.Connector, size int) *Pool {
-	return &Pool{connector: connector, slots: make(chan struct{}, size)}
+	return &Pool{connections: &connections{connector: connector, slots: make(chan struct{}, size)}}
+}
+
+// Lane returns a view of the pool whose requests use only this many of its connections at a time.
+func (p *Pool) Lane(size int) *Pool {
+	return &Pool{connections: p.connections, turns: make(chan struct{}, size)}
 }
 
 // Query is QueryOnce, repeated if the connection broke: the server may have closed it long ago.
@@ -88,7 +100,13 @@ type requestFunc func(c *Conn, ctx context.Context, sql string, args []string) (
 func (p *Pool) send(
 	ctx context.Context, timeout time.Duration, request requestFunc, sql string, args []string,
 ) (_ []string, sent time.Time, _ error) {
-	if err := p.awaitSlot(ctx, timeout); err != nil {
+	if p.turns != nil {
+		if err := p.await(ctx, p.turns, timeout); err != nil {
+			return nil, sent, err
+		}
+		defer func() { <-p.turns }()
+	}
+	if err := p.await(ctx, p.slots, timeout); err != nil {
 		return nil, sent, err
 	}
 	defer func() { <-p.slots }()
@@ -126,8 +144,8 @@ func (p *Pool) HasLostAnswerSince(since time.Time) bool {
 	return p.unanswered.After(since)
 }
 
-// awaitSlot waits as long as the requests ahead get responses.
-func (p *Pool) awaitSlot(ctx context.Context, timeout time.Duration) error {
+// await waits for room in the semaphore, as long as the requests ahead get responses.
+func (p *Pool) await(ctx context.Context, semaphore chan<- struct{}, timeout time.Duration) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -135,7 +153,7 @@ func (p *Pool) awaitSlot(ctx context.Context, timeout time.Duration) error {
 	defer ticker.Stop()
 	for since := time.Now(); ; {
 		select {
-		case p.slots <- struct{}{}:
+		case semaphore <- struct{}{}:
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()

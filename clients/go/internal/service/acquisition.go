@@ -150,7 +150,7 @@ func (a *acquisition) poll(waiting context.Context, waits bool) (*lease.Lease, t
 	}
 	sql, args := a.query(waits)
 	ctx, s := context.WithoutCancel(waiting), a.service
-	row, sent, err := s.pool.QueryTimed(ctx, timeout, sql, args...)
+	row, sent, err := s.acquisitions.QueryTimed(ctx, timeout, sql, args...)
 	if err != nil {
 		return nil, 0, err
 	} else if row[1] == "" {
@@ -184,7 +184,7 @@ func (a *acquisition) undo() {
 	defer cancel()
 	for ; ctx.Err() == nil; Sleep(ctx, retryPause, nil) {
 		sql, args := a.query(false)
-		row, err := s.pool.QueryOnce(ctx, connection.RequestTimeout, sql, args...)
+		row, err := s.acquisitions.QueryOnce(ctx, connection.RequestTimeout, sql, args...)
 		if err == nil && row[1] != "" {
 			sql, args = a.tokensIn(row).Query(releaseCall(lease.Unused, false))
 			_, err = s.pool.QueryOnce(context.WithoutCancel(ctx), lastRequestTimeout, sql, args...)
@@ -230,7 +230,7 @@ func (a *acquisition) describeHolder(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, holderTimeout)
 	defer cancel()
-	row, err := a.service.pool.QueryOnce(ctx, holderTimeout, selectHolder, strings.Join(fences, "/"))
+	row, err := a.service.acquisitions.QueryOnce(ctx, holderTimeout, selectHolder, strings.Join(fences, "/"))
 	if err != nil || row == nil {
 		return nil
 	}

@@ -30,7 +30,7 @@ func (s *Service) Take(
 }
 
 func (g externalGrant) take(ctx context.Context, name string) (*lease.Lease, error) {
-	for pool := g.service.pool; ; {
+	for pool := g.service.acquisitions; ; {
 		// The state comes first. If a successor takes the fence after the confirmation, it no longer matches.
 		state, err := pool.Query(ctx, connection.RequestTimeout, selectState, name)
 		if err != nil {

@@ -108,7 +108,7 @@ func (s *Service) querySkip(ctx context.Context, request *Request) Skip {
 		sql = fmt.Sprintf(selectSkipReasonFor, flagArgument("backfill", request.Backfill))
 		args = append(args, *request.ScheduledFor)
 	}
-	row, err := s.pool.Query(ctx, connection.RequestTimeout, sql, args...)
+	row, err := s.acquisitions.Query(ctx, connection.RequestTimeout, sql, args...)
 	if err != nil {
 		return Skip{Detail: "unknown: " + err.Error()}
 	}

@@ -7,9 +7,9 @@ import math
 import os
 import threading
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent import futures
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 from .._lease.errors import NoAnswer, lost_answer, sqlstate
 from .._threads import clock, in_thread
@@ -23,6 +23,7 @@ class Pool:
     def __init__(self, connect: Callable[[], Connection], limit: int) -> None:
         self._connect = connect
         self._slots = threading.Semaphore(limit)
+        self._acquisition_turns = threading.Semaphore(limit - 1)
         self._idle: list[Connection] = []
         self._answered = clock()
         # When a request was last sent, and got no response. It may have been executed.
@@ -34,10 +35,7 @@ class Pool:
     def ask(
         self, sql: str, parameters: Parameters, timeout: float, *, durably: bool = False
     ) -> Sequence[Row]:
-        """Waits for a connection as long as the requests ahead get answers."""
-        while not self._slots.acquire(timeout=timeout):
-            if clock() > self._answered + timeout:
-                raise NoAnswer(f"the database has answered no request for {timeout:.1f} seconds")
+        self._wait_for(self._slots, timeout)
         connection, is_intact = None, False
         try:
             connection = self._reuse() or open_connection(self._connect, timeout)
@@ -63,6 +61,21 @@ class Pool:
             elif connection:
                 connection.close()
             self._slots.release()
+
+    @contextmanager
+    def acquisition_turn(self, timeout: float) -> Iterator[None]:
+        """Acquisitions queue here, and leave one connection free for the releases of holders."""
+        self._wait_for(self._acquisition_turns, timeout)
+        try:
+            yield
+        finally:
+            self._acquisition_turns.release()
+
+    def _wait_for(self, semaphore: threading.Semaphore, timeout: float) -> None:
+        """Waits as long as the requests ahead get answers."""
+        while not semaphore.acquire(timeout=timeout):
+            if clock() > self._answered + timeout:
+                raise NoAnswer(f"the database has answered no request for {timeout:.1f} seconds")
 
     def wait_for_interrupted(self) -> None:
         """Waits until the server has finished the requests whose callers were interrupted."""

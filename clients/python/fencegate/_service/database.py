@@ -7,6 +7,7 @@ import hashlib
 import math
 import time
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 
 from .._connection.connection import REQUEST_TIMEOUT, Connection, Parameters, Row
 from .._connection.pool import Pool, needs_new_session, open_connection
@@ -151,7 +152,12 @@ class Database:
     def skip_reason(self, fence: str, once_for: str | None, *, backfill: bool) -> Skipped:
         """Returns why a job did not get its fence."""
         sql = _SKIP_REASON % flag_arguments(backfill=backfill)
-        return Skipped(*self.ask(sql, {"fence": fence, "once_for": once_for}))
+        with self.acquisition_turn():
+            return Skipped(*self.ask(sql, {"fence": fence, "once_for": once_for}))
+
+    def acquisition_turn(self, timeout: float = 3 * REQUEST_TIMEOUT) -> AbstractContextManager[None]:
+        """For the requests of a caller that has no lease yet. `timeout` applies if the server is silent."""
+        return self._requests.get().acquisition_turn(timeout)
 
     def has_lost_answer_since(self, time: float) -> bool:
         return self._requests.get().unanswered_at >= time

@@ -54,7 +54,8 @@ def prepare_take(service: Postgres, fence: str, number: int | None, caller: obje
     releaser = service.releaser.get()
     for last in releaser.hurry([fence], caller):
         releaser.wait_for(last, math.inf)
-    current, run, generation = service.database.ask(_STATE, {"fence": fence})
+    with service.database.acquisition_turn():
+        current, run, generation = service.database.ask(_STATE, {"fence": fence})
     if number is not None and number <= int(current):
         raise LeaseLost(
             f'the lock "{fence}" has the number {number}, but its fence has had {current}: '
@@ -68,5 +69,6 @@ def prepare_take(service: Postgres, fence: str, number: int | None, caller: obje
 
 def take(service: Postgres, prepared: Parameters) -> str | None:
     """Returns the token, or None if the fence's state has changed."""
-    (token,) = service.database.ask(_TAKE, prepared)
+    with service.database.acquisition_turn():
+        (token,) = service.database.ask(_TAKE, prepared)
     return Token(token) if token else None

@@ -148,8 +148,10 @@ class Postgres(LockService):
             "once_for": options.once_for,
         }
         sql = _acquire_statement(options)
-        sent, timeout = clock(), min(acquisition.remaining() + 3, REQUEST_TIMEOUT)
-        slot, tokens, pause = self.database.ask(sql, parameters, timeout)
+        timeout = min(acquisition.remaining() + 3, REQUEST_TIMEOUT)
+        with self.database.acquisition_turn(3 * timeout):  # As long as both tries of `ask`.
+            sent = clock()
+            slot, tokens, pause = self.database.ask(sql, parameters, timeout)
         if not tokens:
             return None, pause or 0
         return OwnGrant(
@@ -245,7 +247,7 @@ def _release(is_single: bool, end_writers: bool, unused: bool, failed: bool) -> 
 def describe_holder(database: Database, acquisition: Acquisition) -> LockHeld:
     """Names the holder, if the database tells it."""
     if not acquisition.options.limit:
-        with suppress(Exception):
+        with suppress(Exception), database.acquisition_turn(1):
             holder = database.ask_once(_HOLDER, {"fences": array(acquisition.fences)}, 1)
             return LockHeld(_describe(*holder))
     return acquisition.lock_held()

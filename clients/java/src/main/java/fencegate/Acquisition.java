@@ -321,7 +321,7 @@ final class Acquisition {
     Duration timeout = Deadline.min(giveUp.remaining().plus(GRACE), Pool.REQUEST_TIMEOUT);
     String ttl = interval(terms.ttl);
     if (terms.scheduledFor != null) {
-      return service.pool.query(
+      return service.pool.queryForAcquisition(
           timeout,
           ACQUIRE_ONCE_FOR.formatted(terms.flagArguments()),
           names.get(0),
@@ -331,9 +331,9 @@ final class Acquisition {
           nonce);
     }
     return terms.limit == 0
-        ? service.pool.query(
+        ? service.pool.queryForAcquisition(
             timeout, ACQUIRE, array(), ttl, terms.label, nonce, waits, interval(terms.once))
-        : service.pool.query(
+        : service.pool.queryForAcquisition(
             timeout, ACQUIRE_SLOT, names.get(0), terms.limit, ttl, terms.label, nonce, waits);
   }
 
@@ -342,7 +342,7 @@ final class Acquisition {
     if (terms.limit > 0) {
       return "other clients hold all " + terms.limit + " slots of \"" + name + "\"";
     }
-    Object[] holder = service.pool.query(GRACE, HOLDER, array());
+    Object[] holder = service.pool.queryForAcquisition(GRACE, HOLDER, array());
     return holder != null
         ? (String) holder[0]
         : "another client holds, has reserved or waits for the lock \"" + name + "\"";

@@ -189,8 +189,8 @@ final class Once {
     try {
       row =
           terms.scheduledFor() == null
-              ? service.pool.query(SKIP_REASON, name)
-              : service.pool.query(
+              ? service.pool.queryForAcquisition(SKIP_REASON, name)
+              : service.pool.queryForAcquisition(
                   SKIP_REASON_FOR.formatted(terms.backfillArgument()), name, terms.scheduledFor());
     } catch (FencegateException e) {
       return new Skip("", name + ", for an unknown reason: " + e.getMessage());

@@ -39,6 +39,7 @@ final class Pool {
 
   private final Connector connector;
   private final Semaphore turns;
+  private final Semaphore acquisitionTurns;
   private final Deque<Idle> idle = new ConcurrentLinkedDeque<>();
   private volatile Deadline lastAnswer = Deadline.after(Duration.ZERO);
   private volatile Deadline lastLostAnswer = Deadline.after(Duration.ZERO);
@@ -48,6 +49,7 @@ final class Pool {
   Pool(Connector connector, int maxConnections) {
     this.connector = connector;
     this.turns = new Semaphore(maxConnections, true);
+    this.acquisitionTurns = new Semaphore(maxConnections - 1, true);
   }
 
   Object[] query(String sql, Object... parameters) {
@@ -59,7 +61,7 @@ final class Pool {
    * more, on a new connection, so the query has to be idempotent.
    */
   Object[] query(Duration timeout, String sql, Object... parameters) {
-    awaitTurn(timeout);
+    awaitTurn(turns, timeout);
     try {
       return Uninterrupted.get(() -> attemptTwice(timeout, sql, parameters));
     } finally {
@@ -67,9 +69,23 @@ final class Pool {
     }
   }
 
-  /** The same without a second attempt. */
+  Object[] queryForAcquisition(String sql, Object... parameters) {
+    return queryForAcquisition(REQUEST_TIMEOUT, sql, parameters);
+  }
+
+  /** Acquisitions queue here, and leave one connection free for the releases of holders. */
+  Object[] queryForAcquisition(Duration timeout, String sql, Object... parameters) {
+    awaitTurn(acquisitionTurns, timeout);
+    try {
+      return query(timeout, sql, parameters);
+    } finally {
+      acquisitionTurns.release();
+    }
+  }
+
+  /** Like {@link #query}, without a second attempt. */
   Object[] queryOnce(Duration timeout, String sql, Object... parameters) {
-    awaitTurn(timeout);
+    awaitTurn(turns, timeout);
     try {
       return attempt(timeout, sql, parameters, false);
     } catch (SQLException e) {
@@ -101,12 +117,12 @@ final class Pool {
   }
 
   /** Waits as long as other requests get answers. An interrupted thread must be able to release. */
-  private void awaitTurn(Duration timeout) {
+  private void awaitTurn(Semaphore semaphore, Duration timeout) {
     boolean wasInterrupted = false;
     try {
       while (true) {
         try {
-          if (turns.tryAcquire(timeout.toNanos(), TimeUnit.NANOSECONDS)) {
+          if (semaphore.tryAcquire(timeout.toNanos(), TimeUnit.NANOSECONDS)) {
             return;
           }
           if (lastAnswer.plus(timeout).hasPassed()) {

@@ -98,7 +98,7 @@ final class Postgres implements LeaseService {
     var external = new External(lock);
     while (true) {
       // The state is read before the renewal, so Postgres refuses a call that is delayed after it.
-      Object[] state = pool.query("select * from fencegate.fence_state(?)", fence);
+      Object[] state = pool.queryForAcquisition("select * from fencegate.fence_state(?)", fence);
       if (!external.renew()) {
         throw new LeaseLostException(fence, "the lock \"" + fence + "\" was lost", false, null);
       }
@@ -108,7 +108,8 @@ final class Postgres implements LeaseService {
       if (grant == null) {
         UUID nonce = UUID.randomUUID();
         Object[] row =
-            pool.query(TAKE, fence, number, state[0], state[1], state[2], DefaultLabel.TEXT, nonce);
+            pool.queryForAcquisition(
+                TAKE, fence, number, state[0], state[1], state[2], DefaultLabel.TEXT, nonce);
         if (!(row[0] instanceof String token)) {
           continue;
         }
