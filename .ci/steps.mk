@@ -65,6 +65,7 @@ test-node-versions: ## After test-node: run its table of ways to write on other 
 		tools/with-version nodejs=$$version \
 			clients/servers.py npm --prefix clients/typescript run --silent test:ways || failed=1; \
 	done; exit $$failed
+	@tools/with-version bun=1.3 clients/servers.py bun --no-install clients/typescript/test/build/old-bun.js
 
 test-released-clients: clients ## Run the released clients on this schema and through its upgrade, and these on a released one
 	@tools/test-released-clients $(PYTHON)

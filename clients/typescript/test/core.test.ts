@@ -121,6 +121,68 @@ test('an unknown option gets one warning', async (t) => {
   )
 })
 
+/** Calls a method as plain JavaScript can. */
+const callUntyped = (method: keyof Client, ...values: unknown[]): unknown =>
+  Reflect.apply(Reflect.get(locks, method), locks, values)
+
+test('arguments that are no options get no warning', async (t) => {
+  const warnings = warningsOf(t)
+  for (const extra of [[], [undefined], [null], [{}], [0, ['a', 'b']]]) {
+    assert.equal(await callUntyped('lock', fence(), () => 7, ...extra), 7)
+  }
+  assert.equal(await locks.lock(fence(), { ttl: 60_000 }, () => 7), 7)
+  await locks.once(fence(), 1000, { label: 'nightly' }, () => 7)
+  await locks.take(fence(), { renew: () => undefined }, () => 7)
+  locks.route(fence, () => 7)
+  await new Promise(setImmediate)
+  assert.deepEqual(warnings, [])
+})
+
+test('options after the function get one warning', async (t) => {
+  const warnings = warningsOf(t)
+  const [work, options] = [() => 7, { label: 'nightly' }]
+  await using lease = await locks.lock(fence())
+  for (let call = 0; call < 2; call++) {
+    assert.equal(await callUntyped('lock', fence(), work, options), 7)
+    assert.equal(await callUntyped('take', fence(), { number: 1 }, work, options), 7)
+    assert.equal(await callUntyped('adopt', lease.name, lease.token, work, options), 7)
+    callUntyped('route', fence, work, options)
+    // These take the options for the work.
+    await assert.rejects(callUntyped('once', fence(), 1000, work, options) as Promise<unknown>, TypeError)
+    await assert.rejects(
+      callUntyped('onceFor', fence(), new Date(), work, options) as Promise<unknown>,
+      TypeError,
+    )
+    await assert.rejects(callUntyped('lead', fence(), work, options) as Promise<unknown>, TypeError)
+  }
+  assert.deepEqual(
+    warnings.map((text) => text.split(':')[0]),
+    ['lock', 'take', 'adopt', 'route', 'once', 'onceFor', 'lead'].map(
+      (call) => `${call} ignores options that follow its function`,
+    ),
+  )
+})
+
+test('a release does not wait for acquisitions', async (t) => {
+  const crowd = Array.from({ length: 6 }, fence)
+  await locks.lock(crowd, () => undefined)
+  const holder = await locks.lock(fence(), { ttl: 600_000 })
+  const slow = new pg.Client({ connectionString: url })
+  await slow.connect()
+  t.after(() => slow.end())
+  await slow.query('begin')
+  await slow.query('select from fencegate.current_token where name = any ($1) for update', [crowd])
+  const arrivals = crowd.map((name) => locks.lock(name, () => undefined))
+  const blocked = () =>
+    one<string[]>("select array(select pid || ' ' || waitstart from pg_locks where waitstart is not null)")
+  let before: string[] = []
+  await until(async () => (before = await blocked()).length >= 2)
+  await holder.release()
+  assert.deepEqual((await blocked()).sort(), before.sort())
+  await slow.query('rollback')
+  await Promise.all(arrivals)
+})
+
 test('a waiter names the service of a holder whose lock has no end', async (t) => {
   const warnings = warningsOf(t)
   const name = fence()

@@ -2,7 +2,7 @@
 import { hostname } from 'node:os'
 import { basename } from 'node:path'
 import type { GatewayOptions } from '../connection/http.ts'
-import { warn } from '../lease/errors.ts'
+import { warnOnce } from '../lease/errors.ts'
 
 export interface ClientOptions extends GatewayOptions {
   /** Reads every fraction from a gateway as a `Decimal`, also inside a column's object or array. */
@@ -79,17 +79,28 @@ const MAX_SLOTS = 1000
 /** As seconds, this is the year 5138. As milliseconds, it is 1973. */
 const MIN_MILLISECONDS = 1e11
 
-const warnings = new Set<string>()
-
 /** Returns the options that `call` knows. Programs with others run today, so they get a warning, once. */
 export function knownOptions<Options extends object>(call: Call, options: Options): Options {
   const known = KNOWN_OPTIONS[call]
   for (const name of Object.keys(options).filter((name) => !known.includes(name))) {
-    const warning = `${call} ignores the option "${name}": its options are ${known.join(', ')}`
-    if (!warnings.has(warning)) warn(warning)
-    warnings.add(warning)
+    warnOnce(`${call} ignores the option "${name}": its options are ${known.join(', ')}`)
   }
   return Object.fromEntries(known.map((name) => [name, options[name as keyof Options]])) as Options
+}
+
+/**
+ * Warns once of options that follow the function, as in `lock(name, work, options)`. Plain JavaScript allows
+ * that. The index and the array that `map` passes to its callback are no options.
+ */
+export function warnOfLateOptions(call: Call | 'adopt' | 'route', values: readonly unknown[]): void {
+  const work = values.findIndex((value) => typeof value === 'function')
+  if (work < 0 || !values.slice(work + 1).some(isOptions)) return
+  const remedy = call in KNOWN_OPTIONS ? 'pass them before the function' : 'it has no options'
+  warnOnce(`${call} ignores options that follow its function: ${remedy}`)
+}
+
+function isOptions(value: unknown): boolean {
+  return typeof value === 'object' && value !== null && !Array.isArray(value) && Object.keys(value).length > 0
 }
 
 export function checkLockOptions(

@@ -1,5 +1,6 @@
 /** The leases of the running code. They follow it through promises, timers and callbacks. */
 import { AsyncLocalStorage } from 'node:async_hooks'
+import { warnOnce } from './errors.ts'
 import { leasesOfProcess } from './leaders.ts'
 import type { Lease } from './lease.ts'
 
@@ -42,6 +43,16 @@ export type Started<T> = T extends PromiseLike<infer Value> ? Promise<Value> : T
 export function start<T>(result: T): Started<T> {
   const isThenable = typeof (result as Partial<PromiseLike<unknown>> | null)?.then === 'function'
   return (isThenable ? Promise.resolve(result) : result) as Started<T>
+}
+
+/** Before 1.4, Bun drops the context when it resolves an async function's promise with a query builder. */
+export function warnIfContextGetsLost(): void {
+  const version = process.versions['bun'] ?? ''
+  if (!/^(0|1\.[0-3])\./.test(version)) return
+  warnOnce(
+    `Bun ${version} loses the lock if an async function returns a query builder, so a stale holder can ` +
+      'write: upgrade to Bun 1.4, or write `return await query` instead of `return query`',
+  )
 }
 
 /**
