@@ -66,3 +66,48 @@ func TestMiddlewareGivesTheGatewaysAnswers(t *testing.T) {
 	}, fencegate.TTL(10*conditionTimeout)), fencegate.ErrLeaseLost)
 	equal(t, f.written(), 3)
 }
+
+func TestHandlerWithATransactionStoresARowForEach200(t *testing.T) {
+	// A takeover after the write terminates the session, so the commit gets no response.
+	for moment, want := range map[string]struct{ status, rows int }{
+		"never": {200, 1}, "before": {412, 0}, "after": {500, 0},
+	} {
+		t.Run("lost "+moment, func(t *testing.T) {
+			f := parallel(t)
+			pay := func(ctx context.Context) error {
+				tx, err := f.db.BeginTx(ctx, nil)
+				if err != nil {
+					return err
+				}
+				defer tx.Rollback()
+				if _, err := tx.ExecContext(ctx, f.sql(insert)); err != nil {
+					return err
+				}
+				if moment == "after" {
+					f.lose()
+				}
+				return tx.Commit()
+			}
+			handler := func(w http.ResponseWriter, r *http.Request) {
+				if moment == "before" {
+					f.lose()
+				}
+				if err := pay(r.Context()); err != nil {
+					http.Error(w, "failed", http.StatusInternalServerError)
+				}
+			}
+			requireToken := f.locks.RequireToken(func(*http.Request) string { return f.name })
+			server := httptest.NewServer(requireToken(http.HandlerFunc(handler)))
+			defer server.Close()
+
+			token := ask[string]("select fencegate.acquire($1, '10 min')", f.name)
+			request := must(http.NewRequest(http.MethodPost, server.URL, nil))
+			request.Header.Set("Fencing-Token", token)
+			response := must(server.Client().Do(request))
+			defer response.Body.Close()
+			must(admin.Exec("select fencegate.release($1, $2)", f.name, token))
+			equal(t, response.StatusCode, want.status)
+			equal(t, f.written(), want.rows)
+		})
+	}
+}

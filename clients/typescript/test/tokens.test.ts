@@ -90,6 +90,44 @@ test('a lock adopts the lease of `fencegate run`, one call at a time', async (t)
   assert.deepEqual(await paid(), [1])
 })
 
+test('a route of Express with a transaction stores a row for each 200', async (t) => {
+  await other.query('update invoice set paid = false')
+  const prefix = fence()
+  const fenceOf = (request: express.Request) => `${prefix}:${String(request.params['id'])}`
+  const handler = async (request: express.Request, response: express.Response) => {
+    const client = await pool.connect()
+    try {
+      await client.query('begin')
+      if ('before' in request.query) await steal(fenceOf(request))
+      await client.query('update invoice set paid = true where id = $1', [request.params['id']])
+      if ('after' in request.query) await steal(fenceOf(request))
+      await client.query('commit')
+    } catch (error) {
+      await client.query('rollback')
+      throw error
+    } finally {
+      client.release()
+    }
+    response.json({})
+  }
+  const app = express().set('env', 'test').post('/:id', locks.route(fenceOf, handler))
+  const server = app.listen(0, '127.0.0.1')
+  t.after(() => server.close())
+  await once(server, 'listening')
+  const { port } = server.address() as AddressInfo
+  const statuses = []
+  for (const path of ['1', '2?before', '3?after']) {
+    const lease = await holders.lock(`${prefix}:${parseInt(path)}`)
+    const response = await fetch(`http://127.0.0.1:${port}/${path}`, {
+      method: 'POST',
+      headers: lease.headers,
+    })
+    await lease.release()
+    statuses.push(response.status)
+  }
+  assert.deepEqual([statuses, await paid()], [[200, 412, 412], [1]])
+})
+
 test('a route of Express answers as the gateway does', async (t) => {
   await other.query('update invoice set paid = false')
   const prefix = fence()

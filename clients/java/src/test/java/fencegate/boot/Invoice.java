@@ -7,4 +7,8 @@ import jakarta.persistence.Id;
 public class Invoice {
   @Id int id;
   String paidBy;
+
+  public void pay(String payer) {
+    paidBy = payer;
+  }
 }

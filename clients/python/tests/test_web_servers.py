@@ -1,0 +1,330 @@
+"""FastAPI and Django under uvicorn, where the caller goes on as soon as it has the response."""
+
+import asyncio
+import logging
+import signal
+import socket
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
+from typing import Annotated, Any
+
+import httpx
+import pytest
+import test_django
+import uvicorn
+from conftest import URL
+from django.core.asgi import get_asgi_application
+from django.db import transaction
+from django.http import HttpResponse
+from django.test import override_settings
+from django.urls import path
+from fastapi import BackgroundTasks, Depends, FastAPI
+from sqlalchemy import orm, text
+from sqlalchemy.ext.asyncio import AsyncSession
+from support import DRIVERS, Sql, Steal, make_engine, pay, python
+from test_documentation import PAGE, ROUTES, blocks, run
+from test_sqlalchemy import Invoice
+
+import fencegate
+import fencegate.django
+from fencegate import Client, OpenTransaction
+from fencegate.fastapi import require_token
+
+pytestmark = pytest.mark.usefixtures("unpaid")
+PAID = "select array(select id from invoice where paid order by id)"
+IS_HELD = "select exists (select from fencegate.fences where held and name = %s)"
+PAY = text("update invoice set paid = true where id = :number")
+REMEDY = 'scope="function"'
+# For Django.
+urlpatterns: list[Any] = []
+
+
+class Service:
+    """Pauses each request after its response, until the caller has taken its next step."""
+
+    def __init__(self, app: Any) -> None:
+        self.url = ""
+        self.errors: list[Exception] = []
+        self._app = app
+        self._may_go_on, self._has_ended = threading.Event(), threading.Event()
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        async def send_and_pause(message: Any) -> None:
+            await send(message)
+            if message["type"] == "http.response.body" and not message.get("more_body"):
+                await asyncio.to_thread(self._may_go_on.wait, 60)
+
+        try:
+            await self._app(scope, receive, send_and_pause)
+        except Exception as error:
+            self.errors.append(error)
+        finally:
+            self._has_ended.set()
+
+    def post(self, target: str, headers: dict[str, str], then: Callable[[], object] = list) -> int:
+        self._may_go_on.clear()
+        self._has_ended.clear()
+        try:
+            status = httpx.post(self.url + target, headers=headers, timeout=60, verify=False).status_code
+            then()
+        finally:
+            self._may_go_on.set()
+        assert self._has_ended.wait(60)
+        return status
+
+
+@contextmanager
+def serving(app: Any, engine: Any = None) -> Iterator[Service]:
+    service = Service(app)
+    server = uvicorn.Server(uvicorn.Config(service, lifespan="off", ws="none", log_config=None))
+
+    async def serve() -> None:
+        await server.serve([listener])
+        if engine and (disposed := engine.dispose()):
+            await disposed
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        service.url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        thread = threading.Thread(target=lambda: asyncio.run(serve()))
+        thread.start()
+        try:
+            yield service
+        finally:
+            server.should_exit = True
+            thread.join()
+
+
+def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
+    logged = caplog.record_tuples
+    return [line for name, level, line in logged if name == "fencegate" and level >= logging.WARNING]
+
+
+def test_recipe_with_a_token_stores_a_row_for_each_200(sql: Sql, caplog: pytest.LogCaptureFixture) -> None:
+    app, engine = FastAPI(), make_engine()
+    run(ROUTES["FastAPI"], app=app, locks=Client(engine), Invoice=Invoice, Session=orm.sessionmaker(engine))
+    with serving(app, engine) as service:
+        lease = Client(URL).lock("invoice:1").acquire()
+        assert service.post("/invoices/1/pay", lease.headers, then=lease.release) == 200
+        assert service.post("/invoices/2/pay", lease.headers) == 412
+    assert (sql(PAID), service.errors, warnings(caplog)) == ([1], [], [])
+
+
+def test_recipe_with_a_token_refuses_a_stale_commit(sql: Sql, caplog: pytest.LogCaptureFixture) -> None:
+    """The endpoint sends no statement, so only the commit can find the loss."""
+    app, engine = FastAPI(), make_engine()
+    lease = Client(URL).lock("invoice:1").acquire()
+    recipe = ROUTES["FastAPI"].replace(
+        "session.get(Invoice, number).paid = True", "session.add(Invoice(id=100, paid=lease.release()))"
+    )
+    run(recipe, app=app, locks=Client(engine), Invoice=Invoice, Session=orm.sessionmaker(engine), lease=lease)
+    with serving(app, engine) as service:
+        assert service.post("/invoices/1/pay", lease.headers) == 412
+    assert (sql(PAID), service.errors, warnings(caplog)) == ([], [], [])
+
+
+def test_recipe_with_a_lock_stores_a_row_for_each_200(sql: Sql) -> None:
+    app, engine, seen = FastAPI(), make_engine(), []
+    recipe = PAGE["The lock and the session as dependencies"] + "    after_change(number)\n"
+
+    def look() -> None:
+        seen.append((sql(PAID), sql(IS_HELD, "invoice:1")))
+
+    def after_change(number: int) -> None:
+        if number == 2:
+            sql("select fencegate.force_release('invoice:2')")
+
+    names = {"Invoice": Invoice, "Session": orm.sessionmaker(engine), "after_change": after_change}
+    run(recipe, app=app, locks=Client(engine), **names)
+    with serving(app, engine) as service:
+        assert service.post("/invoices/1/pay", {}, then=look) == 200
+        assert service.post("/invoices/2/pay", {}) == 409
+    assert (seen, sql(PAID), service.errors) == ([([1], False)], [1], [])
+
+
+def test_lock_that_ends_before_its_session_names_the_remedy(fence: str, sql: Sql) -> None:
+    app, engine = FastAPI(), make_engine()
+    locks = Client(engine)
+
+    async def lock() -> AsyncIterator[None]:
+        async with locks.lock(fence):
+            yield
+
+    @app.post("/")
+    def route(
+        session: Annotated[Any, Depends(committing(engine))], _: Annotated[None, Depends(lock)]
+    ) -> None:
+        session.execute(PAY, {"number": 1})
+
+    with serving(app, engine) as service:
+        service.post("/", {})
+    (error,) = service.errors
+    assert isinstance(error, OpenTransaction)
+    assert f"declare the lock first, and give both {REMEDY}" in str(error)
+    assert sql(PAID) == []
+
+
+def committing(engine: Any) -> Callable[[], Any]:
+    """The usual dependency, for an engine of any driver."""
+
+    def session() -> Iterator[orm.Session]:
+        with orm.Session(engine) as opened, opened.begin():
+            yield opened
+
+    async def async_session() -> AsyncIterator[AsyncSession]:
+        async with AsyncSession(engine) as opened, opened.begin():
+            yield opened
+
+    return async_session if engine.dialect.is_async else session
+
+
+async def call(session: Any, work: Callable[[orm.Session], object]) -> None:
+    if isinstance(session, AsyncSession):
+        await session.run_sync(work)
+    else:
+        await asyncio.to_thread(work, session)
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_late_commit_is_reported_once_for_each_route(
+    driver: str, fence: str, sql: Sql, caplog: pytest.LogCaptureFixture
+) -> None:
+    app, engine = FastAPI(), make_engine(driver)
+    token, late = require_token(Client(engine), fence), Depends(committing(engine))
+
+    @app.post("/sent/{number}", dependencies=[token])
+    async def sent(number: int, session: Annotated[Any, late]) -> None:
+        await call(session, lambda session: session.execute(PAY, {"number": number}))
+
+    @app.post("/unflushed/{number}", dependencies=[token])
+    async def unflushed(number: int, session: Annotated[Any, late]) -> None:
+        await call(session, lambda session: setattr(session.get(Invoice, number), "paid", True))
+
+    @app.post("/session-first/{number}")
+    async def session_first(number: int, session: Annotated[Any, late], _: Annotated[Any, token]) -> None:
+        await unflushed(number, session)
+
+    @app.post("/refused/{number}", dependencies=[token])
+    async def refused(number: int, session: Annotated[Any, late]) -> None:
+        session.add(Invoice(id=number, paid=True))
+
+    with serving(app, engine) as service:
+        lease = Client(URL).lock(fence).acquire()
+        for number, route in enumerate(["sent", "unflushed", "session-first"] * 2, 1):
+            assert service.post(f"/{route}/{number}", lease.headers) == 200
+        assert service.post("/refused/100", lease.headers, then=lease.release) == 200
+    assert sql(PAID) == [1, 2, 3, 4, 5, 6]
+    routes = ["sent", "unflushed", "session-first", "refused"]
+    assert [line.partition(" writes")[0] for line in warnings(caplog)] == [
+        f"the route POST /{route}/{{number}}" for route in routes
+    ]
+    assert all(REMEDY in line for line in warnings(caplog))
+
+
+def test_write_of_a_background_task_is_reported(
+    fence: str, sql: Sql, caplog: pytest.LogCaptureFixture
+) -> None:
+    app, engine = FastAPI(), make_engine(autocommit=True)
+
+    @app.post("/", dependencies=[require_token(Client(engine), fence)])
+    def route(tasks: BackgroundTasks) -> None:
+        tasks.add_task(pay, engine, 1)
+
+    with serving(app, engine) as service, Client(URL).lock(fence) as lease:
+        assert service.post("/", lease.headers) == 200
+    assert (sql(PAID), len(warnings(caplog))) == ([1], 1)
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_route_that_commits_in_time_gets_no_warning(
+    driver: str, autocommit: bool, fence: str, sql: Sql, caplog: pytest.LogCaptureFixture
+) -> None:
+    app, engine = FastAPI(), make_engine(driver, autocommit=autocommit)
+    token = require_token(Client(engine), fence)
+    early, late = Depends(committing(engine), scope="function"), Depends(committing(engine))
+
+    async def write(session: Any, number: int) -> None:
+        await call(session, lambda session: session.execute(PAY, {"number": number}))
+
+    async def rolling_back(session: Annotated[Any, late], _: Annotated[Any, token]) -> AsyncIterator[Any]:
+        yield session
+        await call(session, orm.Session.rollback)
+
+    @app.post("/token-first", dependencies=[token])
+    async def token_first(session: Annotated[Any, early]) -> None:
+        await write(session, 1)
+
+    @app.post("/session-first")
+    async def session_first(session: Annotated[Any, early], _: Annotated[Any, token]) -> None:
+        await write(session, 2)
+
+    @app.post("/own-commit", dependencies=[token])
+    async def own_commit(session: Annotated[Any, late]) -> None:
+        await write(session, 3)
+        if not autocommit:
+            await call(session, orm.Session.commit)
+
+    @app.post("/read", dependencies=[token])
+    async def read(session: Annotated[Any, late]) -> None:
+        await call(session, lambda session: session.get(Invoice, 1))
+
+    @app.post("/dry-run")
+    async def dry_run(session: Annotated[Any, Depends(rolling_back)]) -> None:
+        await write(session, 4)
+
+    @app.post("/unguarded-task", dependencies=[token])
+    async def unguarded_task(session: Annotated[Any, late], tasks: BackgroundTasks) -> None:
+        async def task() -> None:
+            with fencegate.unguarded():
+                await write(session, 5)
+
+        tasks.add_task(task)
+
+    with serving(app, engine) as service, Client(URL).lock(fence) as lease:
+        for route in ("token-first", "session-first", "own-commit", "read", "dry-run", "unguarded-task"):
+            assert (service.post(f"/{route}", lease.headers), warnings(caplog)) == (200, []), route
+    assert (sql(PAID), service.errors) == ([1, 2, 3, 4, 5] if autocommit else [1, 2, 3, 5], [])
+
+
+def test_lifespan_recipe_releases_at_sigterm(fence: str, sql: Sql) -> None:
+    recipe = blocks("docs/leader-election.md")["A leader in FastAPI's lifespan"]
+    program = f"""
+import fencegate, uvicorn
+locks = fencegate.Client({URL!r})
+async def start_due_jobs():
+    print("leading")
+{recipe.replace('"scheduler"', repr(fence))}
+uvicorn.run(app, port=0, log_level="warning")
+"""
+    with python(program) as server:
+        try:
+            assert server.stdout.readline() == "leading\n"
+        finally:
+            server.send_signal(signal.SIGTERM)
+    assert not sql(IS_HELD, fence)
+
+
+def test_django_with_atomic_requests_stores_a_row_for_each_200(
+    fence: str, sql: Sql, steal: Steal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    @fencegate.django.require_token(test_django.locks, fence + ":{number}")
+    def view(request: Any, number: int) -> HttpResponse:
+        if "before" in request.GET:
+            steal(f"{fence}:{number}")
+        test_django.Invoice.objects.filter(id=number).update(paid=True)
+        if "after" in request.GET:
+            steal(f"{fence}:{number}")
+        if "hook" in request.GET:
+            transaction.on_commit(fencegate.held()[0].wrap(lambda: in_hook.extend(fencegate.held())))
+        return HttpResponse()
+
+    in_hook: list[fencegate.Lease] = []
+    urlpatterns[:] = [path("<int:number>", view)]
+    monkeypatch.setitem(test_django.connection.settings_dict, "ATOMIC_REQUESTS", True)
+    statuses = []
+    with override_settings(ROOT_URLCONF=__name__, DEBUG=False), serving(get_asgi_application()) as service:
+        for number, query in enumerate(["", "?hook", "?before", "?after"], 1):
+            lease = Client(URL).lock(f"{fence}:{number}").acquire()
+            statuses.append(service.post(f"/{number}{query}", lease.headers, then=lease.release))
+    assert (statuses, sql(PAID), len(in_hook)) == ([200, 200, 412, 500], [1, 2], 1)
