@@ -18,8 +18,9 @@ from ._route import Refusal, Route
 
 _SCALARS = (str, int, float, decimal.Decimal, uuid.UUID, datetime.date)
 
-# The routes whose late writes have been logged: the id of the endpoint, the method and the path.
-_reported: set[tuple[int, str, str]] = set()
+# The routes whose late writes have been logged, by the endpoint's id, the method and the path. Keeping the
+# route keeps that id from being used again.
+_reported: dict[tuple[int, str, str], object] = {}
 
 
 def require_token(client: Client, name: str) -> Any:
@@ -57,31 +58,32 @@ class _LateWrites:
     """Warns of a write or a commit that follows the response, and so races with the caller's release."""
 
     def __init__(self, request: Request, lease: Lease) -> None:
-        route = request.scope["route"]
-        self._route = (id(route.endpoint), request.method, route.path)
+        self._warn = functools.partial(_warn_of_late_write, request.method, request.scope["route"])
         self._lease = lease
         self._was_admitted = False
 
     async def watch(self) -> None:
         """A background task: FastAPI runs it after the response, and before it ends the dependencies."""
         self._was_admitted = not self._lease._was_refused()
-        self._lease._open_transactions().watch(functools.partial(_warn_of_late_write, self._route))
+        self._lease._open_transactions().watch(self._warn)
 
     def report_refusal(self) -> None:
         """The watch sees only the writes that the database has admitted."""
         if self._was_admitted and self._lease._was_refused():
-            _warn_of_late_write(self._route)
+            self._warn()
 
 
-def _warn_of_late_write(route: tuple[int, str, str]) -> None:
-    if route not in _reported:
-        _reported.add(route)
+def _warn_of_late_write(method: str, route: Any) -> None:
+    key = (id(route.endpoint), method, route.path)
+    if key not in _reported:
+        _reported[key] = route
         logger.warning(
             "the route %s %s writes or commits after its response, so the write is lost if the caller has "
             "released the lock by then. Commit in the endpoint, or declare the dependency that commits as "
             'Depends(..., scope="function"). A background task needs a lock of its own, in '
             "fencegate.unguarded()",
-            *route[1:],
+            method,
+            route.path,
         )
 
 
