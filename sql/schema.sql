@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 66;
+    revision constant int := 67;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1150,6 +1150,22 @@ begin
 end;
 $$;
 $file$)
+,(20270103000000, 'create durable commit',
+  '1e7f4e40e61548ff142eb73f30718c34e09e01f6bec0b2090b80e2dd8df9846f854c431a6e0012b2447a3db58c429e85', $file$
+-- fencegate.require_durable_commit writes to it.
+create sequence if not exists fencegate.durable_commit;
+
+comment on sequence fencegate.durable_commit is 'Its value means nothing. Setting it makes a commit wait.';
+
+-- As a part of a table, it is dropped with that table. Both must have the same owner.
+do $$
+begin
+    execute (select format('alter sequence fencegate.durable_commit owner to %s', c.relowner::regrole)
+               from pg_class c where c.oid = 'fencegate.migration'::regclass);
+end;
+$$;
+alter sequence fencegate.durable_commit owned by fencegate.migration.version;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1175,7 +1191,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 66$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 67$$;
 
 
 -- sql/fences/clock.sql
@@ -1799,9 +1815,16 @@ $file$;
 execute $file$
 -- Makes the commit of this transaction wait for the disk and for synchronous standbys, though it changes nothing: its answer rests on
 -- another transaction, and that one's wait may have been cut short.
+--
+-- A commit waits only if its transaction has an ID and has written to the WAL. `setval` causes both, and
+-- logical decoding does not see it. The function runs with the owner's rights, so that its callers need no
+-- privilege on the sequence.
 create or replace function fencegate.require_durable_commit() returns void
-    language plpgsql volatile
+    language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$
+declare
+    -- An assignment costs less than `perform`, and each renewal calls this function.
+    ignored bigint;
 begin
     if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
         perform set_config('synchronous_commit', 'on', true);
@@ -1810,7 +1833,12 @@ begin
         -- The client has to learn it if the commit does not wait for a synchronous standby to the end.
         perform set_config('client_min_messages', 'warning', true);
     end if;
-    perform pg_logical_emit_message(true, 'fencegate', ''::text);
+    if current_setting('transaction_read_only') = 'on' then
+        -- `setval` would fail. Every consumer of logical decoding can get this message.
+        perform pg_logical_emit_message(true, 'fencegate', ''::text);
+    else
+        ignored := setval('fencegate.durable_commit', 1);
+    end if;
 end;
 $$;
 $file$;
@@ -3801,7 +3829,7 @@ begin
             using errcode = 'invalid_parameter_value';
     end if;
     -- A client that stalls before its commit would keep the rows locked.
-    perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
+    perform fencegate.limit_idle_time('3s');
     with held as materialized (
         select l.name, w.n
           from unnest(fences, tokens) with ordinality w(fence, token, n)
@@ -3816,6 +3844,8 @@ begin
          where t.name = any (array(select h.name from held h))
     )
     select array_agg(h.n order by h.n) into renewed from held h;
+    -- It locks a sequence. fencegate.uninstall locks that after current_token, so the order must be the same.
+    perform fencegate.require_durable_commit();
     return coalesce(renewed, '{}');
 end;
 $$;
@@ -7111,6 +7141,9 @@ to public;
 grant execute on function
     fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers, fencegate.takeover_warning
 to public;
+
+-- pg_dump reads every sequence. The role for backups may have got its privileges before this one existed.
+grant select on sequence fencegate.durable_commit to public;
 $file$;
 
 -- sql/history/grants.sql

@@ -7,3 +7,6 @@ to public;
 grant execute on function
     fencegate.refuse_release, fencegate.end_own_sessions, fencegate.writers, fencegate.takeover_warning
 to public;
+
+-- pg_dump reads every sequence. The role for backups may have got its privileges before this one existed.
+grant select on sequence fencegate.durable_commit to public;

@@ -19,7 +19,7 @@ begin
             using errcode = 'invalid_parameter_value';
     end if;
     -- A client that stalls before its commit would keep the rows locked.
-    perform fencegate.limit_idle_time('3s'), fencegate.require_durable_commit();
+    perform fencegate.limit_idle_time('3s');
     with held as materialized (
         select l.name, w.n
           from unnest(fences, tokens) with ordinality w(fence, token, n)
@@ -34,6 +34,8 @@ begin
          where t.name = any (array(select h.name from held h))
     )
     select array_agg(h.n order by h.n) into renewed from held h;
+    -- It locks a sequence. fencegate.uninstall locks that after current_token, so the order must be the same.
+    perform fencegate.require_durable_commit();
     return coalesce(renewed, '{}');
 end;
 $$;

@@ -166,3 +166,21 @@ async fn doctor_notices_a_function_that_a_release_has_put_back() {
     assert!(report.contains("version: check_write"), "{report}");
     terminal.run("fencegate migrate && fencegate doctor");
 }
+
+#[tokio::test]
+async fn owner_of_the_schema_upgrades_the_tables_of_another_role() {
+    let server = Postgres::start().await;
+    let mut session = Session::open(&server.url()).await;
+    session
+        .must("create role app; create schema fencegate authorization app; set role app")
+        .await;
+    session.must(SCRIPT).await;
+    let undo = "drop sequence fencegate.durable_commit;
+                delete from fencegate.migration where description = 'create durable commit';
+                reset role; alter schema fencegate owner to postgres;
+                grant usage on schema fencegate to app";
+    session.must(undo).await;
+    session.must(SCRIPT).await;
+    let token = session.acquire("f").await;
+    assert_eq!(session.call("renew", "f", &token).await, Ok(true));
+}

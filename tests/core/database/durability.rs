@@ -183,6 +183,60 @@ async fn repeated_release_waits_for_the_standby() {
     assert!(!backend.locks.release(&name("f"), &token).await.unwrap());
 }
 
+#[tokio::test]
+async fn read_only_transaction_waits_for_the_standby() {
+    let (backend, mut admin) = backend().await;
+    let mut session = backend.session().await;
+    require_standby(&mut admin, &backend.url).await;
+    let commit = session.run("begin read only; select fencegate.require_durable_commit(); commit");
+    let waits = waits_for_standby();
+    tokio::select! {
+        committed = commit => panic!("the commit has not waited: {committed:?}"),
+        () = admin.until(&waits) => {}
+    }
+    set_standby(&mut admin, "").await;
+}
+
+/// A message stops a consumer such as Debezium, if its transforms expect rows.
+#[tokio::test]
+async fn logical_decoding_sees_only_the_published_rows() {
+    let server = Postgres::builder().set("wal_level", "logical").start().await;
+    let backend = Backend::on(server).await;
+    let mut session = backend.session().await;
+    session
+        .must("create table entry (n int); create publication entries for table entry")
+        .await;
+    session
+        .must("select pg_create_logical_replication_slot('consumer', 'pgoutput')")
+        .await;
+    let token = backend.grant("f").await;
+    assert_eq!(session.call("renew", "f", &token).await, Ok(true));
+    let renew_many = format!("select fencegate.renew_many('{{f}}', '{{{}}}')", token.expose());
+    session.must(&renew_many).await;
+    backend.delete("f", &token, "missing").await.unwrap();
+    for was_held in [true, false] {
+        assert_eq!(session.call("release", "f", &token).await, Ok(was_held));
+    }
+    session.must("insert into entry values (1)").await;
+    // Without begins, commits and descriptions of tables. I is an insert, and M a message.
+    let events = "
+        select translate(string_agg(chr(get_byte(data, 0)), ''), 'BCR', '')
+          from pg_logical_slot_get_binary_changes('consumer', null, null, 'proto_version', '1',
+                                                  'publication_names', 'entries', 'messages', 'true')";
+    assert_eq!(session.text(events).await, "I");
+}
+
+#[tokio::test]
+async fn renewal_leaves_lastval_alone() {
+    let (_backend, mut session) = backend().await;
+    let token = session.acquire("f").await;
+    session
+        .must("create sequence own start 41; select nextval('own')")
+        .await;
+    assert_eq!(session.call("renew", "f", &token).await, Ok(true));
+    assert_eq!(session.text("select lastval()").await, "41");
+}
+
 /// A client that goes away does not cancel its commit: the standby would lack rows that this server shows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropped_commit_goes_on_waiting_for_the_standby() {

@@ -85,7 +85,7 @@ defects! {
         fails "acquire('released') at repeatable read left: Ok(1)";
     "fast release at any isolation level" release_idle: "fencegate.prepare_handover()" => "null",
         "leases::sql_leases::fence_changes_hands_at_read_committed_only" fails "release('f' .. left: Ok(1)";
-    "uncommitted renewals have no time limit" renew_many: "fencegate.limit_idle_time('3s'), " => "",
+    "uncommitted renewals have no time limit" renew_many: "perform fencegate.limit_idle_time('3s');" => "",
         "leases::lease_batches::renewals::client_that_does_not_commit_its_renewals_is_disconnected"
         fails "keeps the fence left: Err(\"55P03\")";
     "renewals wait for a locked row" renew_many: " skip locked" => "",
@@ -195,8 +195,11 @@ defects! {
         "database::durability::leases_and_fenced_writes_survive_a_crash_where_commits_are_asynchronous"
         fails "where holder is not null left: \"f\"";
     "repeated release does not wait for the standby" require_durable_commit:
-        "perform pg_logical_emit_message(true, 'fencegate', ''::text);" => "",
+        "ignored := setval('fencegate.durable_commit', 1);" => "",
         "database::durability::repeated_release_waits_for_the_standby" fails "OutcomeUnknown .. Ok(false)";
+    "read-only transaction does not wait for the standby" require_durable_commit:
+        "perform pg_logical_emit_message(true, 'fencegate', ''::text);" => "",
+        "database::durability::read_only_transaction_waits_for_the_standby" fails "has not waited";
 
     // No operator.
     "token of an earlier server run writes" admits: "and t.server_run = fencegate.server_run()" => "",
