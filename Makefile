@@ -123,7 +123,7 @@ deny: ## Check the crates for advisories, licenses and sources
 
 check: ## Run continuous integration with all versions and combinations, then the long tests
 	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover EXAMPLES=50 \
-		RELEASES="0.1.2 0.1.3 0.1.4 0.1.5 0.1.6 0.1.7" RELEASED_CLIENTS="python typescript java go" \
+		RELEASES="0.1.2 0.1.3 0.1.4 0.1.5 0.1.6 0.1.7 0.1.8" RELEASED_CLIENTS="python typescript java go" \
 		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
 		.ci/run model each-feature test-semver test-dist-of-tests test-deploy \
 		test-rust-libraries test-service-versions test-kubernetes test-failover test-outages

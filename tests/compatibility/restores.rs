@@ -1,6 +1,6 @@
 //! Restores of dumps, as docs/operations.md describes them.
 
-use super::{BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6};
+use super::{BASELINES, Baseline, V0_1_1, V0_1_3, V0_1_6, V0_1_8};
 use crate::{
     support::{Postgres, Session, postgres},
     terminal::Terminal,
@@ -79,9 +79,55 @@ fn way_out() -> String {
 
 #[tokio::test]
 async fn clean_restore_of_each_release_is_named() {
-    for baseline in BASELINES {
+    for baseline in BASELINES.into_iter().take_while(|baseline| *baseline != V0_1_8) {
         let (_server, _, terminal) = restore_after_upgrade(baseline, "").await;
         assert_mix_is_named(&terminal, &["--migrate"]);
+    }
+}
+
+/// No table has been added since that release, and no function renamed.
+#[tokio::test]
+async fn clean_restore_that_leaves_no_mix_is_migrated() {
+    let (_server, mut session, terminal) = restore_after_upgrade(V0_1_8, "").await;
+    terminal.run(&format!("fencegate migrate && fencegate doctor && {NEW_JOB}"));
+    assert_eq!(session.run("delete from invoice").await, Err("ZF003".into()));
+}
+
+#[tokio::test]
+async fn roles_need_no_new_grant_after_an_upgrade() {
+    let (server, mut session) = V0_1_8.restore().await;
+    let grants = "
+        create role operator login; grant usage on schema fencegate to operator;
+        grant select on all tables in schema fencegate to operator;
+        grant select on all sequences in schema fencegate to operator;
+        grant execute on all functions in schema fencegate to operator";
+    session.must(grants).await;
+    let mut terminal = terminal_for(&server);
+    terminal.run("fencegate migrate");
+    let url = server.url().replace("postgres@", "operator@");
+    let mut operator = Session::open(&url).await;
+    operator.must("select fencegate.require_durable_commit()").await;
+    terminal.set("DATABASE_URL", &url);
+    back_up(&terminal, &["--schema=fencegate"]);
+}
+
+#[tokio::test]
+async fn leases_are_renewed_in_a_copy_without_privileges_or_rows() {
+    let (server, _) = V0_1_8.restore().await;
+    let mut terminal = terminal_for(&server);
+    terminal.run("fencegate migrate");
+    back_up(&terminal, &[]);
+    for flag in ["--no-acl", "--schema-only"] {
+        let url = server.create_database().await;
+        terminal.set("DATABASE_URL", &url);
+        assert!(restore(&terminal, &[flag]));
+        terminal.run("fencegate migrate");
+        let mut session = Session::open(&url).await;
+        session
+            .must("grant usage on schema fencegate to app; set role app")
+            .await;
+        let token = session.acquire("copied").await;
+        assert_eq!(session.call("renew", "copied", &token).await, Ok(true), "{flag}");
     }
 }
 
