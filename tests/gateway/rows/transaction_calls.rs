@@ -205,3 +205,28 @@ async fn call_may_change_its_session_and_rely_on_deferred_constraints() {
     assert_eq!(served.rows("item").await, "(a) (b) (c)");
     assert_eq!(served.rows("child").await, "(1)");
 }
+
+/// Without the setting, the policy fails the query that reads the row again.
+#[tokio::test]
+async fn last_call_may_clear_the_setting_of_a_policy() {
+    let schema = "
+        create table document (id int primary key, tenant int);
+        alter table document enable row level security;
+        create policy own on document using (tenant = current_setting('app.tenant')::int);
+        create role app; grant all on document to app; grant usage on schema fencegate to app;
+        create function use_tenant(tenant text) returns void language sql
+            as $$ set local role app; select set_config('app.tenant', tenant, true) $$";
+    let functions = ["use_tenant:fence=billing"];
+    let mut served = ServedTables::with_functions(&[schema], &["document:fence=billing"], &functions).await;
+    let token = served.client.acquire("billing").await;
+    let operations = json!([
+        {"fence": "billing", "table": "document", "key": 1, "value": {"tenant": 7}},
+        {"op": "call", "fence": "billing", "function": "use_tenant", "arguments": {"tenant": ""}},
+    ]);
+    served
+        .client
+        .transact(json!({"billing": token}), operations)
+        .await
+        .expect(200);
+    assert_eq!(served.rows("document").await, "(1,7)");
+}

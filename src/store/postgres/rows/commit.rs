@@ -5,7 +5,7 @@ use sqlx::{AssertSqlSafe, Row, postgres::PgRow};
 
 use super::{FIRE_DEFERRED_TRIGGERS, Rereads, RowWriter, classify, failure::malformed_result};
 use crate::{
-    database::{SqlClass, postgres::column},
+    database::postgres::column,
     store::{
         RowKey, StoreError, Version, WriteResult,
         postgres::request::{
@@ -43,14 +43,14 @@ impl RowWriter<'_> {
     }
 
     /// Updates the results of rows that other operations may have changed. A function may also have changed the
-    /// role or the search path, so that the rows cannot be read. That must not fail the transaction.
+    /// role or a setting, so that the rows cannot be read. No error must fail a transaction that can commit.
     async fn reread_if_possible(&mut self, written: &mut [WriteResult]) -> Result<(), StoreError> {
         let (versions, body) = reread_results(&self.optional_rereads, written);
         let query = sqlx::query(AssertSqlSafe(format!("select {versions}, {body}")));
         self.session.control("savepoint reread").await?;
         match self.session.fetch(query.persistent(false)).await {
             Ok(rows) => update_results(written, &rows).ok_or_else(malformed_result),
-            Err(error) if SqlClass::of(&error) == Some(SqlClass::SyntaxOrAccess) => {
+            Err(_) if self.session.is_usable() => {
                 Ok(self.session.control("rollback to savepoint reread").await?)
             }
             Err(error) => Err(classify(error)),
