@@ -4880,6 +4880,11 @@ begin
        and not exists (select from pg_inherits i where i.inhrelid = target) then
         raise warning '%', fencegate.pattern_warning(fence_or_prefix);
     end if;
+    if exists (select from pg_attribute a where a.attrelid = target and a.attname = fence and a.attnum > 0)
+       and not exists (select from pg_inherits i where i.inhrelid = target) then
+        raise warning '% has a column "%", but all its rows are now under the one fence of that name. For a '
+                      'fence in each row, use --fence-column, or fence_column => in SQL', target, fence;
+    end if;
     for role in
         select distinct a.grantee from aclexplode(relation.relacl) a
          where a.privilege_type = 'TRIGGER' and a.grantee <> relation.relowner
