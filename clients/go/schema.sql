@@ -359,6 +359,7 @@ as $$
         ('store_success', 'run'),
         ('stored_answer', 'key'),
         ('stored_fence', 'fence,fence_column'),
+        ('tables_under', 'view'),
         ('take', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('take_as_owner', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('takeover_lock', 'holder'),
@@ -4246,6 +4247,21 @@ begin atomic
 end;
 $file$;
 
+-- sql/protections/is_fence_column.sql
+execute $file$
+-- Returns whether a column of a table can name the fence of each row. Triggers do not see virtual generated columns.
+create or replace function fencegate.is_fence_column(relation oid, name name) returns boolean
+    language plpgsql stable
+as $$
+begin
+    return exists (
+        select from pg_attribute a
+         where a.attrelid = relation and a.attname = name and a.attnum > 0 and not a.attisdropped and a.attgenerated <> 'v'
+           and a.atttypid in ('text'::regtype, 'varchar'::regtype, 'uuid'::regtype, 'int2'::regtype, 'int4'::regtype, 'int8'::regtype));
+end;
+$$;
+$file$;
+
 -- sql/protections/wanted_triggers.sql
 execute $file$
 -- Returns the triggers that protect a table and its present partitions, given the arguments of
@@ -4263,7 +4279,7 @@ execute $file$
 create or replace function fencegate.wanted_triggers(
     target regclass, fence text, fence_column name, mode text, operations text[]
 ) returns table (relation regclass, name name, definition text)
-    language plpgsql stable set search_path = pg_catalog, pg_temp
+    language plpgsql stable set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
 as $$
 declare
     by_column boolean := fence_column is not null;
@@ -4275,23 +4291,31 @@ declare
     -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
     -- may count as one.
     hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
-    is_generated boolean := exists (
-        select from fencegate.partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
-         where a.attname = fence_column and a.attgenerated <> '');
-    -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
-    has_transition_tables boolean := by_column and not is_generated and not exists (
-        select from fencegate.partition_tree(target) p join pg_class c on c.oid = p.relid
-         where c.relkind = 'f');
+    -- Both are null for a table that is not in a partition tree.
+    parts oid[];
+    levels int[];
+    is_generated boolean := false;
+    has_transition_tables boolean := by_column;
     part record;
     event text;
     events text[];
     key text;
     condition text;
 begin
+    -- For a join with this function, Postgres would read whole catalogs, once for each protected table.
+    select array_agg(p.relid), array_agg(p.level) into parts, levels from fencegate.partition_tree(target) p;
+    if by_column and parts is not null then
+        is_generated := exists (
+            select from pg_attribute a
+             where a.attrelid = any (parts) and a.attname = fence_column and a.attgenerated <> '');
+        -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
+        has_transition_tables := not is_generated
+            and not exists (select from pg_class c where c.oid = any (parts) and c.relkind = 'f');
+    end if;
     for part in
-        select c.oid, c.relkind, coalesce(p.level, 0) as level
-          from pg_class c left join fencegate.partition_tree(target) p on p.relid = c.oid
-         where c.oid = any (target || array(select t.relid from fencegate.partition_tree(target) t))
+        select p.oid, c.relkind, p.level
+          from unnest(coalesce(parts, array[target::oid]), coalesce(levels, '{0}')) p (oid, level)
+         cross join lateral (select c.relkind from pg_class c where c.oid = p.oid offset 0) c
     loop
         relation := part.oid;
 
@@ -4364,6 +4388,8 @@ begin atomic
     select p.* from fencegate.present_protections() p
      where not exists (select from fencegate.own_triggers(p.relation) t
                         where t.tgname like 'fencegate\_row\_%')
+           -- `drop column ... cascade` of the fence column drops the row triggers, too.
+           and (p.fence_column is null or fencegate.is_fence_column(p.relation, p.fence_column))
         -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers is slow, so it
         -- comes last.
         or case when p.fence_column is not null and 'insert' <> all (p.operations) and exists (
@@ -4376,6 +4402,27 @@ begin atomic
                select from fencegate.wanted_triggers(p.relation, null, p.fence_column, p.mode, p.operations) w
                 where w.name = 'fencegate_move') end;
 end;
+$file$;
+
+-- sql/protections/tables_under.sql
+execute $file$
+-- Returns the tables that a view reads, also through other views. Returns none for any other relation.
+create or replace function fencegate.tables_under(view oid) returns setof regclass
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off rows 2
+as $$
+begin
+    return query
+        with recursive used (id) as (
+            select view
+            union
+            select d.refobjid from used
+              join pg_class c on c.oid = used.id and c.relkind = 'v'
+              join pg_rewrite r on r.ev_class = c.oid
+              join pg_depend d on d.classid = r.tableoid and d.objid = r.oid and d.refclassid = c.tableoid)
+        select c.oid::regclass from pg_class c
+         where c.oid = any (array(select id from used)) and c.oid <> view and c.relkind in ('r', 'p');
+end;
+$$;
 $file$;
 
 -- sql/protections/trigger_arguments.sql
@@ -4400,28 +4447,37 @@ execute $file$
 -- a row applies to the table that has its name, and also to the one that has its OID, unless that can be a
 -- coincidence. `relation` is 0 if the table has nothing but the name of the protected one.
 --
+-- A row also stays while a view has its name. Its `relation` is then a protected table under the view, or 0.
+--
 -- It has no `set` clause, so that Postgres inlines it, and reads the triggers of only the wanted table.
 create or replace function fencegate.protections()
     returns table (schema_name name, table_name name, relation oid, fence text, fence_column name, mode text,
                    operations text[])
     language sql stable
 begin atomic
-    with user_table as not materialized (
-        select c.oid as id, n.nspname, c.relname from pg_class c join pg_namespace n on n.oid = c.relnamespace
-         where c.relkind in ('r', 'p')
+    with table_or_view as not materialized (
+        select c.oid as id, n.nspname, c.relname, c.relkind = 'v' as is_view
+          from pg_class c join pg_namespace n on n.oid = c.relnamespace
+         where c.relkind in ('r', 'p', 'v')
+    ), user_table as not materialized (
+        select * from table_or_view where not is_view
     ), by_name as not materialized (
         select u.*, p.* from fencegate.protected_table p
-          join user_table u on (u.nspname, u.relname) = (p.schema_name, p.table_name)
+          join table_or_view u on (u.nspname, u.relname) = (p.schema_name, p.table_name)
     ), by_oid as (
         select u.*, p.* from fencegate.protected_table p
           join user_table u on u.id = p.relation and (u.nspname, u.relname) <> (p.schema_name, p.table_name))
     select distinct on (p.nspname, p.relname) p.nspname, p.relname,
-           case when t.has_triggers or p.id = p.relation then p.id else 0 end,
+           case when p.is_view then coalesce((
+                    select u.id::oid from fencegate.tables_under(p.id) u (id), fencegate.own_triggers(u.id)
+                     order by u.id = p.relation desc, u.id limit 1), 0)
+                when t.has_triggers or p.id = p.relation then p.id else 0 end,
            p.fence, p.fence_column, p.mode, p.operations
       from (select *, true as has_name from by_name union all select *, false from by_oid) p
      cross join lateral (
           select count(*) > 0,
-                 bool_or(o.tgargs = fencegate.trigger_arguments(p.fence, p.fence_column, p.mode)) is true
+                 fencegate.trigger_arguments(p.fence, p.fence_column, p.mode) = any (array_agg(o.tgargs))
+                     is true
             from fencegate.own_triggers(p.id) o) t (has_triggers, has_arguments)
      where p.has_name
         -- A partition has the same triggers as its protected table.
@@ -4524,26 +4580,12 @@ end;
 $$;
 $file$;
 
--- sql/protections/is_fence_column.sql
-execute $file$
--- Returns whether a column of a table can name the fence of each row. Triggers do not see virtual generated columns.
-create or replace function fencegate.is_fence_column(relation oid, name name) returns boolean
-    language plpgsql stable
-as $$
-begin
-    return exists (
-        select from pg_attribute a
-         where a.attrelid = relation and a.attname = name and a.attnum > 0 and not a.attisdropped and a.attgenerated <> 'v'
-           and a.atttypid in ('text'::regtype, 'varchar'::regtype, 'uuid'::regtype, 'int2'::regtype, 'int4'::regtype, 'int8'::regtype));
-end;
-$$;
-$file$;
-
 -- sql/protections/broken_protections.sql
 execute $file$
 -- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
 -- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
--- listed under its new name. A dropped one is not listed until another one has its name.
+-- listed under its new name. A dropped one is not listed until another one has its name. A view with that
+-- name is listed unless it reads a protected table.
 --
 -- It takes no lock on the tables, because gateways call it every minute.
 --
@@ -4552,19 +4594,32 @@ create or replace function fencegate.broken_protections() returns table (protect
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
 begin atomic
     with outdated as (select o.relation from fencegate.outdated_protections() o),
-         stored as (select * from fencegate.protections())
+         stored as (select * from fencegate.protections()),
+         present as (select * from fencegate.present_protections()),
+         -- The row triggers are dropped together with the fence column.
+         without_column as (
+             select p.relation, p.fence_column from present p
+              where p.fence_column is not null and not fencegate.is_fence_column(p.relation, p.fence_column)
+                and not exists (select from fencegate.own_triggers(p.relation) t
+                                 where t.tgname like 'fencegate\_row\_%'))
     select o.relation::text,
            'its triggers are from an earlier version; as its owner, run: call fencegate.renew_protections()'
       from outdated o
+    union all
+    select w.relation::text,
+           format('its fence column %I is gone, so add it again or protect the table by another column',
+                  w.fence_column)
+      from without_column w
     union all
     select p.relation::text,
            case when r.is_renamed
                 then 'its fence column was renamed, and another has its name, so all writes are refused'
                 else 'a trigger was dropped, disabled or replaced' end
-      from fencegate.present_protections() p
+      from present p
       join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
      cross join lateral (
           select bool_or(fencegate.condition_column(p.relation, t.tgname) not in ('', p.fence_column))
+                     filter (where p.fence_column is not null and t.tgqual is not null)
                      and fencegate.is_fence_column(p.relation, p.fence_column),
                  bool_or(t.tgenabled <> 'A')
             from fencegate.own_triggers(p.relation) t) r (is_renamed, is_disabled)
@@ -4574,18 +4629,21 @@ begin atomic
     union all
     select format('%I.%I', p.schema_name, p.table_name),
            -- A restore changes the OID, too.
-           case when c.oid <> p.relation then 'another table has its name now, or it has lost its triggers'
+           case when c.relkind = 'v' then 'a view has its name now, and no table under the view is protected'
+                when c.oid <> p.relation then 'another table has its name now, or it has lost its triggers'
                 else 'a trigger was dropped, disabled or replaced' end
       from stored p
       join pg_namespace n on n.nspname = p.schema_name
       join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
      cross join lateral (
-          -- As in pg_trigger.tgargs and tgtype.
+          -- As in pg_trigger.tgargs and tgtype. The offset has them computed once, and not for each trigger.
           select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode),
                  4 * ('insert' = any (p.operations))::int + 8 * ('delete' = any (p.operations))::int
                      + 16 * ('update' = any (p.operations))::int
+          offset 0
       ) as expected (arguments, events)
-     where c.oid not in (select o.relation from outdated o)
+     where c.oid not in (select o.relation from outdated o union all select w.relation from without_column w)
+       and (c.relkind <> 'v' or p.relation = 0)
        and (exists (
                 select from fencegate.wanted_triggers(c.oid, p.fence, p.fence_column, p.mode, p.operations) w
                  where w.relation = c.oid and not exists (
@@ -4906,13 +4964,19 @@ create or replace function fencegate.lost_protections()
     returns table (protected_table text, fence text, problem text, remedy text, warning text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
 begin atomic
-    with known (name, is_stored, fence, fence_column, mode, operations) as (
-        select format('%I.%I', p.schema_name, p.table_name), true, rtrim(p.fence, '/'), p.fence_column, p.mode,
-               p.operations
+    with known (name, target, is_stored, fence, fence_column, mode, operations) as (
+        select format('%I.%I', p.schema_name, p.table_name),
+               -- A view cannot be protected. If it reads several tables, their owner has to choose.
+               case when c.relkind <> 'v' then format('%I.%I', p.schema_name, p.table_name)
+                    else (select case count(*) when 1 then min(t::text) else '<a table under the view>' end
+                            from fencegate.tables_under(c.oid) t) end,
+               true, rtrim(p.fence, '/'), p.fence_column, p.mode, p.operations
           from fencegate.protections() p
+          join pg_namespace n on n.nspname = p.schema_name
+          join pg_class c on c.relnamespace = n.oid and c.relname = p.table_name
         union all
         -- Only its triggers know the arguments of a detached partition.
-        select p.relation::text, false, p.fence, p.fence_column, p.mode, p.operations
+        select p.relation::text, p.relation::text, false, p.fence, p.fence_column, p.mode, p.operations
           from fencegate.present_protections() p
     ), renewable (name) as (
         select o.relation::text from fencegate.outdated_protections() o
@@ -4920,7 +4984,8 @@ begin atomic
         select c.relation::text from fencegate.copied_protections() c)
     select distinct on (b.protected_table)
            b.protected_table, case when p.fence_column is null then p.fence end, r.problem, r.remedy,
-           format('%s is not protected any more: %s. If that is intended, call fencegate.unprotect(%L). '
+           format('%s is not protected any more: %s. If a migration has caused that, see docs/migrations.md, '
+                  'or the next one may do the same. If it is intended, call fencegate.unprotect(%L). '
                   'Otherwise run as the table''s owner: %s',
                   b.protected_table, r.problem, b.protected_table, r.remedy)
       from fencegate.broken_protections() b
@@ -4930,7 +4995,7 @@ begin atomic
           select split_part(b.problem, ';', 1),
                  case when p.name in (select name from renewable) then 'call fencegate.renew_protections();'
                  else format('select fencegate.protect(%s);', concat_ws(', ',
-                     quote_literal(p.name),
+                     quote_literal(p.target),
                      case when p.fence_column is null then 'fence => ' || quote_literal(p.fence) end,
                      'fence_column => ' || quote_literal(p.fence_column),
                      case when p.fence_column is not null then 'fence_prefix => ' || quote_literal(p.fence) end,
@@ -5011,12 +5076,14 @@ begin
                 where (p.schema_name, p.table_name) = (schema, relation.relname) and p.relation <> target) then
         perform fencegate.follow_tables();
     end if;
-    -- Also under the name that it had before. After a restore another table may have its number.
+    -- Also under the name that it had before. After a restore another table may have its number. A view with
+    -- that name keeps its row for as long as the table is protected.
     delete from fencegate.protected_table p
      where (p.schema_name, p.table_name) = (schema, relation.relname)
         or p.relation = target and not exists (
                select from pg_class c join pg_namespace n on n.oid = c.relnamespace
-                where (n.nspname, c.relname) = (p.schema_name, p.table_name) and c.relkind in ('r', 'p'));
+                where (n.nspname, c.relname) = (p.schema_name, p.table_name)
+                  and (c.relkind in ('r', 'p') or c.relkind = 'v' and remember_protection.mode is not null));
     if mode is not null then
         insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
         values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,
@@ -7232,6 +7299,7 @@ grant execute on function
     fencegate.protections(),
     fencegate.trigger_arguments(text, name, text),
     fencegate.partition_tree(regclass),
+    fencegate.tables_under(oid),
     fencegate.is_fence_column(oid, name),
     fencegate.wanted_triggers(regclass, text, name, text, text[]),
     fencegate.own_triggers(regclass),
@@ -7400,9 +7468,15 @@ $$;
 $file$;
     end if;
     perform fencegate.note_protected_schemas();
-    for step in select warning from fencegate.setup_warnings() warning loop
-        raise warning '%', step.warning;
-    end loop;
+    -- An upgrade pauses the jobs until it commits, and this check takes time for each protected table.
+    if is_upgrade and (select count(*) from fencegate.protected_table) > 500 then
+        raise warning 'to keep the pause of jobs short, this upgrade has not checked the protected tables. '
+                      'Migrate again, or run: select * from fencegate.setup_warnings()';
+    else
+        for step in select warning from fencegate.setup_warnings() warning loop
+            raise warning '%', step.warning;
+        end loop;
+    end if;
 
     -- The caller's transaction may go on.
     perform set_config('search_path', path, true), set_config('client_min_messages', messages, true);

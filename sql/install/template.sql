@@ -126,9 +126,15 @@ begin
         @file install/restore_protections.sql
     end if;
     perform fencegate.note_protected_schemas();
-    for step in select warning from fencegate.setup_warnings() warning loop
-        raise warning '%', step.warning;
-    end loop;
+    -- An upgrade pauses the jobs until it commits, and this check takes time for each protected table.
+    if is_upgrade and (select count(*) from fencegate.protected_table) > 500 then
+        raise warning 'to keep the pause of jobs short, this upgrade has not checked the protected tables. '
+                      'Migrate again, or run: select * from fencegate.setup_warnings()';
+    else
+        for step in select warning from fencegate.setup_warnings() warning loop
+            raise warning '%', step.warning;
+        end loop;
+    end if;
 
     -- The caller's transaction may go on.
     perform set_config('search_path', path, true), set_config('client_min_messages', messages, true);

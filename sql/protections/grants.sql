@@ -11,6 +11,7 @@ grant execute on function
     fencegate.protections(),
     fencegate.trigger_arguments(text, name, text),
     fencegate.partition_tree(regclass),
+    fencegate.tables_under(oid),
     fencegate.is_fence_column(oid, name),
     fencegate.wanted_triggers(regclass, text, name, text, text[]),
     fencegate.own_triggers(regclass),

@@ -6,6 +6,8 @@ begin atomic
     select p.* from fencegate.present_protections() p
      where not exists (select from fencegate.own_triggers(p.relation) t
                         where t.tgname like 'fencegate\_row\_%')
+           -- `drop column ... cascade` of the fence column drops the row triggers, too.
+           and (p.fence_column is null or fencegate.is_fence_column(p.relation, p.fence_column))
         -- Only the top level had a trigger for rows that move. fencegate.wanted_triggers is slow, so it
         -- comes last.
         or case when p.fence_column is not null and 'insert' <> all (p.operations) and exists (

@@ -5,28 +5,37 @@
 -- a row applies to the table that has its name, and also to the one that has its OID, unless that can be a
 -- coincidence. `relation` is 0 if the table has nothing but the name of the protected one.
 --
+-- A row also stays while a view has its name. Its `relation` is then a protected table under the view, or 0.
+--
 -- It has no `set` clause, so that Postgres inlines it, and reads the triggers of only the wanted table.
 create or replace function fencegate.protections()
     returns table (schema_name name, table_name name, relation oid, fence text, fence_column name, mode text,
                    operations text[])
     language sql stable
 begin atomic
-    with user_table as not materialized (
-        select c.oid as id, n.nspname, c.relname from pg_class c join pg_namespace n on n.oid = c.relnamespace
-         where c.relkind in ('r', 'p')
+    with table_or_view as not materialized (
+        select c.oid as id, n.nspname, c.relname, c.relkind = 'v' as is_view
+          from pg_class c join pg_namespace n on n.oid = c.relnamespace
+         where c.relkind in ('r', 'p', 'v')
+    ), user_table as not materialized (
+        select * from table_or_view where not is_view
     ), by_name as not materialized (
         select u.*, p.* from fencegate.protected_table p
-          join user_table u on (u.nspname, u.relname) = (p.schema_name, p.table_name)
+          join table_or_view u on (u.nspname, u.relname) = (p.schema_name, p.table_name)
     ), by_oid as (
         select u.*, p.* from fencegate.protected_table p
           join user_table u on u.id = p.relation and (u.nspname, u.relname) <> (p.schema_name, p.table_name))
     select distinct on (p.nspname, p.relname) p.nspname, p.relname,
-           case when t.has_triggers or p.id = p.relation then p.id else 0 end,
+           case when p.is_view then coalesce((
+                    select u.id::oid from fencegate.tables_under(p.id) u (id), fencegate.own_triggers(u.id)
+                     order by u.id = p.relation desc, u.id limit 1), 0)
+                when t.has_triggers or p.id = p.relation then p.id else 0 end,
            p.fence, p.fence_column, p.mode, p.operations
       from (select *, true as has_name from by_name union all select *, false from by_oid) p
      cross join lateral (
           select count(*) > 0,
-                 bool_or(o.tgargs = fencegate.trigger_arguments(p.fence, p.fence_column, p.mode)) is true
+                 fencegate.trigger_arguments(p.fence, p.fence_column, p.mode) = any (array_agg(o.tgargs))
+                     is true
             from fencegate.own_triggers(p.id) o) t (has_triggers, has_arguments)
      where p.has_name
         -- A partition has the same triggers as its protected table.

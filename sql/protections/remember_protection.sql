@@ -22,12 +22,14 @@ begin
                 where (p.schema_name, p.table_name) = (schema, relation.relname) and p.relation <> target) then
         perform fencegate.follow_tables();
     end if;
-    -- Also under the name that it had before. After a restore another table may have its number.
+    -- Also under the name that it had before. After a restore another table may have its number. A view with
+    -- that name keeps its row for as long as the table is protected.
     delete from fencegate.protected_table p
      where (p.schema_name, p.table_name) = (schema, relation.relname)
         or p.relation = target and not exists (
                select from pg_class c join pg_namespace n on n.oid = c.relnamespace
-                where (n.nspname, c.relname) = (p.schema_name, p.table_name) and c.relkind in ('r', 'p'));
+                where (n.nspname, c.relname) = (p.schema_name, p.table_name)
+                  and (c.relkind in ('r', 'p') or c.relkind = 'v' and remember_protection.mode is not null));
     if mode is not null then
         insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
         values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,

@@ -13,7 +13,7 @@
 create or replace function fencegate.wanted_triggers(
     target regclass, fence text, fence_column name, mode text, operations text[]
 ) returns table (relation regclass, name name, definition text)
-    language plpgsql stable set search_path = pg_catalog, pg_temp
+    language plpgsql stable set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan
 as $$
 declare
     by_column boolean := fence_column is not null;
@@ -25,23 +25,31 @@ declare
     -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
     -- may count as one.
     hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
-    is_generated boolean := exists (
-        select from fencegate.partition_tree(target) p join pg_attribute a on a.attrelid = p.relid
-         where a.attname = fence_column and a.attgenerated <> '');
-    -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
-    has_transition_tables boolean := by_column and not is_generated and not exists (
-        select from fencegate.partition_tree(target) p join pg_class c on c.oid = p.relid
-         where c.relkind = 'f');
+    -- Both are null for a table that is not in a partition tree.
+    parts oid[];
+    levels int[];
+    is_generated boolean := false;
+    has_transition_tables boolean := by_column;
     part record;
     event text;
     events text[];
     key text;
     condition text;
 begin
+    -- For a join with this function, Postgres would read whole catalogs, once for each protected table.
+    select array_agg(p.relid), array_agg(p.level) into parts, levels from fencegate.partition_tree(target) p;
+    if by_column and parts is not null then
+        is_generated := exists (
+            select from pg_attribute a
+             where a.attrelid = any (parts) and a.attname = fence_column and a.attgenerated <> '');
+        -- They take no rows of foreign tables, and can lack the generated value of a partition's row.
+        has_transition_tables := not is_generated
+            and not exists (select from pg_class c where c.oid = any (parts) and c.relkind = 'f');
+    end if;
     for part in
-        select c.oid, c.relkind, coalesce(p.level, 0) as level
-          from pg_class c left join fencegate.partition_tree(target) p on p.relid = c.oid
-         where c.oid = any (target || array(select t.relid from fencegate.partition_tree(target) t))
+        select p.oid, c.relkind, p.level
+          from unnest(coalesce(parts, array[target::oid]), coalesce(levels, '{0}')) p (oid, level)
+         cross join lateral (select c.relkind from pg_class c where c.oid = p.oid offset 0) c
     loop
         relation := part.oid;
 

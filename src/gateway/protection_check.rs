@@ -47,6 +47,7 @@ impl LostProtections {
                 table = lost.table,
                 problem = lost.problem,
                 remedy = lost.remedy,
+                see = "docs/migrations.md",
                 "table has lost its protection"
             );
         }

@@ -73,7 +73,8 @@ async fn migrate_warns_every_role_and_protects_nothing() {
         let remedy = "select fencegate.protect('public.t', fence => 'f', mode => 'enforce');";
         let warnings = log
             .lines()
-            .filter(|line| line.contains("WARN") && line.contains(remedy));
+            .filter(|line| line.contains("WARN") && line.contains(remedy))
+            .filter(|line| line.contains("docs/migrations.md"));
         assert_eq!(warnings.count(), 1, "{url}: {log}");
     }
     table.session.must("insert into t values (1)").await;
@@ -90,6 +91,8 @@ async fn protection_follows_its_table() {
     let rename = "alter table a rename to c";
     let renamed = "public.b=g public.c=f";
     let replace = format!("{rename}; create table a (id int)");
+    let view = format!("{rename}; create view a as table c");
+    let with_view = "public.a=f public.b=g public.c=f";
     let restore = "update fencegate.protected_table set relation = 'free'::regclass";
     for (change, known, lost) in [
         (rename, renamed, ""),
@@ -97,7 +100,33 @@ async fn protection_follows_its_table() {
         ("alter schema public rename to shop", "shop.a=f shop.b=g", ""),
         ("drop table a", "public.b=g", ""),
         (&format!("{rename}; {}", drop_triggers("c")), renamed, "public.c"),
-        (&format!("{rename}; create view a as table c"), renamed, ""),
+        (&view, with_view, ""),
+        (
+            &format!("{view}; select fencegate.protect('c', 'f')"),
+            with_view,
+            "",
+        ),
+        (&format!("{view}; select fencegate.unprotect('a')"), renamed, ""),
+        (
+            &format!("{view}; select fencegate.follow_tables(); select fencegate.unprotect('c')"),
+            "public.b=g",
+            "",
+        ),
+        (
+            &format!("{view}; {}", drop_triggers("c")),
+            with_view,
+            "public.a public.c",
+        ),
+        (
+            &format!("{rename}; create view v as table c; create view a as table v"),
+            with_view,
+            "",
+        ),
+        (
+            "drop table a; create view a as table free",
+            "public.a=f public.b=g",
+            "public.a",
+        ),
         (
             &format!("{rename}; select fencegate.unprotect('c')"),
             "public.b=g",
@@ -126,6 +155,95 @@ async fn protection_follows_its_table() {
         }
         session.must("rollback").await;
     }
+}
+
+#[tokio::test]
+async fn remedy_for_a_view_protects_the_table_under_it() {
+    let mut table = with(
+        "create table t (id int); select fencegate.protect('t', 'f');
+         create table newer (id bigint); drop table t; create view t as table newer",
+    )
+    .await;
+    let session = &mut table.session;
+    let problem = session
+        .text("select problem from fencegate.lost_protections()")
+        .await;
+    assert!(problem.contains("a view has its name"), "{problem}");
+    let remedy = session
+        .text("select remedy from fencegate.lost_protections()")
+        .await;
+    session.must(&remedy).await;
+    assert_eq!(session.text(LOST).await, "");
+    assert_eq!(session.run("insert into t values (1)").await, Err("ZF003".into()));
+}
+
+#[tokio::test]
+async fn dropped_fence_column_is_named() {
+    let mut table = with(
+        "create table t (id int, tenant int, shop int);
+         select fencegate.protect('t', fence_column => 'tenant'); alter table t drop column tenant cascade",
+    )
+    .await;
+    let log = log_of_migrate(&table.backend.url).await;
+    assert_eq!(log.matches("its fence column tenant is gone").count(), 1, "{log}");
+    assert!(!log.contains("earlier version"), "{log}");
+    let session = &mut table.session;
+    assert_eq!(session.run("select fencegate.broken_protections()").await, Ok(1));
+    let remedy = session
+        .text("select remedy from fencegate.lost_protections()")
+        .await;
+    for cure in [
+        format!("alter table t add tenant int; {remedy}"),
+        remedy.replace("tenant", "shop"),
+    ] {
+        session.must(&format!("begin; {cure}")).await;
+        assert_eq!(session.text(LOST).await, "", "{cure}");
+        session.must("rollback").await;
+    }
+}
+
+/// An upgrade runs the check while jobs are paused, and gateways run it every minute.
+#[tokio::test]
+async fn check_reads_no_whole_catalog_for_each_table() {
+    let mut table = with(
+        "do $$ begin for n in 1..100 loop
+             execute format('create table t%s (id int, fence text)', n);
+             perform fencegate.protect(('t' || n)::regclass, case when n % 2 = 0 then 'f' end,
+                                       case when n % 2 = 1 then 'fence' end);
+         end loop; end $$; analyze",
+    )
+    .await;
+    let session = &mut table.session;
+    let rows_read =
+        "select seq_tup_read + idx_tup_fetch from pg_stat_xact_sys_tables where relname = 'pg_attribute'";
+    // With thousands of tables, Postgres chooses nested loops by itself.
+    session
+        .must("set enable_hashjoin = off; set enable_mergejoin = off; begin")
+        .await;
+    let before: u64 = session.text(rows_read).await.parse().unwrap();
+    assert_eq!(session.text(LOST).await, "");
+    let after: u64 = session.text(rows_read).await.parse().unwrap();
+    let columns_read = after - before;
+    assert!((1..10_000).contains(&columns_read), "{columns_read}");
+}
+
+#[tokio::test]
+async fn upgrade_of_many_tables_leaves_the_check_to_the_next_run() {
+    let mut table = with(
+        "do $$ begin for n in 1..501 loop
+             execute format('create table t%s ()', n);
+             perform fencegate.protect(('t' || n)::regclass, 'f', operations => 'insert');
+         end loop; end $$;
+         alter table t1 disable trigger user",
+    )
+    .await;
+    let older = "create or replace function fencegate.revision() returns int language sql as 'select 1'";
+    table.session.must(older).await;
+    let lost = "public.t1 is not protected";
+    let log = log_of_migrate(&table.backend.url).await;
+    assert!(log.contains("has not checked") && !log.contains(lost), "{log}");
+    let log = log_of_migrate(&table.backend.url).await;
+    assert!(!log.contains("has not checked") && log.contains(lost), "{log}");
 }
 
 #[tokio::test]

@@ -186,3 +186,18 @@ async fn protected_table_is_served_under_its_new_name() {
         .request("POST", "/v1/fences/billing/tables/shop.invoice");
     insert.token(&token).body(r#"{"id": 1}"#).await.expect(201);
 }
+
+#[tokio::test]
+async fn view_with_the_old_name_of_a_table_has_its_fence_unless_the_flag_names_one() {
+    let rename = "select fencegate.protect('invoice', fence => 'billing');
+                  alter table invoice rename to bill; create view invoice as table bill;
+                  select fencegate.follow_tables()";
+    for (table, fence) in [
+        ("invoice:key=id", "billing"),
+        ("invoice:key=id:fence=other", "other"),
+    ] {
+        let served = ServedTables::start(&[INVOICES, rename], &[table]).await;
+        let read = format!("GET {fence}/tables/invoice/7 -> 200");
+        served.client.exchange([], &read).await;
+    }
+}

@@ -201,3 +201,32 @@ async fn error_names_the_reason() {
     let error = terminal.fail(1, "fencegate protect invoice --fence f");
     assert!(error.contains("fencegate migrate"), "{error}");
 }
+
+#[tokio::test]
+async fn fence_with_the_name_of_a_column_gets_a_warning() {
+    let (_backend, _, terminal) = open().await;
+    let output = terminal.run("fencegate protect invoice --fence ledger 2>&1");
+    assert_eq!(output.matches("--fence-column").count(), 1, "{output}");
+    for flag in ["--fence billing", "--fence xmin", "--fence-column ledger"] {
+        let output = terminal.run(&format!("fencegate protect invoice {flag} 2>&1"));
+        assert!(!output.contains("has a column"), "{flag}: {output}");
+    }
+}
+
+#[tokio::test]
+async fn doctor_accepts_a_view_with_the_old_name_while_its_table_is_protected() {
+    let (mut terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
+    terminal.set("DATABASE_URL", &server.url());
+    let mut session = Session::open(&server.url()).await;
+    session.must("create table invoice (id int, ledger text)").await;
+    terminal.run("fencegate migrate && fencegate protect invoice --fence-column ledger");
+    session
+        .must("alter table invoice rename to bill; create view invoice as select id from bill")
+        .await;
+    terminal.run("fencegate migrate && fencegate doctor");
+    session
+        .must("drop table bill cascade; create table newer (id int); create view invoice as table newer")
+        .await;
+    let report = terminal.fail(4, "fencegate doctor >&2");
+    assert!(report.contains("a view has its name"), "{report}");
+}

@@ -71,7 +71,7 @@ const PROTECTIONS_QUERY: &str = "
                           where fencegate.condition_column(c.oid, t.tgname) not in ('', p.fence_column))
       ) renamed (is_watched)
      where b.problem is not null
-        or c.oid is not null and p.fence_column is not null
+        or c.relkind <> 'v' and p.fence_column is not null
            and not fencegate.is_fence_column(c.oid, p.fence_column)
         or exists (select from pg_partition_tree(c.oid) part
                     where not exists (select from fencegate.own_triggers(part.relid)))
@@ -406,7 +406,7 @@ async fn check_settings(report: &mut Report, pool: &PrimaryPool) -> anyhow::Resu
 fn report_broken_protection(report: &mut Report, table: &str, problem: &str, protect: &str) {
     report
         .add(Unsafe, format!("{table} is not protected any more: {problem}"))
-        .why("stale holders can write to it")
+        .why("stale holders can write to it. If a migration has caused that, see docs/migrations.md")
         .remedy(format!(
             "{protect}; or, if that is intended, fencegate unprotect {table}"
         ));

@@ -241,7 +241,8 @@ impl TableDefinition {
 }
 
 /// Returns the fence of the operator's flag or of the table's protection. If both have one, it is the same,
-/// except that the flag may omit the prefix.
+/// except that the flag may omit the prefix. A view only has the protection of the table whose name it has
+/// taken, so there the flag wins.
 fn choose_fence(table: &Table, relation: &RelationDescription) -> Result<TableFence, RowError> {
     let invalid = |error| table.unusable(&format!("its protection is invalid: {error}"));
     let protection = match (&relation.fence, &relation.fence_column) {
@@ -259,7 +260,7 @@ fn choose_fence(table: &Table, relation: &RelationDescription) -> Result<TableFe
         {
             return Ok(TableFence::Column(protected));
         }
-        (Some(given), Some(protection)) if given != protection => {
+        (Some(given), Some(protection)) if given != protection && relation.kind != 'v' => {
             format!("it is protected with another fence, fence column or prefix. Write only --table {name}")
         }
         (Some(fence), _) | (_, Some(fence)) => return Ok(fence),
