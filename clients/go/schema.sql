@@ -1824,7 +1824,7 @@ create or replace function fencegate.require_durable_commit() returns void
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$
 declare
-    -- An assignment costs less than `perform`, and each renewal calls this function.
+    -- An assignment costs less than `perform`.
     ignored bigint;
 begin
     if current_setting('synchronous_commit') not in ('on', 'remote_apply') then
@@ -3776,6 +3776,7 @@ as $$
 declare
     hash bytea := fencegate.token_hash(token);
     run text := fencegate.server_run();
+    is_renewed boolean;
 begin
     if pg_is_in_recovery() then
         perform fencegate.refuse_standby();
@@ -3793,8 +3794,6 @@ begin
     if not pg_try_advisory_xact_lock_shared(fencegate.token_lock(hash)) then
         perform fencegate.limit_idle_time('3s');
     end if;
-    -- After a crash that lost the renewal, another client could acquire the fence before the holder's deadline.
-    perform fencegate.require_durable_commit();
     update fencegate.current_token t
        set ttl = case when t.ttl is not null then coalesce(renew.ttl, t.ttl) end,
            lock_ttl = case when t.lock_ttl is not null then coalesce(renew.ttl, t.lock_ttl) end,
@@ -3802,7 +3801,15 @@ begin
                              then clock_timestamp() + coalesce(renew.ttl, t.ttl, t.lock_ttl) end,
            generation = case when regained then gen_random_uuid() else t.generation end, server_run = run
      where t.holder = hash and t.name = fence collate "POSIX" and fencegate.is_renewable(t, run);
-    return found;
+    is_renewed := found;
+    -- After a crash that lost the renewal, another client could acquire the fence before the holder's
+    -- deadline. With the usual settings, the changed row makes the commit wait, so renewals need not queue
+    -- for the sequence of fencegate.require_durable_commit.
+    if not is_renewed or current_setting('synchronous_commit') not in ('on', 'remote_apply')
+       or current_setting('client_min_messages') = 'error' then
+        perform fencegate.require_durable_commit();
+    end if;
+    return is_renewed;
 end;
 $$;
 $file$;
@@ -3845,8 +3852,11 @@ begin
          where t.name = any (array(select h.name from held h))
     )
     select array_agg(h.n order by h.n) into renewed from held h;
-    -- It locks a sequence. fencegate.uninstall locks that after current_token, so the order must be the same.
-    perform fencegate.require_durable_commit();
+    -- As in fencegate.renew. It locks a sequence, which fencegate.uninstall also locks after current_token.
+    if renewed is null or current_setting('synchronous_commit') not in ('on', 'remote_apply')
+       or current_setting('client_min_messages') = 'error' then
+        perform fencegate.require_durable_commit();
+    end if;
     return coalesce(renewed, '{}');
 end;
 $$;

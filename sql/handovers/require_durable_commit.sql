@@ -8,7 +8,7 @@ create or replace function fencegate.require_durable_commit() returns void
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$
 declare
-    -- An assignment costs less than `perform`, and each renewal calls this function.
+    -- An assignment costs less than `perform`.
     ignored bigint;
 begin
     if current_setting('synchronous_commit') not in ('on', 'remote_apply') then

@@ -16,6 +16,7 @@ as $$
 declare
     hash bytea := fencegate.token_hash(token);
     run text := fencegate.server_run();
+    is_renewed boolean;
 begin
     if pg_is_in_recovery() then
         perform fencegate.refuse_standby();
@@ -33,8 +34,6 @@ begin
     if not pg_try_advisory_xact_lock_shared(fencegate.token_lock(hash)) then
         perform fencegate.limit_idle_time('3s');
     end if;
-    -- After a crash that lost the renewal, another client could acquire the fence before the holder's deadline.
-    perform fencegate.require_durable_commit();
     update fencegate.current_token t
        set ttl = case when t.ttl is not null then coalesce(renew.ttl, t.ttl) end,
            lock_ttl = case when t.lock_ttl is not null then coalesce(renew.ttl, t.lock_ttl) end,
@@ -42,6 +41,14 @@ begin
                              then clock_timestamp() + coalesce(renew.ttl, t.ttl, t.lock_ttl) end,
            generation = case when regained then gen_random_uuid() else t.generation end, server_run = run
      where t.holder = hash and t.name = fence collate "POSIX" and fencegate.is_renewable(t, run);
-    return found;
+    is_renewed := found;
+    -- After a crash that lost the renewal, another client could acquire the fence before the holder's
+    -- deadline. With the usual settings, the changed row makes the commit wait, so renewals need not queue
+    -- for the sequence of fencegate.require_durable_commit.
+    if not is_renewed or current_setting('synchronous_commit') not in ('on', 'remote_apply')
+       or current_setting('client_min_messages') = 'error' then
+        perform fencegate.require_durable_commit();
+    end if;
+    return is_renewed;
 end;
 $$;

@@ -34,8 +34,11 @@ begin
          where t.name = any (array(select h.name from held h))
     )
     select array_agg(h.n order by h.n) into renewed from held h;
-    -- It locks a sequence. fencegate.uninstall locks that after current_token, so the order must be the same.
-    perform fencegate.require_durable_commit();
+    -- As in fencegate.renew. It locks a sequence, which fencegate.uninstall also locks after current_token.
+    if renewed is null or current_setting('synchronous_commit') not in ('on', 'remote_apply')
+       or current_setting('client_min_messages') = 'error' then
+        perform fencegate.require_durable_commit();
+    end if;
     return coalesce(renewed, '{}');
 end;
 $$;
