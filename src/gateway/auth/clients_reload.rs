@@ -63,8 +63,8 @@ impl Reloadable for ClientsReload {
         let Some(text) = self.read_if_stable()?.filter(|text| *text != before.clients.text) else {
             return Ok(false);
         };
-        // That is what a failed `command >clients.toml` leaves behind.
-        if text.is_empty() {
+        // That is what a failed `command >clients.toml` or `echo "$(command)" >clients.toml` leaves behind.
+        if crate::text::trim(&text).is_empty() {
             let detail = "it is empty: to remove all clients, leave a comment in it, or send SIGHUP";
             return Err(ReferencedFileError::new(&self.path, detail));
         }

@@ -38,6 +38,12 @@ async fn key_is_rotated_and_unusable_files_change_nothing() {
     assert_ignored("it is empty").await;
     fs::write(old.path(), "[clients.worker]").unwrap();
     assert_ignored("missing field").await;
+    fs::write(old.path(), " \r\n\t\n").unwrap();
+    eventually(CONDITION_TIMEOUT, async || {
+        process.log().matches("it is empty").count() > 1 || process.log().contains("clients reloaded")
+    })
+    .await;
+    assert!(is_accepted(&client, &old).await, "white space");
     fs::remove_file(old.path()).unwrap();
     assert_ignored("it cannot be read").await;
 
