@@ -59,6 +59,14 @@ fn complete(api: &mut Value) {
     let row = &mut api["paths"]["/v1/fences/{fence}/tables/{table}/{*key}"];
     add_head_request(row, "headRow", "Read the version of a row");
     describe_row_bodies(&mut api["paths"]);
+    // These bodies may be left out. With a `null` alternative, a generated Python client fails to do that.
+    for method in ["post", "put"] {
+        let body = &mut api["paths"]["/v1/fences/{fence}/lease"][method]["requestBody"];
+        let schema = &mut body["content"]["application/json"]["schema"];
+        *schema = schema["oneOf"][0].take();
+    }
+    let call = &mut api["paths"]["/v1/fences/{fence}/functions/{function}"]["post"];
+    call["requestBody"]["content"]["application/json"]["schema"]["type"] = json!("object");
     // The requests that use the token of a lease.
     let use_token = |operation| {
         let parameters =

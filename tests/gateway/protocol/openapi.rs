@@ -74,3 +74,19 @@ fn operations_are_complete() {
         );
     }
 }
+
+/// With such an alternative, openapi-python-client generates a client that cannot leave the body out.
+#[test]
+fn optional_bodies_have_no_null_alternative() {
+    let mut optional = Vec::new();
+    for (method, path, operation) in operations() {
+        let body = &operation["requestBody"];
+        if body.is_object() && body["required"] != true {
+            let schema = &body["content"]["application/json"]["schema"];
+            let is_object = schema["$ref"].is_string() || schema["type"] == "object";
+            assert!(is_object, "{method} {path}: {schema}");
+            optional.push(operation["operationId"].clone());
+        }
+    }
+    assert_eq!(optional, ["callFunction", "acquireLease", "renewLease"]);
+}
