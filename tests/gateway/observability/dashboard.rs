@@ -472,3 +472,45 @@ async fn dashboard_begins_with_a_lost_protection() {
     let remedy = "select fencegate.protect('public.invoice', fence => 'billing', mode => 'enforce');";
     assert!(first.as_str().unwrap().contains(remedy), "{first}");
 }
+
+#[tokio::test]
+async fn page_of_a_fence_shows_its_lost_protection() {
+    let backend = Backend::postgres().await;
+    let lose =
+        "create table invoice (id int); create table report (id int); create table payment (tenant text);
+        select fencegate.protect('invoice', 'billing'), fencegate.protect('report', 'reports'),
+               fencegate.protect('payment', fence_column => 'tenant');
+        alter table invoice disable trigger user; alter table report disable trigger user;
+        alter table payment disable trigger user";
+    backend.session().await.must(lose).await;
+    let gateway = InProcessGateway::start(&backend.url, None, Default::default()).await;
+    let browser = Browser::open(&gateway.client()).await;
+    browser.shows("3 tables have lost their protection").await;
+    browser.run("location.hash = 'billing'").await;
+    browser.shows("2 tables have lost their protection").await;
+    let text = browser.text().await;
+    assert!(
+        text.contains("public.invoice") && text.contains("public.payment"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn copy_button_and_failed_job_are_readable_on_a_telephone() {
+    let backend = Backend::postgres().await;
+    let script = "create table invoice (id int); select fencegate.protect('invoice', 'billing');
+        drop trigger fencegate_statement on invoice;
+        select fencegate.release('report', fencegate.acquire('report', '1 h', 'false on vm'),
+                                 exit_code => 1)";
+    backend.session().await.must(script).await;
+    let gateway = InProcessGateway::start(&backend.url, None, Default::default()).await;
+    let browser = Browser::open(&gateway.client()).await;
+    browser.shows("A table has lost its protection").await;
+    let count_lines = "const range = document.createRange();
+        range.selectNodeContents(document.querySelector('.command > span'));
+        return range.getClientRects().length";
+    assert_eq!(browser.run(count_lines).await, 1);
+    browser
+        .shows("The run of “false on vm” failed with exit code 1.")
+        .await;
+}

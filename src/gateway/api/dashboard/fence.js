@@ -9,6 +9,7 @@ function loadFence(fence) {
   return awaitAll({
     main: get(path),
     served: get('/v1/served'),
+    troubles: get('/v1/troubles', { prefix: fence, limit: 1 }),
     records: get(path + '/records', { limit: MAX_ROWS }),
     times: get(path + '/times'),
     history: get(path + '/history', { limit: MAX_HOLDERS }),
@@ -81,6 +82,7 @@ function fencePage(fence, parts) {
   return [
     make('h2', { class: 'title' }, back, ' ', fence),
     parts.main && [
+      lostProtectionAlerts(parts.troubles.body, fence),
       scheduledTimesSection(parts.times), timelineSection(parts),
       make('div', { class: 'columns' },
         column(fenceSection(parts.main), recordsSection(parts.records)),

@@ -3,7 +3,7 @@
 const JOB_BADGES = { overdue: 'bad', failed: 'bad', running: 'plain', succeeded: 'good' };
 
 function lastRunText({ last_outcome: outcome, last_run_at: beganAt, exit_code: exitCode, label }) {
-  const run = label ? 'The run on ' + holderText(label) : 'The last run';
+  const run = label ? `The run of “${holderText(label)}”` : 'The last run';
   switch (outcome) {
     case 'held': return `${run} has lasted ${since(beganAt)}.`;
     case 'failed': return `${run} ${failureText(exitCode)}.`;

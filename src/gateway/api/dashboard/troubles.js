@@ -66,7 +66,9 @@ function troublesSection(troubles, { jobs }) {
   });
 }
 
-function lostProtectionAlerts({ lost_protections: tables = [] }) {
+/** Lists all tables, or those that a fence may guard. A table with a fence column may have rows of any. */
+function lostProtectionAlerts({ lost_protections: all = [] }, fence = '') {
+  const tables = all.filter((lost) => !fence || (lost.fence ?? fence) === fence);
   if (!tables.length) return null;
   const title = tables.length === 1 ? 'A table has lost its protection'
     : `${tables.length} tables have lost their protection`;
