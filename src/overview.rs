@@ -20,6 +20,13 @@ const MAX_SEARCHED_FENCES: u32 = 10_000;
 /// For how many of those the lock service is queried, which takes a request for each.
 const MAX_QUERIED_LOCKS: u32 = 1_000;
 
+/// Follows the name of a holder that only shares the lock service.
+pub const OF_OTHER_DATABASE: &str = "a client of another database";
+
+/// What to do about such a holder.
+pub const OTHER_DATABASE_ADVICE: &str =
+    "Both databases use the same lock service and prefix: give each its own prefix in --locks";
+
 /// The servers, jobs, holders and recent troubles.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = TroubleList))]

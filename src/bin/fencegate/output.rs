@@ -8,6 +8,7 @@ use std::{
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use comfy_table::Table;
+pub use fencegate::internal::overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE};
 use fencegate::{client::HolderInfo, internal::text::for_terminal};
 use serde::Serialize;
 
@@ -145,13 +146,6 @@ pub fn describe_holder(holder: &HolderInfo) -> String {
         (label, _) => label.into(),
     }
 }
-
-/// Follows the name of a holder that only shares the lock service.
-pub const OF_OTHER_DATABASE: &str = "a client of another database";
-
-/// What to do about such a holder.
-pub const OTHER_DATABASE_ADVICE: &str =
-    "Both databases use the same lock service and prefix: give each its own prefix in --locks";
 
 /// Formats whole seconds, or milliseconds below one second.
 pub fn format_milliseconds(ms: u64) -> String {

@@ -28,8 +28,12 @@ use crate::{
     http_api::{LOCK_MAY_REMAIN, LeaseResponse, RUN_REASON, RUN_SUCCEEDED, milliseconds},
     lease::{AcquireOptions, LeaseGrant, LeaseKind},
     name::FenceName,
+    overview::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE},
     token::Nonce,
 };
+
+/// How long a `lock-held` response waits to learn the database of the holder.
+const HOLDER_DATABASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options of an acquisition.
 #[derive(Deserialize, ToSchema)]
@@ -251,8 +255,26 @@ pub(super) async fn acquire(
     let is_held = |error: &ApiError| error.problem().name == LOCK_HELD.name && error.problem().is_retryable;
     match result {
         Err(error) if cannot_wait && is_held(&error) => Err(no_connection_to_wait_on()),
+        Err(error) if is_held(&error) && kind.slots().is_none() => {
+            Err(name_other_database(&gateway, &fence, error).await)
+        }
         result => result,
     }
+}
+
+/// Explains a `lock-held` error, if the lock service says in time that the holder uses another database.
+async fn name_other_database(gateway: &Gateway, fence: &FenceName, error: ApiError) -> ApiError {
+    let compare = async {
+        let theirs = gateway.locks.service()?.holder_database(fence).await.ok()?;
+        let ours = gateway.locks.fences().database_id().await.ok()?;
+        Some(theirs.differs_from(&ours))
+    };
+    if tokio::time::timeout(HOLDER_DATABASE_TIMEOUT, compare).await != Ok(Some(true)) {
+        return error;
+    }
+    error.append(&format!(
+        "The lock's holder is {OF_OTHER_DATABASE}. {OTHER_DATABASE_ADVICE}"
+    ))
 }
 
 fn no_connection_to_wait_on() -> ApiError {

@@ -106,6 +106,12 @@ impl ApiError {
         self
     }
 
+    /// Adds sentences to the detail.
+    pub(super) fn append(mut self, text: &str) -> Self {
+        self.0.detail = format!("{}. {text}", self.0.detail);
+        self
+    }
+
     /// Adds a response header.
     pub(super) fn header(mut self, name: HeaderName, value: &'static str) -> Self {
         self.0.header = Some((name, value));

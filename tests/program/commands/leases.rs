@@ -236,6 +236,29 @@ async fn holder_of_another_database_is_shown(locks: &str) {
         job.log().contains("give each its own prefix")
     })
     .await;
+
+    let gateway = Terminal::with_gateway_on(&production, &["--locks", locks]).await;
+    let acquire = |fence: &str, body: &str| {
+        let url = format!("$FENCEGATE_GATEWAY/v1/fences/{fence}/lease");
+        gateway.run(&format!(
+            "curl -s {url} -H 'Content-Type: application/json' -d '{body}'"
+        ))
+    };
+    for body in ["{}", r#"{"once": "1h"}"#, r#"{"once_for": "2026-01-01"}"#] {
+        // A slow lock service costs the response this explanation.
+        eventually(CONDITION_TIMEOUT, async || {
+            let problem = acquire("known", body);
+            assert!(problem.contains("lock-held"), "{problem}");
+            problem.contains("a client of another database. Both databases")
+        })
+        .await;
+    }
+    gateway.acquire("own");
+    let problem = acquire("own", "{}");
+    assert!(
+        problem.contains("lock-held") && !problem.contains("database"),
+        "{problem}"
+    );
 }
 
 #[tokio::test]
