@@ -19,7 +19,12 @@ begin
     return query select fencegate.format_section('JOBS', t.titles, t.cells)
                    from fencegate.drop_empty_column('{JOB,STATE,LAST SUCCESS,TIMES}', cells[:max_jobs], 4) t;
     if exists (select from unnest(cells[:max_jobs][4:4]) strip where strip <> '') then
-        return next '(oldest time first: . succeeded, X failed, > running, ? missing)';
+        -- Only the marks that appear, because scripts search the output for "failed".
+        return query
+            select format('(oldest time first: %s)', string_agg(m.meaning, ', ' order by m.place))
+              from unnest('{. succeeded,X failed,> running,? missing}'::text[])
+                   with ordinality m (meaning, place)
+             where strpos(array_to_string(cells[:max_jobs][4:4], ''), left(m.meaning, 1)) > 0;
     end if;
     if array_length(cells, 1) > max_jobs then
         return next format('(the first %s)', max_jobs);
