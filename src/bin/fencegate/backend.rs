@@ -276,10 +276,17 @@ impl Backend {
         // Without the database there is no overview, but an error.
         let servers =
             async { describe_servers(locks, None, check_lock_service(locks, HEALTH_CHECK_TIMEOUT).await) };
-        match Overview::read(locks, &NameFilter::prefix(prefix), limit, servers).await {
-            Err(Error::Database(DatabaseError::NotMigrated(_))) => Ok(None),
-            overview => self.answer(ready(overview.map(Some))).await,
-        }
+        let mut overview = match Overview::read(locks, &NameFilter::prefix(prefix), limit, servers).await {
+            Err(Error::Database(DatabaseError::NotMigrated(_))) => return Ok(None),
+            overview => self.answer(ready(overview)).await?,
+        };
+        overview.lost_protections = match locks.fences().lost_protections().await {
+            Err(Error::Database(DatabaseError::NotPermitted(_) | DatabaseError::NotMigrated(_))) => {
+                Vec::new()
+            }
+            lost => self.answer(ready(lost)).await?.unwrap_or_default(),
+        };
+        Ok(Some(overview))
     }
 
     /// Reads a record, with a token only if that is current.

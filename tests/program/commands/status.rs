@@ -75,7 +75,7 @@ async fn status_agrees_with_the_gateway_and_says_that_redis_is_down() {
         assert!(
             text.contains(
                 "TIMES\nnightly  failed  none          [X]\n\
-                 (oldest time first: . succeeded, X failed, > running, ? missing)\n\n"
+                 (oldest time first: X failed)\n\n"
             ),
             "{text}"
         );
@@ -86,6 +86,54 @@ async fn status_agrees_with_the_gateway_and_says_that_redis_is_down() {
         text.contains("\nDOWN\nthe lock service redis\n") && text.contains("older"),
         "{text}"
     );
+}
+
+#[tokio::test]
+async fn legend_explains_only_the_marks_that_appear() {
+    let backend = Backend::postgres().await;
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &backend.url);
+    for (day, legend) in [(1, ""), (2, ""), (3, ""), (5, ", ? missing")] {
+        terminal.run(&format!(
+            "fencegate run nightly --once-for 2026-01-0{day} -- true"
+        ));
+        // The clients for Python and Node.js print the report.
+        let report = "psql $DATABASE_URL -Atc 'select fencegate.status_report()'";
+        for command in ["fencegate status", report] {
+            let text = terminal.run(command);
+            let expected = format!("\n(oldest time first: . succeeded{legend})\n");
+            assert!(text.contains(&expected) && !text.contains("failed"), "{text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn gateway_and_database_show_the_same_lost_protections() {
+    let backend = Backend::postgres().await;
+    let lose = "create table invoice (id int); create table entry (day int) partition by list (day);
+        create table entry_1 partition of entry for values in (1);
+        select fencegate.protect('invoice', 'billing'), fencegate.protect('entry', 'ledger');
+        alter table entry detach partition entry_1;
+        alter table invoice disable trigger user; alter table entry_1 disable trigger user";
+    backend.session().await.must(lose).await;
+    let closed = Port::reserve();
+    let locks = format!("--locks=redis://127.0.0.1:{}", closed.number());
+    let terminal = Terminal::with_gateway_on(&backend.url, &[&locks]).await;
+    let lost = |command: &str| json(&terminal.run(&format!("{command} --json")))["lost_protections"].clone();
+    eventually(CONDITION_TIMEOUT, async || lost("fencegate status").is_array()).await;
+    let direct = format!("fencegate status --store '{}' {locks}", backend.url);
+    assert_eq!(lost(&direct), lost("fencegate status"));
+    for command in ["fencegate status", &direct] {
+        let text = terminal.run(&format!("{command} unknown | tr -s ' '"));
+        for part in [
+            "\npublic.invoice billing NOT PROTECTED\n",
+            "\npublic.entry_1 ledger NOT PROTECTED\n",
+            "\nHELD FENCES\nnone\n",
+            "in the log of Postgres only",
+        ] {
+            assert!(text.contains(part), "no {part}: {text}");
+        }
+    }
 }
 
 #[test]

@@ -177,8 +177,15 @@ pub fn format_strip(times: &[ScheduledTimeInfo]) -> String {
     format!("[{}]", times.iter().map(mark).collect::<String>())
 }
 
-/// Explains the marks.
-pub const STRIP_LEGEND: &str = "oldest time first: . succeeded, X failed, > running, ? missing";
+/// Explains the marks of these times, and no others: scripts search the output for "failed".
+pub fn format_legend<'a>(times: impl Iterator<Item = &'a ScheduledTimeInfo>) -> String {
+    let marks: String = times.map(mark).collect();
+    let meanings = [". succeeded", "X failed", "> running", "? missing"];
+    let shown = meanings
+        .into_iter()
+        .filter(|meaning| marks.contains(&meaning[..1]));
+    format!("oldest time first: {}", Vec::from_iter(shown).join(", "))
+}
 
 fn mark(time: &ScheduledTimeInfo) -> char {
     match time.outcome.as_str() {

@@ -8,7 +8,7 @@ use fencegate::{
     client::{ClientError, FenceInfo, ServerHealth},
     internal::{
         connect::UrlSource,
-        fence::ProtectedTable,
+        fence::{LostProtection, ProtectedTable},
         overview::{JobInfo, Overview},
     },
 };
@@ -16,7 +16,7 @@ use serde_json::json;
 use time::OffsetDateTime;
 
 use super::{
-    history::{STRIP_LEGEND, format_strip, parse_time},
+    history::{format_legend, format_strip, parse_time},
     rejections::{PROTECTED_TABLES_NOTE, format_rejections},
 };
 use crate::{
@@ -34,6 +34,8 @@ use crate::{
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REJECTIONS: u32 = 10;
 const NO_JOB_LIST: &str = "not shown: that needs Postgres, with the schema and gateway of 0.1.6 or later";
+const GATEWAY_TABLES_NOTE: &str =
+    "a gateway lists only the tables that had lost their protection at its last check";
 
 /// Moves the cursor to the first line of the terminal, and clears all from there.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -138,8 +140,11 @@ impl StatusReport {
         };
         let tables = match backend.protected_tables().await {
             Err(error) if is_not_permitted(&error) => None,
-            tables => Some(tables?),
+            tables => Some(with_lost_protections(tables?, &overview.lost_protections)),
         };
+        let is_gateway = matches!(backend, Backend::Gateway(_));
+        let database = overview.servers.first();
+        let is_postgres = backend.can_protect_tables() || database.is_some_and(|it| it.name == "postgres");
         let mut json = json!(overview);
         json["protected_tables"] = json!(tables);
         json["rejections"] = json!(rejections);
@@ -164,10 +169,13 @@ impl StatusReport {
             }
             if tables.as_ref().is_none_or(|tables| !tables.is_empty()) {
                 text += &section("PROTECTED TABLES", tables.as_deref().map(format_tables));
+                if is_gateway {
+                    text += &format!("\n({GATEWAY_TABLES_NOTE})");
+                }
             }
             let rejections = rejections.as_deref().map(format_rejections);
             text += &section("REFUSED AND REPORTED WRITES", rejections);
-            if backend.can_protect_tables() {
+            if is_postgres {
                 text += &format!("\n({PROTECTED_TABLES_NOTE})");
             }
             text
@@ -189,8 +197,26 @@ async fn read_one(backend: &Backend, fence: &FenceName) -> anyhow::Result<Overvi
         Some(found) => Some(found.clone()),
         None => backend.fence(fence).await?.map(|status| status.info),
     };
+    // While its lock service is down, a gateway also describes a fence that was never acquired.
+    let found = found.filter(|found| found.held || found.granted_at.is_some());
     set_fences(&mut overview, Vec::from_iter(found));
     Ok(overview)
+}
+
+/// Adds the unprotected tables that the list lacks: all of them for a gateway, and else detached partitions.
+fn with_lost_protections(mut tables: Vec<ProtectedTable>, lost: &[LostProtection]) -> Vec<ProtectedTable> {
+    for lost in lost {
+        if !tables.iter().any(|listed| listed.table == lost.table) {
+            tables.push(ProtectedTable {
+                table: lost.table.clone(),
+                fence: lost.fence.clone(),
+                column: None,
+                fence_prefix: None,
+                mode: "NOT PROTECTED".into(),
+            });
+        }
+    }
+    tables
 }
 
 fn set_fences(overview: &mut Overview, fences: Vec<FenceInfo>) {
@@ -227,7 +253,8 @@ fn format_jobs(jobs: &[JobInfo], total: u64) -> String {
     let headings = ["JOB", "STATE", "LAST SUCCESS", "TIMES"];
     let mut text = table_without_empty(headings, &["TIMES"], jobs.iter().map(row));
     if jobs.iter().any(|job| !job.times.is_empty()) {
-        text += &format!("\n({STRIP_LEGEND})");
+        let legend = format_legend(jobs.iter().flat_map(|job| &job.times));
+        text += &format!("\n({legend})");
     }
     if total > jobs.len() as u64 {
         text += &format!("\n(the first {})", jobs.len());
@@ -300,7 +327,8 @@ fn format_tables(tables: &[ProtectedTable]) -> String {
             .column
             .as_ref()
             .map(|column| format!("{prefix}(in column {column})"));
-        let fence = protected.fence.clone().or(column).unwrap_or_default();
+        let fence = protected.fence.clone().or(column);
+        let fence = fence.unwrap_or_else(|| "(in a column)".into());
         [protected.table.clone(), fence, protected.mode.clone()]
     });
     table(["TABLE", "FENCE", "MODE"], rows)
