@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::{
     support::{
         Etcd, Postgres, Proxy, Redis, Session, ZooKeeper, backend::etcd_url, eventually,
-        eventually::CONDITION_TIMEOUT, gateway::ClientsFile, pgpool::Pgpool,
+        eventually::CONDITION_TIMEOUT, gateway::ClientsFile, pgpool::Pgpool, ports::Port,
     },
     terminal::{Terminal, json},
 };
@@ -235,7 +235,7 @@ async fn missing_privileges_are_named() {
         "{findings:#?}"
     );
     session.must(remedy).await;
-    check(&terminal, "", HEALTHY_STATUS, []);
+    check(&terminal, "", HEALTHY_STATUS, [("ok", "except superusers")]);
 
     // A program needs less than a gateway.
     terminal.set("DATABASE_URL", &url("stranger"));
@@ -257,6 +257,73 @@ async fn missing_privileges_are_named() {
         terminal.set("DATABASE_URL", &url(role));
         check(&terminal, "", UNSAFE_STATUS, [("unsafe", problem)]);
     }
+}
+
+#[tokio::test]
+async fn claims_about_a_role_match_what_it_can_do() {
+    let (terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
+    terminal.run(&format!("fencegate migrate --store {}", server.url()));
+    let mut session = Session::open(&server.url()).await;
+    let create = "create table invoice (id int primary key); select fencegate.protect('invoice', 'billing');
+        create role reader login in role pg_read_all_data;
+        create role stranger login; grant insert on invoice to stranger";
+    session.must(create).await;
+    let url = |role: &str| server.url().replace("postgres@", &format!("{role}@"));
+    let store = |role: &str| format!("--store {}", url(role));
+    let insert = |holder: &str, writer: &str| {
+        let psql = format!("psql {} -c 'insert into invoice values (1)'", url(writer));
+        format!("fencegate run billing {} -- {psql}", store(holder))
+    };
+
+    let claims = [
+        "may acquire leases",
+        "if it has privileges on them",
+        "read the table record",
+    ];
+    check(
+        &terminal,
+        &store("reader"),
+        HEALTHY_STATUS,
+        claims.map(|claim| ("note", claim)),
+    );
+    let error = terminal.fail(1, &insert("reader", "reader"));
+    assert!(error.contains("permission denied for table invoice"), "{error}");
+
+    let findings = check(&terminal, &store("stranger"), UNSAFE_STATUS, []);
+    assert!(
+        json!(findings)
+            .to_string()
+            .contains("only with a token in PGOPTIONS"),
+        "{findings:#?}"
+    );
+    terminal.fail(1, &format!("fencegate lease acquire a {}", store("stranger")));
+    terminal.run(&insert("postgres", "stranger"));
+
+    session
+        .must("grant insert, update, delete on invoice to reader")
+        .await;
+    let as_gateway = format!("{} --table invoice", store("reader"));
+    let findings = [
+        ("warning", "lacks privileges of the schema's owner"),
+        ("ok", "can be served"),
+    ];
+    check(&terminal, &as_gateway, WARNINGS_STATUS, findings);
+    let gateway = Terminal::with_gateway_on(&url("reader"), &["--table=invoice"]).await;
+    let token = gateway.acquire("billing");
+    gateway.run(&format!(
+        "curl -sf $FENCEGATE_GATEWAY/v1/fences/billing/tables/invoice -H 'Fencing-Token: {token}' \
+         -H 'Content-Type: application/json' -d '{{\"id\": 2}}'"
+    ));
+    let error = gateway.fail(69, &format!("fencegate write billing k v --token {token}"));
+    assert!(error.contains("lacks a right"), "{error}");
+
+    session.must("alter table invoice disable trigger user").await;
+    check(
+        &terminal,
+        &store("reader"),
+        UNSAFE_STATUS,
+        [("unsafe", "not protected any more")],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -671,6 +738,58 @@ async fn gateway_that_hides_its_servers_is_healthy() {
         HEALTHY_STATUS,
         [("note", "its database is hidden")],
     );
+}
+
+#[tokio::test]
+async fn reader_of_a_gateway_learns_that_the_lock_service_is_down() {
+    let clients = ClientsFile::new([("reader", json!({"*": ["read"]}))]);
+    let closed = Port::reserve();
+    let locks = format!("--locks=redis://127.0.0.1:{}", closed.number());
+    let mut terminal = Terminal::with_gateway(&[&locks, "--clients", clients.path().to_str().unwrap()]).await;
+    let hidden = ("note", "lost protections of tables are not shown");
+    check(&terminal, "", HEALTHY_STATUS, [hidden]);
+    terminal.set("FENCEGATE_API_KEY", clients.key("reader"));
+    check(
+        &terminal,
+        "",
+        DOWN_STATUS,
+        [("down", "its lock service does not work: redis")],
+    );
+}
+
+#[tokio::test]
+async fn lost_protection_has_the_same_status_for_gateway_owner_and_application() {
+    let server = Postgres::builder().durable().start().await;
+    let owner = format!("--store {}", server.url());
+    Terminal::new().run(&format!("fencegate migrate {owner}"));
+    let mut session = Session::open(&server.url()).await;
+    let create = "create role app login; grant usage on schema fencegate to app;
+        create table invoice (tenant text); select fencegate.protect('invoice', fence_column => 'tenant')";
+    session.must(create).await;
+    for (change, status, severity) in [
+        ("disable trigger user", UNSAFE_STATUS, "unsafe"),
+        (
+            "rename tenant to old; alter table invoice add tenant text",
+            DOWN_STATUS,
+            "down",
+        ),
+    ] {
+        session
+            .must("select fencegate.protect('invoice', fence_column => 'tenant')")
+            .await;
+        session.must(&format!("alter table invoice {change}")).await;
+        let terminal = Terminal::with_gateway_on(&server.url(), &[]).await;
+        eventually(CONDITION_TIMEOUT, async || {
+            terminal
+                .run("curl -s $FENCEGATE_GATEWAY/v1/troubles")
+                .contains("invoice")
+        })
+        .await;
+        check(&terminal, "", status, [(severity, "public.invoice")]);
+        for store in [&owner, &owner.replace("postgres@", "app@")] {
+            check(&Terminal::new(), store, status, [(severity, "public.invoice")]);
+        }
+    }
 }
 
 #[tokio::test]

@@ -74,10 +74,6 @@ async fn what_cannot_be_read_or_checked_here_is_a_warning() {
         ("store = 'file:no.url'\nlocks = 'postgres'", "no.url"),
         (&format!("{postgres}&sslrootcert=no.pem'"), "no.pem"),
         (
-            &format!("{postgres}&sslcert=no.pem&sslkey=no.key'"),
-            "no.pem,no.key",
-        ),
-        (
             "store = 'sqlite:a.db'\nlocks = 'etcds://127.0.0.1:1?ca=no.pem'",
             "no.pem",
         ),

@@ -10,7 +10,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tempfile::TempDir;
 
 use crate::{
-    support::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT, postgres},
+    support::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT, ports::Port, postgres},
     terminal::Terminal,
 };
 
@@ -143,4 +143,43 @@ async fn sslrootcert_system_means_the_authorities_of_the_system() {
     let root = std::fs::read_to_string(folder.path().join("server.crt")).unwrap();
     std::fs::write(terminal.file("system.pem"), root + unusable).unwrap();
     terminal.run(&format!("SSL_CERT_FILE=system.pem {migrate}"));
+}
+
+#[tokio::test]
+async fn doctor_blames_an_unreadable_file_only_if_it_has_caused_the_failure() {
+    let (server, _folder) = start(CertificateParams::default(), |_| {}).await;
+    let (terminal, up) = (Terminal::new(), server.url());
+    terminal.run(&format!("fencegate migrate --store {up}"));
+    let closed = Port::reserve();
+    let down = format!("postgres://127.0.0.1:{}/app", closed.number());
+    let stranger = up.replace("postgres@", "stranger@");
+    let no_socket = "postgres:///app".to_owned();
+    let client_files = "sslmode=require&sslcert=no.pem&sslkey=no.key";
+    for (url, parameters, status, expected) in [
+        (&up, "sslrootcert=no.pem", 0, "No problems found"),
+        (&up, client_files, 3, "WARNING  no.pem cannot be read"),
+        (&up, client_files, 3, "WARNING  no.key cannot be read"),
+        (&down, client_files, 69, "Connection refused"),
+        (&down, "sslrootcert=no.pem", 69, "Connection refused"),
+        (
+            &down,
+            "sslmode=disable&sslrootcert=no.pem",
+            69,
+            "Connection refused",
+        ),
+        (
+            &stranger,
+            "sslrootcert=no.pem",
+            69,
+            "role \"stranger\" does not exist",
+        ),
+        (&no_socket, "host=/no/folder&sslrootcert=no.pem", 69, "DOWN"),
+        (&up, "sslmode=odd&sslrootcert=no.pem", 1, "sslmode is unknown"),
+    ] {
+        let report = terminal.fail(
+            status,
+            &format!("fencegate doctor --store '{url}?{parameters}' >&2"),
+        );
+        assert!(report.contains(expected), "{url}?{parameters}: {report}");
+    }
 }

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use fencegate::client::Client;
+use fencegate::client::{Client, GatewayHealth};
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
-use super::report::{
-    Report,
-    Severity::{Down, Note, Unsafe, Warning},
+use super::{
+    lost_protections,
+    report::{
+        Report,
+        Severity::{Down, Note, Unsafe, Warning},
+    },
 };
 use crate::error_messages::gateway_advice;
 
@@ -41,7 +44,11 @@ pub async fn check(report: &mut Report, client: &Client) {
         ("database", &health.store),
         ("lock service", &health.lock_service),
     ] {
-        match dependency.as_ref().map(|found| (&found.name, &found.problem)) {
+        // Any client with a right learns which server is down, as in `status`.
+        let mut servers = health.servers.iter();
+        let down = servers.find(|server| server.role == name && server.problem.is_some());
+        let found = dependency.as_ref().map(|found| (&found.name, &found.problem));
+        match found.or(down.map(|server| (&server.name, &server.problem))) {
             None => {
                 let hidden = report.add(Note, format!("its {name} is hidden"));
                 hidden.why("only clients with the right admin see it");
@@ -66,8 +73,33 @@ pub async fn check(report: &mut Report, client: &Client) {
     }
     if let Some(date) = health
         .date
-        .and_then(|date| OffsetDateTime::parse(&date, &Rfc2822).ok())
+        .as_ref()
+        .and_then(|date| OffsetDateTime::parse(date, &Rfc2822).ok())
     {
         report.clock(date, Duration::from_secs(1));
     }
+    check_protections(report, client, &health).await;
+}
+
+/// Reports the tables that had lost their protection at the gateway's last check.
+async fn check_protections(report: &mut Report, client: &Client, health: &GatewayHealth) {
+    let cause = match health.servers.first() {
+        None => "this client has no rights, or the gateway is older than 0.1.6".to_owned(),
+        Some(database) if database.name != "postgres" || database.problem.is_some() => return,
+        // No fence has a slash in its name, so the other lists are empty.
+        Some(_) => match client.overview("/", 1).await {
+            Ok(overview) => {
+                for lost in overview.unwrap_or_default().lost_protections {
+                    let protect = format!("as the table's owner: {}", lost.remedy.trim_end_matches(';'));
+                    lost_protections::report(report, &lost.table, &lost.problem, &protect);
+                }
+                return;
+            }
+            Err(error) => error.to_string(),
+        },
+    };
+    report
+        .add(Note, format!("lost protections of tables are not shown: {cause}"))
+        .why("stale holders can write to such a table")
+        .remedy("use a key with the right read on all fences, or run fencegate doctor with --store");
 }

@@ -5,6 +5,7 @@ mod citus;
 mod etcd_quota;
 mod gateway;
 mod lock_services;
+mod lost_protections;
 #[cfg(feature = "postgres")]
 mod migration;
 #[cfg(feature = "postgres")]
@@ -79,6 +80,14 @@ impl DoctorCommand {
         if self.serve.servers.are_given() || client.is_none() {
             self.check_servers(&mut report).await?;
             serve_settings::check(&mut report, &mut self.serve);
+        } else {
+            report
+                .add(
+                    Severity::Note,
+                    "the settings and roles of its servers are not checked",
+                )
+                .why("a gateway does not show them")
+                .remedy("run fencegate doctor with the gateway's --store and --locks");
         }
         self.output.print(&report, || report.to_string())?;
         Ok(match report.worst() {
@@ -143,8 +152,11 @@ fn accept_url<T>(
     opened: Result<T, ConnectError>,
 ) -> Result<Option<T>, ConnectError> {
     report.server(server);
-    match opened {
-        Err(_) if unreadable_files::warn(report, "the server", unreadable_files::in_url(url)) => Ok(None),
-        opened => opened.map(Some),
+    if let Err(error) = &opened {
+        let unreadable = unreadable_files::behind_url_failure(url, &error.to_string());
+        if unreadable_files::warn(report, "the server", unreadable) {
+            return Ok(None);
+        }
     }
+    opened.map(Some)
 }

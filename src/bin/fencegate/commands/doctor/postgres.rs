@@ -15,7 +15,7 @@ use sqlx::{
 };
 
 use super::{
-    citus, migration, misplaced_objects, patterns, pgpool, publications,
+    citus, lost_protections, migration, misplaced_objects, patterns, pgpool, publications,
     report::{
         Report,
         Severity::{Down, Note, Unsafe, Warning},
@@ -104,7 +104,10 @@ pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyh
         options.get_database().unwrap_or_default()
     ));
     if let Some(error) = pool.problem().await {
-        if unreadable_files::warn(report, "the server", unreadable_files::in_url(url)) {
+        // The error for a missing Unix socket is the same as that for a missing file.
+        let may_use_tls = !matches!(options.get_ssl_mode(), PgSslMode::Disable);
+        let unreadable = unreadable_files::behind_connection_failure(url, &error.to_string());
+        if may_use_tls && unreadable_files::warn(report, "the server", unreadable) {
             return Ok(());
         }
         let remedy = match &error {
@@ -169,15 +172,15 @@ async fn check_schema(
     if !matches!(may_go_on, Ok(true)) {
         return vec![may_go_on.map(drop)];
     }
+    let is_gateway = serve.has_tables_or_functions();
     let mut results = match check_migrated(pool).await {
         Ok(()) => vec![
-            check_protections(report, pool).await,
+            check_protections_as_reader(report, pool, is_gateway).await,
             misplaced_objects::check(report, pool).await,
             served_tables::check(report, url, serve).await,
         ],
         Err(DatabaseError::NotPermitted(error)) => {
-            let is_gateway = serve.has_tables_or_functions();
-            let may_go_on = roles::check_limited_role(report, pool, &error, is_gateway).await;
+            let may_go_on = roles::check_limited_role(report, pool, Some(&error), is_gateway).await;
             if !matches!(may_go_on, Ok(true)) {
                 return vec![may_go_on.map(drop)];
             }
@@ -297,7 +300,20 @@ async fn check_functions_and_triggers(report: &mut Report, pool: &PrimaryPool) -
     Ok(())
 }
 
-/// Finds broken protections with the public function, for a role that may not read fencegate's tables.
+/// Checks the protections as far as a role that may read fencegate's tables can.
+async fn check_protections_as_reader(
+    report: &mut Report,
+    pool: &PrimaryPool,
+    is_gateway: bool,
+) -> anyhow::Result<()> {
+    if roles::may_call_private_functions(pool).await? {
+        return check_protections(report, pool).await;
+    }
+    roles::check_limited_role(report, pool, None, is_gateway).await?;
+    check_protections_as_application(report, pool).await
+}
+
+/// Finds broken protections with the public function, for a role without the owner's privileges.
 async fn check_protections_as_application(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let broken = sqlx::query_as(
         "select protected_table, problem from fencegate.broken_protections()
@@ -306,7 +322,7 @@ async fn check_protections_as_application(report: &mut Report, pool: &PrimaryPoo
     let broken: Vec<(String, String)> = broken.fetch_all(&mut *begin_to_read(pool).await?).await?;
     for (table, problem) in broken {
         let protect = format!("fencegate protect {table} --fence ...");
-        report_broken_protection(report, &table, &problem, &protect);
+        lost_protections::report(report, &table, &problem, &protect);
     }
     Ok(())
 }
@@ -403,15 +419,6 @@ async fn check_settings(report: &mut Report, pool: &PrimaryPool) -> anyhow::Resu
     Ok(())
 }
 
-fn report_broken_protection(report: &mut Report, table: &str, problem: &str, protect: &str) {
-    report
-        .add(Unsafe, format!("{table} is not protected any more: {problem}"))
-        .why("stale holders can write to it. If a migration has caused that, see docs/migrations.md")
-        .remedy(format!(
-            "{protect}; or, if that is intended, fencegate unprotect {table}"
-        ));
-}
-
 async fn check_protections(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let mut transaction = begin_to_read(pool).await?;
     let protections: Vec<(String, Option<String>, Option<String>, String)> =
@@ -421,7 +428,7 @@ async fn check_protections(report: &mut Report, pool: &PrimaryPool) -> anyhow::R
     for (table, problem, lost_column, arguments) in protections {
         let protect = format!("fencegate protect {table} {arguments}");
         match (problem, lost_column) {
-            (Some(problem), _) => report_broken_protection(report, &table, &problem, &protect),
+            (Some(problem), _) => lost_protections::report(report, &table, &problem, &protect),
             (None, Some(column)) => report
                 .add(
                     Down,

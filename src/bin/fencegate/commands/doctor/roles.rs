@@ -40,10 +40,16 @@ const ROLES_QUERY: &str = "
                 order by 1)
       from pg_namespace n where n.nspname = 'fencegate'";
 
-/// The grant that lets the owner disconnect any writer, whether the logins need it, and the grant that lets
-/// the owner identify their sessions.
+/// Whether this role may call the one private function that the checks of an owner need.
+const OWNER_FUNCTION_QUERY: &str = "
+    select bool_and(has_function_privilege(p.oid, 'execute')) is true from pg_proc p
+     where p.pronamespace = to_regnamespace('fencegate') and p.proname = 'condition_column'";
+
+/// The grant that lets the owner disconnect any writer, whether the logins need it, whether the owner is a
+/// superuser, and the grant that lets the owner identify their sessions.
 const DISCONNECTION_QUERY: &str = "
     select fencegate.missing_grant(), fencegate.takeover_warning() is not null,
+           (select r.rolsuper from pg_roles r where r.oid = n.nspowner),
            case when not pg_has_role(n.nspowner, 'pg_read_all_stats', 'usage')
                 then 'grant pg_monitor to ' || n.nspowner::regrole end
       from pg_namespace n where n.nspname = 'fencegate'";
@@ -90,44 +96,65 @@ pub async fn check_lease_functions(report: &mut Report, pool: &PrimaryPool) -> a
     Ok(revoked.is_empty())
 }
 
-/// Checks a role that may not use fencegate's tables, as `error` says. An application needs only the schema,
-/// whereas a gateway needs the privileges of its owner. Returns whether the role may use the schema.
+/// Returns whether a role that may read fencegate's tables may also call its private functions. A member of
+/// `pg_read_all_data` may not.
+pub async fn may_call_private_functions(pool: &PrimaryPool) -> anyhow::Result<bool> {
+    let query = sqlx::query_scalar(OWNER_FUNCTION_QUERY);
+    Ok(query.fetch_one(&mut *begin_to_read(pool).await?).await?)
+}
+
+/// Checks a role that lacks the privileges of the schema's owner. An application needs only the schema,
+/// whereas a gateway needs those privileges. With an `error`, the role may not even read fencegate's tables,
+/// so no gateway is ready. Returns whether the role may use the schema.
 pub async fn check_limited_role(
     report: &mut Report,
     pool: &PrimaryPool,
-    error: &str,
+    error: Option<&str>,
     is_gateway: bool,
 ) -> anyhow::Result<bool> {
     let query = sqlx::query_as(ROLES_QUERY).bind(OPERATOR_FUNCTIONS);
     let (role, owner, may_use, others): (String, String, bool, Vec<String>) =
         query.fetch_one(&mut *begin_to_read(pool).await?).await?;
     let membership = format!("grant {owner} to {role}");
-    if is_gateway {
-        report
+    match error {
+        Some(error) if is_gateway => report
             .add(Down, format!("the role {role} may not run a gateway: {error}"))
             .why(
                 "--table and --function need a gateway's role. To check an application's role, \
                  leave those settings out",
             )
-            .remedy(membership);
-    } else if may_use {
-        let others = if others.is_empty() {
-            "but nothing else".to_owned()
-        } else {
-            format!("and also {}", others.join(", "))
-        };
-        let finding = format!("the role {role} may acquire leases and write to protected tables, {others}");
-        report
-            .add(Note, finding)
-            .why("gateways, records and rejections need the privileges of the schema's owner")
-            .remedy(format!("for a gateway: {membership}"));
-    } else {
-        report
+            .remedy(membership),
+        None if is_gateway => report
+            .add(
+                Warning,
+                format!("the role {role} lacks privileges of the schema's owner"),
+            )
+            .why("a gateway starts, but requests that need them fail, such as writes of records")
+            .remedy(membership),
+        Some(error) if !may_use => report
             .add(Unsafe, format!("the role {role} may not use fencegate: {error}"))
-            .why("it can neither acquire leases nor write to protected tables")
+            .why(
+                "it cannot acquire leases or call fencegate.enter. It can write to protected tables only \
+                 with a token in PGOPTIONS, as under `fencegate run`",
+            )
             .remedy(format!(
                 "grant usage on schema fencegate to {role}; or, for a gateway, {membership}"
-            ));
+            )),
+        _ => {
+            let others = if others.is_empty() {
+                "but nothing else that needs a grant in the schema fencegate".to_owned()
+            } else {
+                format!("and also {}", others.join(", "))
+            };
+            let finding = format!(
+                "the role {role} may acquire leases and write to protected tables if it has privileges on \
+                 them, {others}"
+            );
+            report
+                .add(Note, finding)
+                .why("gateways and writes of records need the privileges of the schema's owner")
+                .remedy(format!("for a gateway: {membership}"));
+        }
     }
     Ok(may_use)
 }
@@ -156,10 +183,15 @@ pub async fn check_trial_lease(report: &mut Report, pool: &PrimaryPool) -> anyho
 /// Checks whether a holder that stalls can be disconnected, so that the next one does not wait for it.
 pub async fn check_disconnection(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let query = sqlx::query_as(DISCONNECTION_QUERY);
-    let (signal_grant, is_needed, statistics_grant): (Option<String>, bool, Option<String>) =
-        query.fetch_one(&mut *begin_to_read(pool).await?).await?;
+    let (signal_grant, is_needed, is_superuser, statistics_grant): (
+        Option<String>,
+        bool,
+        bool,
+        Option<String>,
+    ) = query.fetch_one(&mut *begin_to_read(pool).await?).await?;
     match signal_grant {
-        None => report.ok("stalled writers can be disconnected when their lease is over"),
+        None if is_superuser => report.ok("stalled writers can be disconnected when their lease is over"),
+        None => report.ok("stalled writers can be disconnected when their lease is over, except superusers"),
         Some(grant) if is_needed => report
             .add(
                 Warning,

@@ -27,21 +27,41 @@ pub fn parse_url(value: &str) -> Result<UrlSource, String> {
     }
 }
 
-/// Returns the error for each file that a server's URL needs, and that cannot be read. Ask only if the URL
-/// has failed, because Postgres' `sslmode` decides which files it needs.
-pub fn in_url(url: &str) -> Vec<String> {
+/// Returns the error for each unreadable file of a URL, if one of them is why the URL cannot be opened. Such
+/// a `failure` names the file.
+pub fn behind_url_failure(url: &str, failure: &str) -> Vec<String> {
     if let Some(file) = url.strip_prefix("file:") {
         return read_error(Path::new(file)).into_iter().collect();
     }
-    url.split(['?', '&', ' '])
+    errors_if_any(url, |file, _| failure.contains(file))
+}
+
+/// The same for a failed connection to Postgres over TLS. sqlx reads the files that the `sslmode` needs after
+/// the server has responded, and its `failure` has only the system's message.
+#[cfg(feature = "postgres")]
+pub fn behind_connection_failure(url: &str, failure: &str) -> Vec<String> {
+    errors_if_any(url, |_, error| {
+        let message = error.rsplit(": ").next().unwrap_or(error);
+        failure.contains(message.split(" (os error").next().unwrap_or(message))
+    })
+}
+
+/// `is_cause` gets the name of each unreadable file, and its error.
+fn errors_if_any(url: &str, is_cause: impl Fn(&str, &str) -> bool) -> Vec<String> {
+    let unreadable: Vec<_> = url
+        .split(['?', '&', ' '])
         .filter_map(|parameter| parameter.split_once('='))
         .filter(|(name, _)| FILE_PARAMETERS.contains(name))
         .map(|(_, value)| percent_decode_str(value.trim_matches('\'')).decode_utf8_lossy())
         // Other values may be a part of a password, or a key itself.
         .filter(|value| !value.contains('@') && !value.contains("-----"))
         .filter(|value| !value.is_empty() && value != "system")
-        .filter_map(|file| read_error(Path::new(&*file)))
-        .collect()
+        .filter_map(|file| read_error(Path::new(&*file)).map(|error| (file, error)))
+        .collect();
+    if !unreadable.iter().any(|(file, error)| is_cause(file, error)) {
+        return Vec::new();
+    }
+    unreadable.into_iter().map(|(_, error)| error).collect()
 }
 
 /// Adds a warning for each error, and returns whether there was any. `subject` is what needs the files.
