@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use hyper_util::client::proxy::matcher::Matcher;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use url::Url;
 
 use super::{ClientError, redirect};
+use crate::server_url::split_login;
 
-#[derive(Debug)]
 pub(super) struct Gateways {
     /// At least one, each without a slash at its end.
     urls: Vec<String>,
@@ -93,11 +93,30 @@ impl Gateways {
                 .intercept(&redirect::origin(url).parse().ok()?)
         };
         match proxy() {
-            // Its address has no credentials.
-            Some(proxy) => format!("{cause}, on the way through the proxy {}", proxy.uri()),
+            Some(proxy) => format!("{cause}, on the way through the proxy {}", describe_proxy(&proxy)),
             None => cause,
         }
     }
+}
+
+/// Returns the scheme, the host and the port of a proxy. Its URI has the end of a password with an `@`.
+fn describe_proxy(proxy: &Intercept) -> String {
+    let uri = proxy.uri();
+    let authority = uri.authority().map_or("", |authority| authority.as_str());
+    // If a character such as `/` ends the login early, even the host and the port are parts of the login.
+    for name in ["all_proxy", "http_proxy", "https_proxy"] {
+        for name in [name.to_owned(), name.to_uppercase()] {
+            let url = std::env::var(&name).unwrap_or_default();
+            let rest = url.split_once("://").map_or(&*url, |(_, rest)| rest);
+            if let Err(rule) = split_login(rest)
+                && rest.contains(authority)
+            {
+                return format!("in {name}: {rule}");
+            }
+        }
+    }
+    let address = authority.rsplit('@').next().unwrap_or_default();
+    format!("{}://{address}", uri.scheme_str().unwrap_or("http"))
 }
 
 /// A request to one gateway. Unless the gateway serves it, later requests go to the next one. That includes a

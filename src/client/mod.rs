@@ -65,17 +65,27 @@ pub use request::WriteOptions;
 pub use row_list::{RowFilter, RowList};
 pub use rows::{ReturningClient, Row, TableClient};
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use gateways::Gateways;
 
 /// Client of one or several gateways. Clones share their connections.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Client {
     http: reqwest::Client,
     gateways: Arc<Gateways>,
     retry_timeout: Duration,
     bearer_token: Option<bearer_token::BearerToken>,
+}
+
+/// Hides the credentials, including those of proxies.
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client")
+            .field("gateways", &self.gateways.urls())
+            .field("retry_timeout", &self.retry_timeout)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Client {

@@ -57,6 +57,8 @@ pub fn start(default_filter: &str) -> Option<opentelemetry::TraceExport> {
             .boxed(),
         _ => log.with_ansi(is_terminal).compact().boxed(),
     };
+    // reqwest logs the address of a proxy, with the end of a password that contains an `@`.
+    filter = filter.add_directive("reqwest::connect=off".parse().expect("the directive is valid"));
     if is_service {
         // The text of a statement on a user's table has the keys of rows and the values of filters.
         filter = filter.add_directive("sqlx::query=off".parse().expect("the directive is valid"));
