@@ -107,11 +107,9 @@ async fn main() -> ExitCode {
             .iter()
             .any(|word| word.starts_with("--fence") || word.starts_with("--column"));
         // An address may contain a password.
-        let is_address =
-            matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(word)) if word.contains("://"));
-        if is_address {
-            error.insert(ContextKind::InvalidArg, ContextValue::String("URL".into()));
-        }
+        let is_address = hide_address(&mut error, ContextKind::InvalidArg)
+            || hide_address(&mut error, ContextKind::InvalidSubcommand);
+        hide_address(&mut error, ContextKind::InvalidValue);
         let tip = match words.first().map(|verb| &**verb) {
             Some("run") if !has_separator => {
                 "write -- before the command: fencegate run billing -- ./bill.sh"
@@ -144,6 +142,13 @@ async fn main() -> ExitCode {
     }
     let cli = Cli::from_arg_matches(&settings.matches).unwrap_or_else(|error| error.exit());
     let _traces = logging::start(cli.verb.log_filter());
+    for warning in settings.variable_warnings() {
+        if matches!(cli.verb, Verb::Serve(_)) {
+            tracing::warn!("{warning}");
+        } else {
+            output::note(&warning);
+        }
+    }
     match cli.verb.run(&settings).await {
         Ok(status) => status,
         Err(error) => {
@@ -151,6 +156,18 @@ async fn main() -> ExitCode {
             ExitStatus::of(&error).into()
         }
     }
+}
+
+/// Replaces a word of the command line that an error would show, if it is an address. Returns whether it is.
+fn hide_address(error: &mut clap::Error, kind: ContextKind) -> bool {
+    let Some(ContextValue::String(word)) = error.get(kind) else {
+        return false;
+    };
+    let is_address = word.contains("://") || word.contains("password=");
+    if is_address {
+        error.insert(kind, ContextValue::String("URL".into()));
+    }
+    is_address
 }
 
 /// Ends the program as an invalid command line does. The message says what to write.

@@ -7,15 +7,16 @@ use tracing_subscriber::filter::{Directive, LevelFilter};
 
 pub use export::{TraceExport, layer};
 
+const ENDPOINT_VARIABLES: [&str; 2] = [
+    "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+    "OTEL_EXPORTER_OTLP_ENDPOINT",
+];
+
 /// Returns whether the environment names a collector, and does not switch traces off.
 pub fn is_configured() -> bool {
-    let names_collector = [
-        "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
-        "OTEL_EXPORTER_OTLP_ENDPOINT",
-    ];
     let is_disabled = variable("OTEL_SDK_DISABLED").eq_ignore_ascii_case("true");
     let is_off = is_disabled || variable("OTEL_TRACES_EXPORTER").eq_ignore_ascii_case("none");
-    !is_off && names_collector.iter().any(|name| !variable(name).is_empty())
+    !is_off && ENDPOINT_VARIABLES.iter().any(|name| !variable(name).is_empty())
 }
 
 /// Returns a variable of the OpenTelemetry specification, where an empty one counts as not set.
@@ -38,7 +39,7 @@ mod export {
     use tracing::Subscriber;
     use tracing_subscriber::{Layer, registry::LookupSpan};
 
-    use super::variable;
+    use super::{ENDPOINT_VARIABLES, variable};
 
     /// Sends the remaining spans when it is dropped, for up to five seconds.
     pub struct TraceExport(SdkTracerProvider);
@@ -51,6 +52,13 @@ mod export {
         }
     }
 
+    /// The error for an invalid endpoint quotes its URL, which may contain a password.
+    fn hide_endpoint(error: impl ToString) -> anyhow::Error {
+        let urls = ENDPOINT_VARIABLES.map(variable);
+        let urls = urls.iter().filter(|url| !url.is_empty());
+        anyhow::Error::msg(urls.fold(error.to_string(), |text, url| text.replace(url, "URL")))
+    }
+
     pub fn layer<S>() -> anyhow::Result<(impl Layer<S>, TraceExport)>
     where
         S: Subscriber + for<'a> LookupSpan<'a>,
@@ -61,7 +69,10 @@ mod export {
         }
         // Fails if a TLS provider is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let exporter = SpanExporter::builder().with_http().build()?;
+        let exporter = SpanExporter::builder()
+            .with_http()
+            .build()
+            .map_err(hide_endpoint)?;
         let mut resource = Resource::builder();
         // Both variables can name the service.
         if variable("OTEL_SERVICE_NAME").is_empty()

@@ -147,6 +147,16 @@ async fn credentials_are_never_shown() {
 }
 
 #[tokio::test]
+async fn invalid_url_of_a_trace_collector_is_not_logged() {
+    let program = Program::new();
+    let mut command = program.command(&SERVE_ARGUMENTS);
+    command.env("OTEL_EXPORTER_OTLP_ENDPOINT", "http://me:my hunter2@127.0.0.1:1");
+    let log = program.serve(command).await.0.log();
+    assert!(log.contains("traces are not exported"), "{log}");
+    assert_absent(["hunter2"], &[log]);
+}
+
+#[tokio::test]
 async fn keys_and_filters_of_rows_are_never_logged() {
     let backend = GatewayBackend::postgres().await;
     // With this trigger, the gateway reads the row again, in a statement that can have no parameters.

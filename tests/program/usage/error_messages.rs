@@ -20,6 +20,14 @@ fn error_names_the_mistake_and_what_to_write() {
         ("protect invoice billing", 2, "--fence billing"),
         ("lock billing", 2, "fencegate run billing"),
         ("uninstall postgres://me:hunter2@a/b", 2, "or with --store"),
+        ("uninstall 'host=a password=hunter2'", 2, "or with --store"),
+        ("postgres://me:hunter2@a/b status", 2, "or with --store"),
+        ("history postgres://me:hunter2@a/b", 2, "'URL' for '<FENCE>'"),
+        (
+            "config print --advertise http://me:hunter2@a >&2",
+            0,
+            "http:...hidden",
+        ),
         ("run a --ttl ten -- true", 2, "expected a duration such as 10s"),
         ("lease acquire a --ttl=-1s", 2, "--ttl"),
         (
@@ -107,6 +115,10 @@ fn server_that_is_away_is_named_with_the_next_step() {
         ("status --gateway http://127.0.0.1:1", gateway),
         ("run a --wait 1s --gateway http://127.0.0.1:1 -- true", gateway),
         ("status --store postgres://root:hunter2@127.0.0.1:1/app", database),
+        (
+            "status --store 'host=127.0.0.1 port=1 dbname=app password=hunter2'",
+            database,
+        ),
         (
             "migrate --store postgres://root:hunter2@127.0.0.1:1/app",
             database,
@@ -231,6 +243,19 @@ async fn proxy_that_is_down_is_named() {
         error.contains("no_proxy") && !error.contains("hunter2"),
         "{error}"
     );
+
+    // Passwords with characters that should have been percent-encoded.
+    for (login, expected) in [
+        ("me:x@hunter2".to_owned(), format!("the proxy http://{proxy} ")),
+        (
+            format!("me:x@{proxy}/hunter2"),
+            "in http_proxy: in user and password".into(),
+        ),
+    ] {
+        let command = list(&gateway, "").replace("me:hunter2", &login);
+        let error = terminal.fail(69, &format!("export FENCEGATE_LOG=trace; {command}"));
+        assert!(error.contains(&expected) && !error.contains("hunter2"), "{error}");
+    }
 
     terminal.run(&list(&gateway, "::ffff:7f00:1"));
     let stopped = format!("http://[::ffff:127.0.0.1]:{}", unused.number());

@@ -3,7 +3,10 @@
 use fencegate::internal::gateway::Config;
 use serde_json::Value;
 
-use crate::terminal::{Terminal, json};
+use crate::{
+    support::gateway::Program,
+    terminal::{Terminal, json},
+};
 
 /// Returns the settings of `serve` with this settings file and these flags, as `fencegate config print` has them.
 fn settings(file: &str, flags: &str) -> Value {
@@ -149,4 +152,93 @@ fn every_field_of_the_configuration_has_a_flag() {
         };
         assert!(settings[key].is_object(), "no flag for {field}");
     }
+}
+
+/// Returns what a command prints on standard error with these variables. It must succeed.
+#[track_caller]
+fn warnings(variables: &str, command: &str) -> String {
+    Terminal::new().fail(0, &format!("env {variables} fencegate {command}"))
+}
+
+#[test]
+fn variable_that_is_nearly_a_setting_is_named() {
+    for (name, meant) in [
+        ("FENCEGATE_CLIENT", "CLIENTS"),
+        ("FENCEGATE_CLEINTS", "CLIENTS"),
+        ("FENCGATE_CLIENTS", "CLIENTS"),
+        ("FENCEGATE_CLIENTS_FILE", "CLIENTS"),
+        ("FENCE_GATE_CLIENTS", "CLIENTS"),
+        ("FENCEGATE_CLIENTS ", "CLIENTS"),
+        ("export FENCEGATE_CLIENTS", "CLIENTS"),
+        ("\u{feff}FENCEGATE_CLIENTS", "CLIENTS"),
+        ("fencegate_clients", "CLIENTS"),
+        ("clients", "CLIENTS"),
+        ("FENCEGATE_MAX-VALUE", "MAX_VALUE"),
+        ("FENCEGATE_TLS_CERT", "TLS_CERTIFICATE"),
+        ("FENCEGATE_LOCK", "LOCKS"),
+        ("FENCEGATE_CONFIG_PATH", "CONFIG"),
+        ("FENCEGATE_LOG_LEVEL", "LOG"),
+    ] {
+        let warning = warnings(&format!("'{name}=hunter2'"), "config check");
+        let expected = format!(
+            "fencegate: the variable {name:?} is no setting, and is ignored: \
+             did you mean FENCEGATE_{meant}?\n"
+        );
+        assert_eq!(warning, expected);
+    }
+    let warning = warnings("FENCEGATE_STORE_URL=sqlite:a.db", "run a -- true");
+    assert!(warning.contains("did you mean FENCEGATE_STORE?"), "{warning}");
+}
+
+#[tokio::test]
+async fn gateway_logs_a_misspelt_variable_and_starts() {
+    let program = Program::new();
+    let mut command = program.command(&["serve", "--listen=127.0.0.1:0"]);
+    command.env("FENCEGATE_CLIENT", "clients.toml");
+    let log = program.serve(command).await.0.log();
+    let line = log.lines().find(|line| line.contains("FENCEGATE_CLIENTS?"));
+    assert_eq!(json(line.expect(&log))["level"], "WARN");
+}
+
+#[test]
+fn variables_of_kubernetes_of_run_and_of_scripts_are_no_mistakes() {
+    let endings = "PORT SERVICE_HOST SERVICE_PORT SERVICE_PORT_HTTP PORT_7411_TCP PORT_7411_TCP_ADDR";
+    let mut variables = "FENCEGATE_VERSION=1 FENCEGATE_CI=1 FENCEGATE_API_KEY=k FENCEGATE_CLIENT= \
+                         FENCEGATE_STORE_URL=sqlite:a.db TABLE=a LISTEN=1"
+        .to_owned();
+    for service in ["", "GATEWAY_", "STORE_", "MIGRATE_", "LOCKS_"] {
+        variables.extend(
+            endings
+                .split(' ')
+                .map(|ending| format!(" FENCEGATE_{service}{ending}=1")),
+        );
+    }
+    for inner in ["config check", "status", "lease list"] {
+        let command = format!("run a --store sqlite:a.db -- fencegate {inner} --store sqlite:a.db");
+        assert_eq!(warnings(&variables, &command), "");
+    }
+    let passed_on = "FENCEGATE_STORE_URL=sqlite:a.db FENCEGATE_STORE=sqlite:a.db table=a store=b";
+    assert_eq!(warnings(passed_on, "migrate"), "");
+}
+
+#[test]
+fn comment_or_reference_in_a_variable_is_named() {
+    for (name, value, expected) in [
+        ("FENCEGATE_STORE", "sqlite:hunter2.db # the locks", "a comment"),
+        ("FENCEGATE_MONITOR_JOB", "a,hunter2 # nightly", "a comment"),
+        (
+            "DATABASE_URL",
+            "postgres://me:${hunter2}@127.0.0.1/app",
+            "a variable",
+        ),
+        ("FENCEGATE_STORE", "sqlite:$(hunter2).db", "a variable"),
+    ] {
+        let warning = warnings(&format!("'{name}={value}'"), "config check");
+        assert!(
+            warning.contains(&format!("{name} seems to contain {expected}")),
+            "{warning}"
+        );
+        assert!(!warning.contains("hunter2"), "{warning}");
+    }
+    assert_eq!(warnings("'FENCEGATE_STORE=sqlite:a#1$b.db'", "config check"), "");
 }

@@ -35,6 +35,11 @@ pub fn url_source(text: &str) -> Result<UrlSource, String> {
     }
 }
 
+/// Returns whether a URL, or a connection string such as `host=db user=app`, has room for a password.
+pub fn may_have_password(url: &str) -> bool {
+    url.contains(['?', '=']) || url.contains('@') && !url.starts_with("sqlite:")
+}
+
 /// Returns why this user cannot read a file, if that is so. Opens no pipe, which can be read only once.
 pub fn read_error(path: &Path) -> Option<String> {
     let error = match path.metadata() {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::serve::ServeCommand;
 use crate::{
-    args::values::HIDDEN_SUFFIX,
+    args::values::{HIDDEN_SUFFIX, may_have_password},
     output::{OutputArgs, print_line},
     settings::{EffectiveSetting, Settings},
 };
@@ -60,7 +60,8 @@ fn format_toml(settings: &[EffectiveSetting]) -> String {
 
 fn value(setting: &EffectiveSetting) -> Option<Value> {
     let mut values = setting.values.clone()?;
-    if setting.is_secret {
+    let has_login = |value: &String| value.contains("://") && may_have_password(value);
+    if setting.is_secret || setting.key == "advertise" && values.iter().any(has_login) {
         values = values.iter().map(|value| hide(value)).collect();
     }
     Some(match setting.is_list {

@@ -5,6 +5,7 @@
 //! replace the defaults of the flags.
 
 mod file;
+mod variables;
 
 use std::{collections::BTreeMap, ffi::OsString, path::PathBuf};
 
@@ -15,6 +16,8 @@ use clap::{
     parser::ValueSource,
 };
 use fencegate::{FenceName, internal::text};
+
+use crate::args::values::may_have_password;
 
 /// The flag that names the file.
 const CONFIG_FLAG: &str = "config";
@@ -132,9 +135,11 @@ impl Settings {
         flags.fold("fencegate doctor".into(), |command, setting| {
             let value = setting.values.unwrap_or_default().join(",");
             // A password belongs neither on the screen nor into logs.
-            let has_password = setting.is_secret
-                && (value.contains('@') && !value.contains("sqlite:") || value.contains('?'));
-            let value = if has_password { "URL".into() } else { value };
+            let value = if may_have_password(&value) {
+                "URL".into()
+            } else {
+                value
+            };
             format!("{command} {} {value}", setting.source)
         })
     }
