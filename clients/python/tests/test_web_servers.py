@@ -138,8 +138,9 @@ def test_recipe_with_a_lock_stores_a_row_for_each_200(sql: Sql) -> None:
     run(recipe, app=app, locks=Client(engine), **names)
     with serving(app, engine) as service:
         assert service.post("/invoices/1/pay", {}, then=look) == 200
-        assert service.post("/invoices/2/pay", {}) == 409
-    assert (seen, sql(PAID), service.errors) == ([([1], False)], [1], [])
+        assert service.post("/invoices/2/pay", {}) == 500
+    assert (seen, sql(PAID)) == ([([1], False)], [1])
+    assert [isinstance(error, fencegate.LeaseLost) for error in service.errors] == [True]
 
 
 def test_lock_that_ends_before_its_session_names_the_remedy(fence: str, sql: Sql) -> None:
