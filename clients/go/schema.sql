@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 67;
+    revision constant int := 68;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1192,7 +1192,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 67$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 68$$;
 
 
 -- sql/fences/clock.sql
@@ -4595,9 +4595,9 @@ execute $file$
 -- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
 -- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
 -- listed under its new name. A dropped one is not listed until another one has its name. A view with that
--- name is listed unless it reads a protected table.
+-- name is listed if it is writable, and reads no protected table.
 --
--- It takes no lock on the tables, because gateways call it every minute.
+-- It takes no lock on protected tables, because gateways call it every minute.
 --
 -- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
 create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
@@ -4653,7 +4653,8 @@ begin atomic
           offset 0
       ) as expected (arguments, events)
      where c.oid not in (select o.relation from outdated o union all select w.relation from without_column w)
-       and (c.relkind <> 'v' or p.relation = 0)
+       and case when c.relkind <> 'v' then true
+                when p.relation = 0 then pg_relation_is_updatable(c.oid, true) <> 0 end
        and (exists (
                 select from fencegate.wanted_triggers(c.oid, p.fence, p.fence_column, p.mode, p.operations) w
                  where w.relation = c.oid and not exists (
@@ -5098,6 +5099,12 @@ begin
         insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
         values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,
                 mode, operations);
+        -- The row of such a view follows the table's new arguments.
+        update fencegate.protected_table p
+           set (fence, fence_column, mode, operations) = (t.fence, t.fence_column, t.mode, t.operations)
+          from fencegate.protected_table t, pg_class c join pg_namespace n on n.oid = c.relnamespace
+         where (t.schema_name, t.table_name) = (schema, relation.relname) and p.relation = target
+           and (n.nspname, c.relname) = (p.schema_name, p.table_name) and c.relkind = 'v';
     end if;
 end;
 $$;

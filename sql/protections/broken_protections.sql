@@ -1,9 +1,9 @@
 -- Lists protected tables that are not protected any more: a trigger was dropped, disabled or replaced, or is
 -- from an earlier version, or another has taken the name of the table or its fence column. A renamed table is
 -- listed under its new name. A dropped one is not listed until another one has its name. A view with that
--- name is listed unless it reads a protected table.
+-- name is listed if it is writable, and reads no protected table.
 --
--- It takes no lock on the tables, because gateways call it every minute.
+-- It takes no lock on protected tables, because gateways call it every minute.
 --
 -- A trigger that was replaced is no longer enabled always, and only the table's owner can change that.
 create or replace function fencegate.broken_protections() returns table (protected_table text, problem text)
@@ -59,7 +59,8 @@ begin atomic
           offset 0
       ) as expected (arguments, events)
      where c.oid not in (select o.relation from outdated o union all select w.relation from without_column w)
-       and (c.relkind <> 'v' or p.relation = 0)
+       and case when c.relkind <> 'v' then true
+                when p.relation = 0 then pg_relation_is_updatable(c.oid, true) <> 0 end
        and (exists (
                 select from fencegate.wanted_triggers(c.oid, p.fence, p.fence_column, p.mode, p.operations) w
                  where w.relation = c.oid and not exists (

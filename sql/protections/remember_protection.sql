@@ -34,6 +34,12 @@ begin
         insert into fencegate.protected_table (schema_name, table_name, relation, fence, fence_column, mode, operations)
         values (schema, relation.relname, target, fencegate.stored_fence(fence, fence_column), fence_column,
                 mode, operations);
+        -- The row of such a view follows the table's new arguments.
+        update fencegate.protected_table p
+           set (fence, fence_column, mode, operations) = (t.fence, t.fence_column, t.mode, t.operations)
+          from fencegate.protected_table t, pg_class c join pg_namespace n on n.oid = c.relnamespace
+         where (t.schema_name, t.table_name) = (schema, relation.relname) and p.relation = target
+           and (n.nspname, c.relname) = (p.schema_name, p.table_name) and c.relkind = 'v';
     end if;
 end;
 $$;

@@ -106,6 +106,16 @@ async fn protection_follows_its_table() {
             with_view,
             "",
         ),
+        (
+            &format!("{view}; select fencegate.follow_tables(); select fencegate.protect('c', 'h')"),
+            "public.a=h public.b=g public.c=h",
+            "",
+        ),
+        (
+            "drop table a; create view a as select 1",
+            "public.a=f public.b=g",
+            "",
+        ),
         (&format!("{view}; select fencegate.unprotect('a')"), renamed, ""),
         (
             &format!("{view}; select fencegate.follow_tables(); select fencegate.unprotect('c')"),

@@ -229,4 +229,5 @@ async fn doctor_accepts_a_view_with_the_old_name_while_its_table_is_protected() 
         .await;
     let report = terminal.fail(4, "fencegate doctor >&2");
     assert!(report.contains("a view has its name"), "{report}");
+    assert!(report.contains("protect TABLE_UNDER_THE_VIEW"), "{report}");
 }

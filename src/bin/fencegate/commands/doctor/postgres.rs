@@ -321,7 +321,7 @@ async fn check_protections_as_application(report: &mut Report, pool: &PrimaryPoo
     );
     let broken: Vec<(String, String)> = broken.fetch_all(&mut *begin_to_read(pool).await?).await?;
     for (table, problem) in broken {
-        let protect = format!("fencegate protect {table} --fence ...");
+        let protect = lost_protections::protect_command(&table, Some(&problem), "--fence ...");
         lost_protections::report(report, &table, &problem, &protect);
     }
     Ok(())
@@ -426,7 +426,7 @@ async fn check_protections(report: &mut Report, pool: &PrimaryPool) -> anyhow::R
             .fetch_all(&mut *transaction)
             .await?;
     for (table, problem, lost_column, arguments) in protections {
-        let protect = format!("fencegate protect {table} {arguments}");
+        let protect = lost_protections::protect_command(&table, problem.as_deref(), &arguments);
         match (problem, lost_column) {
             (Some(problem), _) => lost_protections::report(report, &table, &problem, &protect),
             (None, Some(column)) => report
