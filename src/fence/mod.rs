@@ -237,6 +237,11 @@ pub trait Fences: Jobs + FenceAdmin {
         None
     }
 
+    /// Returns how many connections acquisitions may use at a time.
+    fn acquisition_connections(&self) -> usize {
+        1
+    }
+
     /// Returns whether the server runs short of connections, and each request of this process opens one: then requests should be rare.
     fn is_short_of_connections(&self) -> bool {
         false

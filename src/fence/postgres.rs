@@ -49,7 +49,7 @@ const END_OWN_WRITERS: &str = "
 #[derive(Clone)]
 pub struct PostgresFences {
     pool: database::PrimaryPool,
-    /// The half of the pool that acquisitions may use, so that a crowd of them leaves connections to holders.
+    /// The part of the pool that acquisitions may use, so that a crowd of them leaves connections to holders.
     acquisitions: database::PrimaryPool,
     batches: LeaseBatches,
     notifications: Notifications,
@@ -61,7 +61,7 @@ impl PostgresFences {
     pub fn new(pool: impl Into<database::PrimaryPool>) -> Self {
         let pool = pool.into();
         Self {
-            acquisitions: pool.half(),
+            acquisitions: pool.limited_to(pool.shares().acquisitions),
             batches: LeaseBatches::new(pool.clone()),
             notifications: Notifications::new(pool.clone()),
             id: OnceCell::new(),
@@ -132,6 +132,10 @@ impl Fences for PostgresFences {
 
     fn is_short_of_connections(&self) -> bool {
         self.pool.is_short_of_connections()
+    }
+
+    fn acquisition_connections(&self) -> usize {
+        self.pool.shares().acquisitions
     }
 
     fn has_queue(&self) -> bool {

@@ -17,7 +17,10 @@ use crate::{
         Fences, Outcome, Release,
         rejections::{RejectionLog, RejectionSource},
     },
-    lock::{HEALTH_CHECK_FENCE, LocalQueues, LockRequest, LockService, Term, admission::Admission},
+    lock::{
+        HEALTH_CHECK_FENCE, LocalQueues, LockRequest, LockService, Term,
+        admission::{Admission, MIN_LIMIT},
+    },
     name::{FenceName, NameError},
     token::Token,
 };
@@ -248,6 +251,11 @@ impl Locks {
 /// stays behind those that were admitted before it.
 fn new_admission(fences: Arc<dyn Fences>, service: Option<Arc<dyn LockService>>) -> Arc<Admission> {
     let name = service.as_ref().map(|service| service.name());
+    // The pool already limits what the database gets, and fewer attempts would leave connections idle.
+    let min_limit = match service {
+        None => fences.acquisition_connections().max(MIN_LIMIT),
+        Some(_) => MIN_LIMIT,
+    };
     let probe = move || {
         let (fences, service) = (fences.clone(), service.clone());
         let probe = async move {
@@ -259,7 +267,7 @@ fn new_admission(fences: Arc<dyn Fences>, service: Option<Arc<dyn LockService>>)
         };
         probe.boxed()
     };
-    Admission::new(name, Box::new(probe))
+    Admission::new(name, min_limit, Box::new(probe))
 }
 
 /// The protocol, for leases and for the gateway.

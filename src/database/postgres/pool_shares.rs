@@ -12,6 +12,9 @@ pub(crate) struct PoolShares {
     pub(crate) reserved: usize,
     /// For leases, for records, and for cancelling a request.
     spare: usize,
+    /// How many of all connections acquisitions may use. A crowd of them waits outside the pool, and so not in
+    /// front of a renewal. A smaller part would slow them down if the server is far away.
+    pub(crate) acquisitions: usize,
 }
 
 impl PoolShares {
@@ -26,6 +29,7 @@ impl PoolShares {
             common: (size - reserved - spare).max(1),
             reserved,
             spare,
+            acquisitions: (size - size.div_ceil(8)).max(1),
         }
     }
 

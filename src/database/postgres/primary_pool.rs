@@ -175,11 +175,10 @@ impl PrimaryPool {
         PoolShares::of(self.pool.options().get_max_connections())
     }
 
-    /// Returns the same pool for statements that may use only half of its connections at a time.
-    pub(crate) fn half(&self) -> Self {
-        let connections = self.pool.options().get_max_connections().div_ceil(2);
+    /// Returns the same pool for statements that may use only this many of its connections at a time.
+    pub(crate) fn limited_to(&self, connections: usize) -> Self {
         Self {
-            share: Some(Arc::new(Semaphore::new(connections as usize))),
+            share: Some(Arc::new(Semaphore::new(connections))),
             ..self.clone()
         }
     }

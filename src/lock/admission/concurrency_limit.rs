@@ -10,9 +10,6 @@
 
 use std::time::Duration;
 
-/// This many attempts may always run, and need no probes.
-pub(super) const MIN_LIMIT: usize = 8;
-
 /// The queueing delay to aim at. A quarter of the baseline is added, because slow responses vary more.
 const TARGET_DELAY: Duration = Duration::from_millis(100);
 
@@ -39,6 +36,7 @@ pub(super) struct Load {
 /// The limit during one crowd. The next one measures its own baseline, because the server may have moved.
 #[derive(Debug)]
 pub(super) struct ConcurrencyLimit {
+    min: usize,
     limit: usize,
     baseline: Option<Duration>,
     last_factor: f64,
@@ -46,8 +44,9 @@ pub(super) struct ConcurrencyLimit {
 }
 
 impl ConcurrencyLimit {
-    pub(super) fn new(limit: usize) -> Self {
+    pub(super) fn new(min: usize, limit: usize) -> Self {
         Self {
+            min,
             limit,
             baseline: None,
             last_factor: MAX_FACTOR_IF_NEAR,
@@ -58,7 +57,7 @@ impl ConcurrencyLimit {
     /// Takes the duration of a probe under this load, and returns the new limit.
     pub(super) fn update(&mut self, probe: Duration, load: Load) -> usize {
         let expected = match self.baseline {
-            Some(baseline) if load.running > MIN_LIMIT => baseline,
+            Some(baseline) if load.running > self.min => baseline,
             // A delay that remains with so few attempts is not theirs. The server may have become slow.
             _ => probe.min(MAX_BASELINE),
         };
@@ -71,7 +70,7 @@ impl ConcurrencyLimit {
         self.last_factor = factor.clamp(MIN_FACTOR, self.max_factor(baseline));
         if self.last_factor < 1.0 {
             self.has_exceeded_target |= probe > expected;
-            self.limit = scale(self.limit.min(load.running), self.last_factor);
+            self.limit = scale(self.limit.min(load.running), self.last_factor).max(self.min);
         } else if load.waiting > 0 {
             self.limit = scale(self.limit, self.last_factor);
         }
@@ -82,7 +81,7 @@ impl ConcurrencyLimit {
     /// moment, and may have less capacity by then.
     pub(super) fn for_next_crowd(&self) -> usize {
         match self.baseline {
-            Some(baseline) if baseline <= NEAR => MIN_LIMIT,
+            Some(baseline) if baseline <= NEAR => self.min,
             _ => self.limit,
         }
     }
@@ -100,5 +99,5 @@ impl ConcurrencyLimit {
 }
 
 fn scale(limit: usize, factor: f64) -> usize {
-    MIN_LIMIT.max((limit as f64 * factor) as usize)
+    (limit as f64 * factor) as usize
 }

@@ -21,9 +21,12 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::concurrency_limit::{ConcurrencyLimit, Load, MIN_LIMIT};
+use self::concurrency_limit::{ConcurrencyLimit, Load};
 use super::slow_servers::request_timeout;
 use crate::{clock::Moment, database::DatabaseError, error::Error};
+
+/// So many attempts may always run at a time, and need no probes.
+pub(crate) const MIN_LIMIT: usize = 8;
 
 /// The pause between two probes. It lets the attempts that were just admitted reach the servers first.
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
@@ -39,6 +42,7 @@ pub(crate) type Probe = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 pub(crate) struct Admission {
     /// The name of the lock service; `None` if the database grants the leases.
     service: Option<&'static str>,
+    min_limit: usize,
     probe: Probe,
     /// The turns that are free. Tokio's semaphore is fair.
     free: Semaphore,
@@ -72,7 +76,7 @@ tokio::task_local! {
 /// Waits for a turn, unless the present acquisition has one. Does nothing outside [`Admission::run`].
 ///
 /// # Errors
-/// A retryable error if the acquisition's wait and its request timeout are over first.
+/// A retryable error if the acquisition's wait and its timeout are over first.
 ///
 /// # Cancel safety
 /// Yes: the acquisition leaves the queue.
@@ -94,14 +98,15 @@ pub(crate) fn give_up_turn() {
 }
 
 impl Admission {
-    pub(crate) fn new(service: Option<&'static str>, probe: Probe) -> Arc<Self> {
+    pub(crate) fn new(service: Option<&'static str>, min_limit: usize, probe: Probe) -> Arc<Self> {
         Arc::new(Self {
             service,
+            min_limit,
             probe,
-            free: Semaphore::new(MIN_LIMIT),
+            free: Semaphore::new(min_limit),
             state: Mutex::new(State {
-                limit: MIN_LIMIT,
-                turns: MIN_LIMIT,
+                limit: min_limit,
+                turns: min_limit,
                 demand: 0,
                 is_regulated: false,
                 is_warm: false,
@@ -120,7 +125,8 @@ impl Admission {
         let context = ACQUISITION.try_with(Arc::clone).unwrap_or_else(|_| {
             Arc::new(Acquisition {
                 admission: self.clone(),
-                deadline: Moment::now() + wait + request_timeout(),
+                // In a gateway, this leaves the attempt a ninth of `lease_timeout`.
+                deadline: Moment::now() + wait + request_timeout() * 4 / 3,
                 turn: Mutex::default(),
             })
         });
@@ -155,13 +161,13 @@ impl Admission {
     async fn regulate(&self) {
         let (mut limit, is_warm) = {
             let state = self.state.lock();
-            (ConcurrencyLimit::new(state.limit), state.is_warm)
+            (ConcurrencyLimit::new(self.min_limit, state.limit), state.is_warm)
         };
         // The time for connecting and logging in would make a near server look like a distant one.
         if !is_warm {
             (self.probe)().await;
         }
-        while self.state.lock().demand > MIN_LIMIT {
+        while self.state.lock().demand > self.min_limit {
             let running = self.load().running;
             let sent = Instant::now();
             (self.probe)().await;
@@ -189,7 +195,7 @@ impl Admission {
     /// Starts the task that adjusts the limit, if it is needed and not running.
     fn start_regulator(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        if state.demand <= MIN_LIMIT || std::mem::replace(&mut state.is_regulated, true) {
+        if state.demand <= self.min_limit || std::mem::replace(&mut state.is_regulated, true) {
             return;
         }
         drop(state);

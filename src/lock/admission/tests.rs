@@ -44,7 +44,11 @@ impl Server {
     /// Sends acquisitions of two requests each from a new process. Returns how long they took.
     async fn crowd(self: &Arc<Self>, size: usize) -> Duration {
         let server = self.clone();
-        let admission = Admission::new(None, Box::new(move || server.clone().request().boxed()));
+        let admission = Admission::new(
+            None,
+            MIN_LIMIT,
+            Box::new(move || server.clone().request().boxed()),
+        );
         self.crowd_through(&admission, size).await
     }
 
@@ -91,7 +95,7 @@ async fn stall_is_not_taken_for_distance() {
         join(stall, probed.clone().request()).map(drop).boxed()
     };
     server
-        .crowd_through(&Admission::new(None, Box::new(probe)), 2000)
+        .crowd_through(&Admission::new(None, MIN_LIMIT, Box::new(probe)), 2000)
         .await;
     let longest = *server.longest_queue.lock();
     assert!(longest < SECOND, "{longest:?}");
@@ -101,7 +105,11 @@ async fn stall_is_not_taken_for_distance() {
 async fn distant_server_gets_a_whole_crowd_at_a_time() {
     let server = Server::new(100_000, SECOND);
     let probed = server.clone();
-    let admission = Admission::new(None, Box::new(move || probed.clone().request().boxed()));
+    let admission = Admission::new(
+        None,
+        MIN_LIMIT,
+        Box::new(move || probed.clone().request().boxed()),
+    );
     let first = server.crowd_through(&admission, 2000).await;
     assert!(first < 8 * SECOND, "{first:?}");
     sleep(HOUR).await;
@@ -123,7 +131,11 @@ async fn server_that_becomes_slow_during_a_crowd_is_not_left_at_the_lowest_limit
 
 /// Returns a queue whose limit stays the lowest, and acquisitions that occupy all its turns.
 async fn full_queue() -> (Arc<Admission>, Vec<Turn>) {
-    let admission = Admission::new(Some("etcd"), Box::new(|| std::future::pending().boxed()));
+    let admission = Admission::new(
+        Some("etcd"),
+        MIN_LIMIT,
+        Box::new(|| std::future::pending().boxed()),
+    );
     let turns = join_all((0..MIN_LIMIT).map(|_| Turn::wait(&admission))).await;
     (admission, turns)
 }
@@ -154,7 +166,7 @@ async fn acquisition_without_a_turn_fails_after_its_wait_and_its_timeout() {
     let (admission, _turns) = full_queue().await;
     let started = Instant::now();
     let error = admission.run(30 * SECOND, take_turn()).await.unwrap_err();
-    assert_eq!(started.elapsed().as_secs_f64().round(), 40.0);
+    assert_eq!(started.elapsed().as_secs_f64().round(), 43.0);
     assert!(error.is_retryable() && error.to_string().contains("overloaded"));
     assert_eq!(admission.queue_length(), 0);
 }

@@ -78,3 +78,18 @@ async fn stuck_acquisitions_leave_connections_to_renewals() {
         _ = acquisitions.next() => panic!("the renewal has waited for an acquisition"),
     }
 }
+
+#[tokio::test]
+async fn slow_database_gets_acquisitions_on_nearly_all_connections() {
+    let backend = GatewayBackend::postgres().await;
+    let (proxy, url) = backend.database_proxy().await;
+    let gateway = InProcessGateway::start(&url, None, Config::default()).await;
+    let client = gateway.client();
+    client.acquire("first").await;
+    proxy.pause();
+    let acquire = async |number| client.lease(&format!("f{number}"), json!({})).await;
+    tokio::select! {
+        () = until_metric(&client, "acquisitions_queued 26") => {}
+        _ = join_all((0..40).map(acquire)) => panic!("14 acquisitions never ran together"),
+    }
+}
