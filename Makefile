@@ -161,7 +161,7 @@ bench: ## Measure the speed of leases and fenced writes beside peers, in 35 minu
 	@echo
 	@$(MAKE) --no-print-directory bench-fleet
 
-bench-fleet: ## Measure only a fleet of workers behind nginx, in five minutes (FLEET="--holders 10000")
+bench-fleet: ## Measure only a fleet of workers behind nginx, in ten minutes (FLEET="--holders 10000")
 	@tools/install-dependencies build gateways go
 	@cargo build --quiet --profile dist --features mimalloc --bin fencegate
 	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate PYTHONPATH=tests python3 benches/fleet/main.py $(FLEET)

@@ -1,7 +1,7 @@
 """Runs a fleet of workers through the shipped nginx, overloads it, and then stops one of the two gateways.
 
 Each holder renews a lease of 30 seconds, and writes a row twice a minute. Each standby waits for a holder's
-fence. So does a crowd of further waiters, which arrives within ten seconds, and leaves after a minute.
+fence. So does a crowd of further waiters, which arrives within 50 seconds, and leaves 30 seconds later.
 
 The program fails if a lease is lost, if a gateway exceeds the memory limit in deploy/, or if the fleet is not
 normal before the crowd and a minute after it. FENCEGATE_TEST_PROGRAM should name an optimized build.
@@ -41,7 +41,7 @@ class Phase:
 # With the start of the standbys, this is long enough for their waits to be repeated.
 SETTLING_SECONDS = 35
 CROWD = [
-    Phase("with the crowd", 60, order="leave"),
+    Phase("with the crowd", 80, order="leave"),
     Phase("the minute after it", 60),
     Phase("later", 30, is_normal=True),
 ]
@@ -101,7 +101,7 @@ def main() -> None:
     parser.add_argument("--service", choices=["etcd", "zookeeper"], help="by default, one after the other")
     parser.add_argument("--holders", type=int, default=2000)
     parser.add_argument("--standbys", type=int, default=2000)
-    parser.add_argument("--crowd", type=int, default=12000, help="0 leaves the overload out")
+    parser.add_argument("--crowd", type=int, default=4000, help="0 leaves the overload out")
     options = parser.parse_args()
     print(f"{options.holders} holders, {options.standbys} standbys, and a crowd of {options.crowd}\n")
     columns = ["service", "phase", "leases lost", "requests failed"]

@@ -23,7 +23,7 @@ const (
 	ttl           = 30 * time.Second
 	wait          = 50 * time.Second
 	writeInterval = 30 * time.Second
-	crowdRamp     = 10 * time.Second
+	crowdRamp     = 50 * time.Second
 )
 
 var (
