@@ -146,6 +146,8 @@ impl RedisLocks {
             let answer = self.send_request(request).await;
             let is_temporary = match &answer {
                 Ok(_) => false,
+                // The connection was replaced. A new one may respond first when a pause of writes ends.
+                Err(error) if error.is_timeout() => !give_up.has_passed(),
                 Err(error) => self.connection.is_temporary(error),
             };
             if !is_temporary || !pause.is_zero() && give_up.has_passed() {
