@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import math
 import re
 import ssl
 from collections import Counter
@@ -86,11 +87,34 @@ def memory_limit_holds_with_all_connections(setup: Setup) -> None:
         sizes.append(memory_kib(setup.servers.processes[name].pid, "RssAnon"))
     each = (sizes[1] - sizes[0]) // 80
     print(f"a connection needs {each} KiB")
-    settings = (ROOT / "docs/configuration.md").read_text()
-    [(most, stated)] = re.findall(r"`max_connections` \| NUMBER \| `(\d+)`.*? (\d+) KiB", settings)
-    assert each <= int(stated)
-    # The other amounts in docs/gateway.md: the process, further waiters, and bodies.
-    assert int(most) * int(stated) // 1024 + 20 + 15 + 5 * 24 <= memory_limit_mib()
+    assert each <= stated("gateway", r"each client connection \| (\d+) KiB")
+
+
+def stated(page: str, pattern: str) -> int:
+    """Returns the number that a page of the manual has at the pattern's group."""
+    [number] = re.findall(pattern, " ".join((ROOT / f"docs/{page}.md").read_text().split()))
+    return int(number)
+
+
+def memory_in_the_manual_adds_up() -> None:
+    connections, waiters, bodies_mib = (
+        stated("configuration", rf"`{setting}` \| \w+ \| `(\d+){unit}`")
+        for setting, unit in (("max_connections", ""), ("max_waiting", ""), ("max_bodies", "MiB"))
+    )
+    connection_kib = stated("gateway", r"each client connection \| (\d+) KiB")
+    assert connection_kib == stated("configuration", r"Each needs up to (\d+) KiB")
+    waiter_kib = stated("gateway", r"shares its connection with other requests \| (\d+) KiB")
+    process_mib = stated("gateway", r"the process \| (\d+) MiB")
+    assert "five times `--max-bodies`" in (ROOT / "docs/gateway.md").read_text()
+
+    def total_mib(sharing_waiters: int) -> int:
+        clients_kib = connections * connection_kib + sharing_waiters * waiter_kib
+        return process_mib + math.ceil(clients_kib / 1024) + 5 * bodies_mib
+
+    assert total_mib(waiters) == stated("gateway", r"add up to (\d+) MiB")
+    assert memory_limit_mib() == stated("gateway", r"allow a gateway (\d+) MiB")
+    # Waiters may fill nine tenths of the connections. Only the other waiters have to share one.
+    assert total_mib(waiters - connections * 9 // 10) <= memory_limit_mib()
 
 
 def nginx_limits_bodies_but_not_streams(setup: Setup) -> None:
@@ -162,6 +186,7 @@ def lease_request_with_a_late_body_is_repeated_after_a_503(setup: Setup) -> None
 
 
 if __name__ == "__main__":
+    memory_in_the_manual_adds_up()
     with Servers() as started:
         running = Setup(started)
         for test in (
