@@ -1,10 +1,9 @@
 //! The parts of statements that depend only on a table's definition. They are built with the definition, and
 //! not for each request. As in all statements, `t` is a row.
 
-use super::table::{Column, RelationDescription};
 use crate::store::postgres::{
     request::statement::{RequestRejection, constant},
-    rows::types::Types,
+    rows::types::{TypeOid, Types},
 };
 
 #[derive(PartialEq)]
@@ -30,13 +29,17 @@ pub(in crate::store::postgres::rows) struct ColumnFragments {
 }
 
 impl TableFragments {
-    pub(super) fn new(relation: &RelationDescription, key: &[String]) -> Self {
-        let name = constant(&relation.identifier);
-        let has_same_root = match relation.partition_root {
+    /// `table` and the columns of `key` must be quoted for SQL.
+    pub(super) fn new<'a>(
+        table: &str,
+        partition_root: Option<u32>,
+        key: impl Iterator<Item = &'a str>,
+    ) -> Self {
+        let name = constant(table);
+        let has_same_root = match partition_root {
             Some(oid) => format!("pg_catalog.pg_partition_root({name}) = '{oid}'::regclass"),
             None => format!("pg_catalog.pg_partition_root({name}) is null"),
         };
-        let key = key.iter().map(|name| &relation.columns[name].identifier);
         let key_texts: Vec<_> = key
             .map(|column| format!("fencegate.key_text(t.{column})"))
             .collect();
@@ -48,8 +51,8 @@ impl TableFragments {
 }
 
 impl ColumnFragments {
-    pub(super) fn new(table: &str, column: &Column, types: &Types) -> Self {
-        let (name, oid) = (&column.identifier, column.type_oid);
+    /// `table` and the column's `name` must be quoted for SQL.
+    pub(super) fn new(table: &str, name: &str, oid: TypeOid, types: &Types) -> Self {
         let base = types.base(oid);
         let null = format!("(null::{table}).{name}");
         let operand = if types.name(oid) == base.name {

@@ -19,14 +19,14 @@ use crate::store::{
 /// A relation as `table.sql` describes it.
 #[derive(Deserialize)]
 pub(super) struct RelationDescription {
-    pub identifier: String,
+    identifier: String,
     schema: String,
     /// `relkind` of `pg_class`.
     kind: char,
     is_internal: bool,
     shares_rows_with: Option<String>,
     /// The OID of the top of its partition tree, if it is in one.
-    pub partition_root: Option<u32>,
+    partition_root: Option<u32>,
     /// The fence of its protection, or the prefix of `fence_column`.
     fence: Option<String>,
     fence_column: Option<String>,
@@ -39,7 +39,7 @@ pub(super) struct RelationDescription {
     relations: usize,
     unique_indexes: Vec<UniqueIndex>,
     key: Vec<String>,
-    pub columns: BTreeMap<String, Column>,
+    columns: BTreeMap<String, Column>,
 }
 
 #[derive(PartialEq)]
@@ -171,10 +171,12 @@ impl TableDefinition {
             ));
         }
         for column in relation.columns.values_mut() {
-            column.sql = ColumnFragments::new(&relation.identifier, column, &types);
+            column.sql =
+                ColumnFragments::new(&relation.identifier, &column.identifier, column.type_oid, &types);
         }
+        let key_identifiers = key.iter().map(|name| relation.columns[name].identifier.as_str());
         Ok(Self {
-            sql: TableFragments::new(&relation, &key),
+            sql: TableFragments::new(&relation.identifier, relation.partition_root, key_identifiers),
             identifier: relation.identifier,
             schema: relation.schema,
             may_select: relation.may_select,
