@@ -10,6 +10,7 @@ pub mod eventually;
 #[cfg(feature = "cli")]
 pub mod gateway;
 pub mod installed_programs;
+pub mod manual;
 pub mod pgbouncer;
 pub mod pgpool;
 pub mod ports;

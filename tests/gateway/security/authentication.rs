@@ -10,6 +10,7 @@ use crate::{
     support::{
         eventually::CONDITION_TIMEOUT,
         gateway::{ClientsFile, HttpRequest},
+        manual::assert_up_to_date,
     },
 };
 
@@ -100,6 +101,48 @@ fn table_has_every_operation() {
     }
     let listed = operations().map(|[_, method, path, _]| (method.into(), path.split('?').next().unwrap()));
     assert_eq!(listed.collect::<BTreeSet<_>>(), described);
+}
+
+/// Returns the rights of a route in the words of the manual.
+fn describe_rights(method: &str, route: &str) -> String {
+    let mut cases = Vec::new();
+    for [needed, listed_method, target, _] in operations() {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        if listed_method != method || path != route {
+            continue;
+        }
+        let rights = match needed {
+            "public" => "public".to_owned(),
+            "any" => "any client".to_owned(),
+            "all" => "`admin` on `*`".to_owned(),
+            _ => format!("`{}`", needed.replace(',', "` or `")),
+        };
+        if query.is_empty() {
+            cases.push(rights);
+        } else {
+            cases.push(format!("with `?{query}`, {rights}"));
+        }
+    }
+    cases.dedup();
+    cases.join("; ")
+}
+
+/// The manual gets the same rights that `every_operation_needs_its_right` tries on a gateway.
+#[test]
+fn documentation_has_every_route() {
+    let api: Value = serde_json::from_str(include_str!("../../../docs/openapi.json")).unwrap();
+    let mut table = String::from("| method | path | right | purpose |\n| --- | --- | --- | --- |\n");
+    let mut seen = BTreeSet::new();
+    for [_, method, target, _] in operations() {
+        let path = target.split('?').next().unwrap();
+        if seen.insert((method, path)) {
+            let operation = &api["paths"][path][method.to_lowercase()];
+            let summary = operation["summary"].as_str().unwrap();
+            let rights = describe_rights(method, path);
+            table += &format!("| `{method}` | `{path}` | {rights} | {summary} |\n");
+        }
+    }
+    assert_up_to_date("docs/http.md", "routes", &table);
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! docs/cli.md: it has all verbs and variables, and its examples have the output on the page.
 
 use super::run;
-use crate::terminal::Terminal;
+use crate::{support::manual::assert_up_to_date, terminal::Terminal};
 
 const CLI_PAGE: &str = include_str!("../../../docs/cli.md");
 
@@ -33,15 +33,33 @@ fn verbs(help: &str) -> impl Iterator<Item = &str> {
     names.filter(|name| !["", "help"].contains(name))
 }
 
-#[test]
-fn every_verb_and_every_variable_is_on_the_page() {
-    let terminal = Terminal::new();
-    let help = |verb: &str| terminal.run(&format!("fencegate {verb} --help"));
-    let all = help("");
-    assert!(verbs(&all).count() > 12, "{all}");
-    for verb in verbs(&all) {
-        assert!(CLI_PAGE.contains(&format!("\n## `fencegate {verb}`\n")), "{verb}");
+/// Returns the table's row for a command, or the rows for its subcommands. The last column is not generated,
+/// and keeps the text that the page has.
+fn command_rows(terminal: &Terminal, command: &str) -> String {
+    let help = terminal.run(&format!("{command} -h"));
+    if verbs(&help).next().is_some() {
+        return verbs(&help)
+            .map(|verb| command_rows(terminal, &format!("{command} {verb}")))
+            .collect();
     }
+    let summary = help.split("\n\n").next().unwrap().replace('\n', " ");
+    let first_cell = format!("| `{command}` |");
+    let old_row = CLI_PAGE.lines().find_map(|line| line.strip_prefix(&first_cell));
+    let details = old_row.and_then(|row| row.split('|').nth(1)).unwrap_or(" ");
+    format!("{first_cell} {summary} |{details}|\n")
+}
+
+#[test]
+fn every_command_is_in_the_table() {
+    let rows = command_rows(&Terminal::new(), "fencegate");
+    assert!(rows.contains("`fencegate lease acquire`"), "{rows}");
+    let table = format!("| command | purpose | details |\n| --- | --- | --- |\n{rows}");
+    assert_up_to_date("docs/cli.md", "commands", &table);
+}
+
+#[test]
+fn every_variable_is_on_the_page() {
+    let terminal = Terminal::new();
     let variables = terminal.run("fencegate help environment");
     let names: Vec<_> = variables
         .lines()

@@ -12,6 +12,7 @@ mod readme;
 mod recipes;
 mod rust;
 mod sql;
+mod sql_reference;
 mod troubleshooting;
 mod tutorial;
 mod tutorial_curl;
@@ -19,6 +20,8 @@ mod tutorial_curl;
 use regex::Regex;
 
 use crate::terminal::Terminal;
+
+const PYTHON_CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
 
 /// A command in a `console` block of a page, and its output.
 struct Example {

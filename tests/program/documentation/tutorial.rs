@@ -2,13 +2,13 @@
 
 use regex::Regex;
 
+use super::PYTHON_CLIENT;
 use crate::{
     shell::{CTRL_Z, Shell},
     support::{Postgres, Session, eventually, eventually::CONDITION_TIMEOUT},
 };
 
 const TUTORIAL_PAGE: &str = include_str!("../../../docs/tutorial.md");
-const PYTHON_CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
 const PROMPT: &str = "ready>";
 
 /// A terminal, and how far the reader has read its screen.
