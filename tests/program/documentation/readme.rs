@@ -1,9 +1,20 @@
-//! README.md: its commands in the shell.
+//! README.md: its commands in the shell, and its Python code.
 
 use crate::{
     support::{Backend, ports::Port},
     terminal::Terminal,
 };
+
+/// The SQLAlchemy application that the Python code assumes.
+const PYTHON_APPLICATION: &str = "
+import os, fencegate, sqlalchemy, sqlalchemy.orm
+
+engine = sqlalchemy.create_engine(os.environ['DATABASE_URL'].replace('postgres:', 'postgresql:', 1))
+Session = sqlalchemy.orm.sessionmaker(engine)
+
+class Invoice(sqlalchemy.orm.declarative_base()):
+    __table__ = sqlalchemy.Table('invoice', sqlalchemy.MetaData(), autoload_with=engine)
+";
 
 /// Returns the block in this language that contains `part`.
 fn block(language: &str, part: &str) -> &'static str {
@@ -55,4 +66,21 @@ async fn example_over_http_says_that_etcd_is_down() {
         .replace("http://127.0.0.1:7411", terminal.variable("FENCEGATE_GATEWAY"));
     let output = terminal.run(&format!("exec 2>&1\n{script}"));
     assert!(output.contains("The lock service is unavailable"), "{output}");
+}
+
+#[tokio::test]
+async fn python_example_writes_with_its_token() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    // A protected table refuses the write if the example does not guard it.
+    let create = "create table invoice (id int primary key, paid bool); insert into invoice values (7);
+        select fencegate.protect('invoice', fence => 'billing')";
+    session.must(create).await;
+    let mut terminal = Terminal::new();
+    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set("PYTHONPATH", super::PYTHON_CLIENT);
+    let program = [PYTHON_APPLICATION, block("python", "fencegate.Client")].concat();
+    std::fs::write(terminal.file("bill.py"), program).unwrap();
+    terminal.run("/usr/bin/python3 -B bill.py");
+    assert_eq!(session.text("select paid from invoice").await, "t");
 }

@@ -22,6 +22,13 @@ lease renew billing --token "$stale"
 sql -c "begin; select fencegate.enter('billing', '$stale')"
 run billing -- sh -c "fencegate lease release billing --force --store $DATABASE_URL; exec sleep 600"
 
+# Node.js has the same message, which clients/typescript/test/lock.test.ts checks.
+/usr/bin/python3 -B - <<'END'
+import os, fencegate
+with fencegate.Client(os.environ["DATABASE_URL"]).lock("billing"):
+    os.system('fencegate lease release billing --force --store "$DATABASE_URL"')
+END
+
 run hourly --once 1h -- true
 run hourly --wait 0s -- true
 sql -c "select fencegate.take('external')" -c "select fencegate.acquire('external')"
