@@ -38,3 +38,13 @@ where
         }
     }
 }
+
+/// Awaits a future that would take an hour on broken code. The test fails after [`CONDITION_TIMEOUT`].
+#[track_caller]
+pub fn in_time<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let caller = Location::caller();
+    async move {
+        let output = tokio::time::timeout(CONDITION_TIMEOUT, future).await;
+        output.unwrap_or_else(|_| panic!("the call at {caller} did not end within {CONDITION_TIMEOUT:?}"))
+    }
+}

@@ -18,6 +18,20 @@ mod template;
 pub use installation::{command, folder, other_user, run};
 use template::Template;
 
+/// The `connect_timeout` of tests, in seconds. On a busy machine, a login can outlast the default.
+///
+/// It also lengthens the wait for a server that is down, so tests of outages keep the default.
+pub const LONG_CONNECT_TIMEOUT: &str = "60";
+
+/// Adds [`LONG_CONNECT_TIMEOUT`] to the URL of a store, if that is Postgres.
+pub fn with_long_connect_timeout(url: &str) -> String {
+    if !url.starts_with("postgres") {
+        return url.to_owned();
+    }
+    let separator = if url.contains('?') { '&' } else { '?' };
+    format!("{url}{separator}connect_timeout={LONG_CONNECT_TIMEOUT}")
+}
+
 pub struct Postgres {
     process: Process,
     port: Port,

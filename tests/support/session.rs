@@ -105,6 +105,23 @@ impl Session {
             .unwrap()
     }
 
+    /// Expires the lease that Postgres has granted for a fence, as if its TTL had passed.
+    pub async fn expire(&mut self, fence: &str) {
+        let update = "update fencegate.current_token set expires_at = now()";
+        let expired = self
+            .must(&format!("{update} where name = '{fence}' returning name"))
+            .await;
+        assert_eq!(expired, 1, "the fence {fence} must exist");
+    }
+
+    /// Replaces a text in a function of fencegate, for example to make a timeout last an hour.
+    pub async fn rewrite_function(&mut self, function: &str, text: &str, replacement: &str) {
+        let query = format!("select pg_get_functiondef('fencegate.{function}'::regproc)");
+        let definition = self.text(&query).await;
+        assert_eq!(definition.matches(text).count(), 1, "`{text}` in {function}");
+        self.must(&definition.replace(text, replacement)).await;
+    }
+
     /// Takes a fence as the holder of another lock does, perhaps from an earlier one.
     pub async fn take(&mut self, fence: &str) -> Token {
         let token = self.text(&format!("select fencegate.take('{fence}')")).await;
