@@ -8,19 +8,24 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use self::faults::{ExpectedFaults, FaultFlag};
 use self::traffic::Traffic;
 use super::{eventually, eventually::CONDITION_TIMEOUT, ports::Port};
 
 mod connection;
+mod faults;
 mod traffic;
 
 /// Forwards all data until a test calls one of the methods. Dropping it closes all connections.
+///
+/// Dropping it also fails the test if a fault that waits for a request has not fired.
 pub struct Proxy {
     port: Port,
     network: watch::Sender<NetworkState>,
     reply_cut: PendingReplyCut,
     listening: Option<JoinHandle<()>>,
     upstream: String,
+    faults: ExpectedFaults,
 }
 
 /// State of the network, the same for all connections.
@@ -28,8 +33,11 @@ pub struct Proxy {
 struct NetworkState {
     requests_silent: bool,
     replies_silent: bool,
-    /// A connection holds back its requests from the first piece of data for which this is true.
-    pauses_at: Option<fn(&[u8]) -> bool>,
+    /// A connection holds back its requests from the first one that matches.
+    pause: Option<RequestFault>,
+    /// The reply to each request that matches is lost.
+    repeated_cut: Option<RequestFault>,
+    observer: Option<Observer>,
     delay: Duration,
     traffic: Arc<Traffic>,
     /// The number of cuts so far: a connection ends when it grows.
@@ -38,12 +46,32 @@ struct NetworkState {
     silences: u64,
 }
 
+/// A fault that fires at each matching piece of data from a client.
+#[derive(Clone)]
+struct RequestFault {
+    matches: fn(&[u8]) -> bool,
+    fired: FaultFlag,
+}
+
+impl RequestFault {
+    fn fires_at(&self, chunk: &[u8]) -> bool {
+        let is_match = (self.matches)(chunk);
+        if is_match {
+            self.fired.set();
+        }
+        is_match
+    }
+}
+
+type Observer = Arc<dyn Fn(&[u8]) + Send + Sync>;
+
 /// Waits for one request, and drops its reply.
 struct ReplyCut {
     matches: Predicate,
     /// What the client gets instead.
     substitute: Vec<u8>,
     triggered: oneshot::Sender<()>,
+    fired: FaultFlag,
 }
 
 type Predicate = Box<dyn FnMut(&[u8]) -> bool + Send>;
@@ -61,6 +89,7 @@ impl Proxy {
             reply_cut: PendingReplyCut::default(),
             listening: None,
             upstream: upstream.to_string(),
+            faults: ExpectedFaults::default(),
         };
         proxy.listen().await;
         proxy
@@ -72,6 +101,13 @@ impl Proxy {
 
     pub fn traffic(&self) -> Arc<Traffic> {
         self.network.borrow().traffic.clone()
+    }
+
+    /// Calls `observer` with each piece of data from a client, before it is passed on.
+    pub fn observe_requests(&self, observer: impl Fn(&[u8]) + Send + Sync + 'static) {
+        let observer: Observer = Arc::new(observer);
+        self.network
+            .send_modify(|network| network.observer = Some(observer));
     }
 
     /// Resets every connection, now. New ones get through.
@@ -122,9 +158,11 @@ impl Proxy {
     }
 
     /// Holds back a client's piece of data for which `matches` is true, and all that follow it.
+    #[track_caller]
     pub fn pause_at_request(&self, matches: fn(&[u8]) -> bool) {
+        let fired = self.faults.add();
         self.network
-            .send_modify(|network| network.pauses_at = Some(matches));
+            .send_modify(|network| network.pause = Some(RequestFault { matches, fired }));
     }
 
     /// Holds back everything that the server sends, so that it acts on requests without visible replies.
@@ -132,12 +170,13 @@ impl Proxy {
         self.network.send_modify(|network| network.replies_silent = true);
     }
 
-    /// Forwards the data that was held back.
+    /// Forwards the data that was held back, and ends [`Proxy::cut_on_every_request`].
     pub fn resume(&self) {
         self.network.send_modify(|network| {
             network.requests_silent = false;
             network.replies_silent = false;
-            network.pauses_at = None;
+            network.pause = None;
+            network.repeated_cut = None;
         });
     }
 
@@ -152,6 +191,10 @@ impl Proxy {
     ///
     /// A protocol that answers several requests at once over one connection (HTTP/2) may begin to reply to
     /// another one: then wait for the server's act by other means before relying on it.
+    ///
+    /// For a prepared statement, match the value of a parameter. sqlx sends the statement's text only to
+    /// prepare it, once for each connection.
+    #[track_caller]
     pub fn cut_on_request(
         &self,
         matches: impl FnMut(&[u8]) -> bool + Send + 'static,
@@ -159,7 +202,16 @@ impl Proxy {
         self.replace_reply(matches, Vec::new())
     }
 
+    /// Like [`Proxy::cut_on_request`], but the client's retries lose their replies too.
+    #[track_caller]
+    pub fn cut_on_every_request(&self, matches: fn(&[u8]) -> bool) {
+        let fired = self.faults.add();
+        self.network
+            .send_modify(|network| network.repeated_cut = Some(RequestFault { matches, fired }));
+    }
+
     /// Like [`Proxy::cut_on_request`], and sends these bytes before the connection ends, as a pooler does.
+    #[track_caller]
     pub fn replace_reply(
         &self,
         matches: impl FnMut(&[u8]) -> bool + Send + 'static,
@@ -170,8 +222,15 @@ impl Proxy {
             matches: Box::new(matches),
             substitute,
             triggered,
+            fired: self.faults.add(),
         });
         receiver
+    }
+
+    /// Waits until each fault has met its request.
+    #[track_caller]
+    pub fn until_faults_fired(&self) -> impl Future<Output = ()> {
+        eventually(CONDITION_TIMEOUT, async move || self.faults.have_fired())
     }
 
     async fn listen(&mut self) {

@@ -68,7 +68,9 @@ async fn pool_needs_no_more_round_trips_than_a_plain_one() {
     let (proxy, url) = proxy_to(&backend).await;
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = requests.clone();
-    let _never = proxy.cut_on_request(move |_| counter.fetch_add(1, Relaxed) == usize::MAX);
+    proxy.observe_requests(move |_| {
+        counter.fetch_add(1, Relaxed);
+    });
     let count = async |db: &PgPool| {
         let before = requests.load(Relaxed);
         sqlx::query("select $1").bind(1).execute(db).await.unwrap();

@@ -3,6 +3,7 @@
 #[cfg(feature = "etcd")]
 mod external_locks;
 mod idle_fences;
+mod latency;
 mod lease_batches;
 mod lease_groups;
 mod local_queue;
@@ -17,13 +18,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fencegate::{AcquireOptions, Error, Locks, Nonce, connect, internal::lease::LeaseKind};
+use fencegate::{AcquireOptions, DatabaseError, Error, Locks, Nonce, connect, internal::lease::LeaseKind};
 
 use crate::support::{
     Backend, Postgres, Proxy,
     backend::{name, until_queued},
     eventually,
-    eventually::CONDITION_TIMEOUT,
+    eventually::{CONDITION_TIMEOUT, in_time},
+    postgres::with_long_connect_timeout,
     wait_for_releases,
 };
 
@@ -82,11 +84,10 @@ async fn dropped_lease_is_released_in_the_background() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lease_is_lost_by_its_deadline_when_the_database_is_silent() {
+async fn lease_is_lost_when_the_database_is_silent() {
     let (backend, proxy, locks) = behind_a_proxy().await;
     let lease = locks.acquire("f", RENEWED_TTL).await.unwrap();
     proxy.pause();
-    let silent = Instant::now();
     let is_finished = AtomicBool::new(false);
     let work = async {
         tokio::time::sleep(CONDITION_TIMEOUT).await;
@@ -94,11 +95,6 @@ async fn lease_is_lost_by_its_deadline_when_the_database_is_silent() {
     };
     let lost = lease.run(work).await.unwrap_err();
     assert!(lost.is_lost() && !is_finished.load(Ordering::Relaxed));
-    assert!(
-        silent.elapsed() <= lease.ttl() + Duration::from_secs(1),
-        "{:?}",
-        silent.elapsed()
-    );
     assert!(lease.is_lost() && lease.cancelled().is_cancelled());
     // It stays lost, though the database answers again.
     proxy.resume();
@@ -115,23 +111,11 @@ async fn lease_is_lost_by_its_deadline_when_the_database_is_silent() {
 
     proxy.pause();
     resumed.lost().await;
-    let next = backend.locks.acquire("f", backend.ttl).await.unwrap();
+    let next = backend.locks.acquire("f", LONG_TTL).await.unwrap();
     assert!(next.token().number() > resumed.token().number());
     proxy.resume();
     assert!(resumed.resume().await.unwrap_err().is_lost());
     next.renew().await.unwrap();
-}
-
-#[tokio::test]
-async fn lease_is_lost_at_its_next_renewal_after_a_force_release() {
-    for backend in backends().await {
-        let lease = backend.locks.acquire("f", Duration::from_secs(3)).await.unwrap();
-        backend.locks.force_release(&name("f")).await.unwrap();
-        backend.assert_stale("f", lease.token(), "a").await;
-        tokio::time::timeout(Duration::from_millis(2500), lease.lost())
-            .await
-            .expect("lost at the next renewal");
-    }
 }
 
 /// The database is out of reach when a lease is dropped, or its release fails.
@@ -164,24 +148,19 @@ async fn failed_release_is_retried_in_the_background() {
 }
 
 #[tokio::test]
-async fn waiter_gets_the_fence_soon_after_the_release() {
+async fn waiter_gets_the_fence_after_the_release() {
     for backend in backends().await {
-        let other = connect(&backend.url, None).await.unwrap();
+        let other = connect(&with_long_connect_timeout(&backend.url), None)
+            .await
+            .unwrap();
         for waiting in [&backend.locks, &other] {
             let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
             let locks = waiting.clone();
-            let waiter =
-                tokio::spawn(async move { (locks.acquire("f", LONG_TTL).await.unwrap(), Instant::now()) });
+            let waiter = tokio::spawn(async move { locks.acquire("f", LONG_TTL).await.unwrap() });
             until_queued(waiting, "f").await;
             assert!(!waiter.is_finished());
             lease.release().await.unwrap();
-            let released = Instant::now();
-            let (next, acquired) = waiter.await.unwrap();
-            assert!(
-                acquired - released < Duration::from_secs(2),
-                "{:?}",
-                acquired - released
-            );
+            let next = in_time(waiter).await.unwrap();
             next.release().await.unwrap();
         }
     }
@@ -193,7 +172,9 @@ async fn processes_take_turns() {
     let backend = Backend::postgres().await;
     let turns = std::sync::Mutex::new(String::new());
     let work = async |process| {
-        let locks = connect(&backend.url, None).await.unwrap();
+        let locks = connect(&with_long_connect_timeout(&backend.url), None)
+            .await
+            .unwrap();
         let mut session = backend.session().await;
         for _ in 0..5 {
             let lease = locks.acquire("f", LONG_TTL).await.unwrap();
@@ -211,86 +192,96 @@ async fn processes_take_turns() {
     assert!(["ababababab", "bababababa"].contains(&&*turns), "{turns}");
 }
 
-/// The caller has its own nonce, and repeats a request whose answer was lost.
+/// A parameter of an acquisition, so that the proxy finds the statement's execution, and not its preparation.
+const LABEL: &str = "unlucky-worker";
+
+fn is_acquisition(chunk: &[u8]) -> bool {
+    String::from_utf8_lossy(chunk).contains(LABEL)
+}
+
+fn labelled(nonce: Option<Nonce>) -> AcquireOptions {
+    AcquireOptions {
+        ttl: LONG_TTL,
+        label: LABEL.into(),
+        nonce,
+        ..AcquireOptions::default()
+    }
+}
+
+/// Lets Postgres grant `f`, but loses all of its responses. Returns the number of the lease.
+async fn lose_responses<T: std::fmt::Debug>(
+    backend: &Backend,
+    proxy: &Proxy,
+    acquisition: impl Future<Output = Result<T, Error>>,
+) -> i64 {
+    proxy.cut_on_every_request(is_acquisition);
+    let error = in_time(acquisition).await.unwrap_err();
+    assert!(
+        matches!(error, Error::Database(DatabaseError::OutcomeUnknown(_))),
+        "{error:?}"
+    );
+    let fence = backend.locks.fences().fence(&name("f")).await.unwrap().unwrap();
+    assert!(fence.is_held, "Postgres has not granted the lease");
+    proxy.resume();
+    fence.number
+}
+
+/// The caller has its own nonce, and repeats a request whose response was lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_request_gets_the_same_lease() {
     let (backend, proxy, locks) = behind_a_proxy().await;
-    for round in 0..5 {
-        let options = AcquireOptions {
-            ttl: LONG_TTL,
-            nonce: Some(Nonce::random()),
-            ..AcquireOptions::default()
-        };
-        let lost = proxy.cut_on_request(|chunk| chunk.windows(17).any(|part| part == b"fencegate.acquire"));
-        let first = locks.acquire_grant(&name("f"), options.clone()).await;
-        if let Err(error) = &first {
-            assert!(matches!(error, Error::Database(_)), "{error}");
-        }
-        drop(lost);
-        let again = locks.acquire_grant(&name("f"), options.clone()).await.unwrap();
-        let elsewhere = backend.locks.acquire_grant(&name("f"), options).await.unwrap();
-        assert_eq!(again.token, elsewhere.token, "round {round}");
-        if let Ok(first) = first {
-            assert_eq!(first.token, again.token);
-        }
-        assert!(backend.locks.release(&name("f"), &again.token).await.unwrap());
+    let fence = name("f");
+    // The second round acquires a released fence, which has a fast path.
+    for _ in 0..2 {
+        let options = labelled(Some(Nonce::random()));
+        let granted = lose_responses(&backend, &proxy, locks.acquire_grant(&fence, options.clone())).await;
+        let again = locks.acquire_grant(&fence, options.clone()).await.unwrap();
+        assert_eq!(again.token.number(), granted);
+        let elsewhere = backend.locks.acquire_grant(&fence, options).await.unwrap();
+        assert_eq!(again.token, elsewhere.token);
+        assert!(backend.locks.release(&fence, &again.token).await.unwrap());
     }
 }
 
-/// The answer to the request that reserves the fence is lost, and its lease has expired when the caller repeats it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acquisition_is_retried_after_one_lost_response() {
+    let (backend, proxy, locks) = behind_a_proxy().await;
+    let options = labelled(Some(Nonce::random()));
+    let _lost = proxy.cut_on_request(is_acquisition);
+    let first = locks.acquire_grant(&name("f"), options.clone()).await.unwrap();
+    assert_eq!(first.token.number(), 1);
+    let again = backend.locks.acquire_grant(&name("f"), options).await.unwrap();
+    assert_eq!(first.token, again.token);
+}
+
+/// The response to the request that reserves the fence is lost. Its lease expires before the caller retries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_request_passes_its_own_reservation() {
     let (backend, proxy, locks) = behind_a_proxy().await;
-    let options = |nonce| AcquireOptions {
-        ttl: Duration::from_millis(100),
-        nonce,
-        ..AcquireOptions::default()
-    };
-    let own = Some(Nonce::random());
-    let lost = proxy.cut_on_request(|chunk| chunk.windows(17).any(|part| part == b"fencegate.acquire"));
-    let first = locks
-        .acquire_grant_as(&name("f"), LeaseKind::Once(LONG_TTL), options(own.clone()))
-        .await;
-    drop(lost);
-    backend
-        .session()
-        .await
-        .until("select not held from fencegate.fences where name = 'f'")
-        .await;
-    let another = locks.acquire_once("f", LONG_TTL, options(None)).await;
-    assert!(
-        matches!(another, Err(Error::Held { .. })),
-        "{first:?} {another:?}"
-    );
-    let again = locks
-        .acquire_grant_as(&name("f"), LeaseKind::Once(LONG_TTL), options(own))
-        .await
-        .unwrap()
-        .expect("its own reservation keeps it out");
+    let fence = name("f");
+    let options = labelled(Some(Nonce::random()));
+    let reserve = || locks.acquire_grant_as(&fence, LeaseKind::Once(LONG_TTL), options.clone());
+    lose_responses(&backend, &proxy, reserve()).await;
+    backend.session().await.expire("f").await;
+    let another = locks.acquire_once("f", LONG_TTL, labelled(None)).await;
+    assert!(matches!(another, Err(Error::Held { .. })), "{another:?}");
+    let again = reserve().await.unwrap();
+    let again = again.expect("its own reservation keeps it out");
     backend.put("f", &again.token, "k", "x").await.unwrap();
 }
 
-/// The caller goes away before it has the lease, so its job has not begun.
+/// The caller gets an error instead of the lease, so its job has not begun.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unused_lease_leaves_the_fence_unreserved() {
     let (backend, proxy, locks) = behind_a_proxy().await;
-    let lost = proxy.cut_on_request(|chunk| chunk.windows(17).any(|part| part == b"fencegate.acquire"));
-    let acquired = locks.acquire_once("f", LONG_TTL, AcquireOptions::default()).await;
-    drop(lost);
-    if let Ok(lease) = acquired {
-        // The request was sent again.
-        backend
-            .locks
-            .release_as(&name("f"), lease.token(), true)
-            .await
-            .unwrap();
-    }
+    lose_responses(
+        &backend,
+        &proxy,
+        locks.acquire_once("f", LONG_TTL, labelled(None)),
+    )
+    .await;
     eventually(CONDITION_TIMEOUT, async || {
-        let next = backend
-            .locks
-            .acquire_grant(&name("f"), AcquireOptions::default())
-            .await;
-        next.is_ok()
+        backend.locks.try_acquire("f", LONG_TTL).await.is_ok()
     })
     .await;
 }

@@ -143,10 +143,12 @@ async fn refusal_does_not_wait_for_the_lookup_of_another() {
     proxy.pause_at_request(|request| String::from_utf8_lossy(request).contains("fence_of_token"));
     // Each lookup hangs until its statement times out, after five seconds.
     let refusal = async || client.renew("b", &token).await.problem(412, "lease-lost");
-    let started = std::time::Instant::now();
+    let second = async {
+        proxy.until_faults_fired().await;
+        refusal().await;
+    };
     tokio::select! {
-        _ = refusal() => {}
-        _ = refusal() => {}
+        _ = refusal() => panic!("the second refusal has waited for the first"),
+        () = second => {}
     }
-    assert!(started.elapsed().as_secs() < 5);
 }

@@ -34,11 +34,10 @@ async fn single_requests_take_few_exchanges(triggers: &str) {
     served.client = serve(&url, &["invoice:fence=billing"], config).await;
     let token = served.client.acquire("billing").await;
     let sent = Arc::new(AtomicUsize::new(0));
-    let _never = proxy.cut_on_request({
+    proxy.observe_requests({
         let sent = sent.clone();
         move |bytes| {
             sent.fetch_add(usize::from(bytes != PING), Ordering::Relaxed);
-            false
         }
     });
     // The request, and its exchanges without and with a trigger after the row.

@@ -258,8 +258,14 @@ async fn delayed_repetition_neither_ends_nor_shortens_the_lock() {
     locks.acquire(&request).await.unwrap();
     // Only the transaction that attaches the holder's key to a new lease names so many keys.
     proxy.pause_at_request(|data| String::from_utf8_lossy(data).matches("locks/f/").count() >= 4);
-    let repetition = tokio::time::timeout(Duration::from_millis(1500), delayed.acquire(&request));
-    assert!(repetition.await.is_err());
+    let delay = futures::future::join(
+        tokio::time::sleep(Duration::from_millis(1500)),
+        proxy.until_faults_fired(),
+    );
+    tokio::select! {
+        _ = delayed.acquire(&request) => panic!("the repetition was not delayed"),
+        _ = delay => {}
+    }
     let term = locks.renew(&request.fence, &request.owner).await.unwrap();
     proxy.resume();
     locks.acquire(&waiting()).await.unwrap();

@@ -100,8 +100,11 @@ async fn delayed_adoption_does_not_shorten_a_later_renewal() {
     let former = connected(ensemble.process().await).await;
     let held = acquire(&former, once(SHORT_TTL)).await.unwrap();
     proxy.pause_at_request(creates);
-    let adoption = adopter.renew(&held.fence, &held.token);
-    assert!(tokio::time::timeout(SHORT_TTL / 4, adoption).await.is_err());
+    let delay = futures::future::join(tokio::time::sleep(SHORT_TTL / 4), proxy.until_faults_fired());
+    tokio::select! {
+        _ = adopter.renew(&held.fence, &held.token) => panic!("the adoption was not delayed"),
+        _ = delay => {}
+    }
     let term = former.renew(&held.fence, &held.token).await.unwrap();
     proxy.resume();
     acquire(&former, waiting(LONG_TTL)).await.unwrap();

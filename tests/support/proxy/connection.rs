@@ -6,9 +6,9 @@ use std::sync::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
-use super::{NetworkState, PendingReplyCut, Traffic};
+use super::{NetworkState, PendingReplyCut, ReplyCut, Traffic};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 
@@ -63,9 +63,22 @@ async fn pass(
         |now, chunk| {
             now.requests_silent
                 || now.silences > silences
-                || now.pauses_at.is_some_and(|matches| matches(chunk))
+                || now.pause.as_ref().is_some_and(|pause| pause.fires_at(chunk))
         },
         |chunk| {
+            if let Some(observer) = &network.borrow().observer {
+                observer(chunk);
+            }
+            if let Some(cut) = &network.borrow().repeated_cut
+                && (cut.matches)(chunk)
+            {
+                *triggered.lock().unwrap() = Some(ReplyCut {
+                    matches: Box::new(cut.matches),
+                    substitute: Vec::new(),
+                    triggered: oneshot::channel().0,
+                    fired: cut.fired.clone(),
+                });
+            }
             let mut trap = reply_cut.lock().unwrap();
             if trap.as_mut().is_some_and(|trap| (trap.matches)(chunk)) {
                 // Known before the request goes out, so that no reply can be faster.
@@ -93,6 +106,7 @@ async fn pass(
     let Some(caught) = caught else {
         return passed.map(|_| ());
     };
+    caught.fired.set();
     if caught.substitute.is_empty() {
         to_client.set_zero_linger()?;
     }

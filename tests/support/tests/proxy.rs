@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::eventually::CONDITION_TIMEOUT;
+use crate::support::eventually::{CONDITION_TIMEOUT, in_time};
 use crate::support::{Proxy, eventually};
 
 /// Long enough for an echo to come back if nothing holds it up.
@@ -54,7 +54,13 @@ async fn connect(proxy: &Proxy) -> TcpStream {
     TcpStream::connect(proxy.addr()).await.unwrap()
 }
 
-/// Fails if the echo is not there within a moment.
+async fn assert_no_echo(stream: &mut TcpStream, text: &str) {
+    stream.write_all(text.as_bytes()).await.unwrap();
+    tokio::time::timeout(SHORT_SILENCE, hear(stream, text))
+        .await
+        .unwrap_err();
+}
+
 async fn exchange(stream: &mut TcpStream, text: &str) -> std::io::Result<()> {
     stream.write_all(text.as_bytes()).await?;
     hear(stream, text).await
@@ -62,7 +68,7 @@ async fn exchange(stream: &mut TcpStream, text: &str) -> std::io::Result<()> {
 
 async fn hear(stream: &mut TcpStream, text: &str) -> std::io::Result<()> {
     let mut answer = vec![0; text.len()];
-    tokio::time::timeout(SHORT_SILENCE, stream.read_exact(&mut answer)).await??;
+    in_time(stream.read_exact(&mut answer)).await?;
     assert_eq!(answer, text.as_bytes());
     Ok(())
 }
@@ -111,10 +117,10 @@ async fn pause_holds_data_back_and_loses_none() {
     exchange(&mut stream, "hello").await.unwrap();
 
     proxy.pause();
-    exchange(&mut stream, "one").await.unwrap_err();
+    assert_no_echo(&mut stream, "one").await;
     assert_eq!(received.bytes(), 5);
     let mut newcomer = connect(&proxy).await;
-    exchange(&mut newcomer, "two").await.unwrap_err();
+    assert_no_echo(&mut newcomer, "two").await;
     assert_eq!(received.connections(), 1);
 
     proxy.resume();
@@ -129,8 +135,8 @@ async fn server_acts_while_its_replies_are_held_back() {
     let mut stream = connect(&proxy).await;
     exchange(&mut stream, "hello").await.unwrap();
     proxy.pause_replies();
-    exchange(&mut stream, "one").await.unwrap_err();
-    assert_eq!(received.bytes(), 8);
+    assert_no_echo(&mut stream, "one").await;
+    eventually(CONDITION_TIMEOUT, async || received.bytes() == 8).await;
     proxy.resume();
     hear(&mut stream, "one").await.unwrap();
 }
@@ -150,6 +156,24 @@ async fn cut_on_request_drops_only_the_reply() {
     assert_eq!(received.bytes(), 11);
     // Only one connection is cut, and only once.
     exchange(&mut bystander, "commit").await.unwrap();
+}
+
+#[tokio::test]
+#[should_panic(expected = "did not fire")]
+async fn cut_that_does_not_fire_fails_the_test() {
+    let proxy = Proxy::start(echo().await.0).await;
+    drop(proxy.cut_on_request(|chunk| chunk == b"commit"));
+    // A later fault that fires does not hide the first one.
+    drop(proxy.cut_on_request(|chunk| chunk == b"begin"));
+    exchange(&mut connect(&proxy).await, "begin").await.unwrap_err();
+}
+
+#[tokio::test]
+#[should_panic(expected = "did not fire")]
+async fn pause_that_does_not_fire_fails_the_test() {
+    let proxy = Proxy::start(echo().await.0).await;
+    proxy.pause_at_request(|chunk| chunk == b"commit");
+    exchange(&mut connect(&proxy).await, "begin").await.unwrap();
 }
 
 #[tokio::test]
