@@ -23,7 +23,7 @@ use super::{LONG_TTL, TwoClients, acquire, assert_held};
 use crate::support::{
     backend::{name, until_queued},
     eventually,
-    eventually::CONDITION_TIMEOUT,
+    eventually::{CONDITION_TIMEOUT, in_time},
     wait_for_releases,
 };
 
@@ -50,24 +50,19 @@ pub async fn waiter_gets_the_fence_when_it_is_released(f: &TwoClients) {
     let held = acquire(&f.one, "f", f.once()).await;
     let waiter = tokio::spawn({
         let (other, mut options) = (f.other.clone(), f.waiting());
-        options.ttl = Duration::from_secs(2);
+        // A waiter that is not woken would try again at the end of its wait.
+        options.wait = LONG_TTL;
         async move {
             let next = acquire(&other, "f", options).await;
             assert!(!next.term.deadline.has_passed());
-            (next, Instant::now())
+            next
         }
     });
     until_queued(&f.other, "f").await;
     assert!(!waiter.is_finished());
     f.one.release(&held.fence, &held.token).await.unwrap();
-    let released = Instant::now();
-    let (next, acquired) = waiter.await.unwrap();
+    let next = in_time(waiter).await.unwrap();
     assert!(next.token.number() > held.token.number());
-    assert!(
-        acquired - released < Duration::from_secs(3),
-        "{:?}",
-        acquired - released
-    );
 }
 
 pub async fn waiter_gets_the_fence_when_the_lease_expires_and_not_before(f: &TwoClients) {

@@ -12,7 +12,9 @@ use std::{any::Any, time::Duration};
 use fencegate::{AcquireOptions, Error, Locks, connect, internal::lease::LeaseGrant};
 
 use self::{cases::*, history::*, retries::*, slots::*, two_services::*};
-use crate::support::{Backend, backend::name, eventually::CONDITION_TIMEOUT};
+use crate::support::{
+    Backend, backend::name, eventually::CONDITION_TIMEOUT, postgres::with_long_connect_timeout,
+};
 
 /// With this TTL, no lease ends by itself, and a lock that is left behind fails the test.
 const LONG_TTL: Duration = Duration::from_secs(3600);
@@ -29,7 +31,9 @@ pub struct TwoClients {
 
 impl TwoClients {
     async fn start(backend: Backend, locks: Option<&str>, ttl: Duration, servers: impl Any + Send) -> Self {
-        let other = connect(&backend.url, locks).await.unwrap();
+        let other = connect(&with_long_connect_timeout(&backend.url), locks)
+            .await
+            .unwrap();
         Self {
             one: backend.locks.clone(),
             other,
@@ -98,6 +102,11 @@ macro_rules! conformance {
     };
 }
 
+// These modules use the macro.
+mod latency;
+#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
+mod lock_services;
+
 conformance! {
     sqlite
     postgres
@@ -123,7 +132,6 @@ conformance! {
         repeated_request_gets_the_same_lease
         repeated_request_overtakes_the_waiters_of_its_process
         paused_request_spares_the_lease_of_its_retry
-        abandoned_request_spares_the_lock_of_its_retry
         dropped_waiters_leave_nothing
         status_names_the_holder
         force_release_ends_the_lease_and_frees_the_fence

@@ -4,12 +4,12 @@ use std::{future::poll_fn, pin::Pin, task::Poll, time::Duration};
 
 use fencegate::{
     AcquireOptions, FenceName, Locks, Nonce,
-    internal::{clock::Moment, lease::LeaseGrant, lock::LockRequest, token::LockOwner},
+    internal::{clock::Moment, lease::LeaseGrant},
 };
 use tokio::task::JoinSet;
 
-use super::{LONG_TTL, TwoClients, acquire};
-use crate::support::{backend::name, wait_for_releases};
+use super::{TwoClients, acquire};
+use crate::support::backend::name;
 
 /// Outlasts a stall of the test.
 const TTL: Duration = Duration::from_secs(4);
@@ -87,25 +87,5 @@ async fn renew_for(locks: &Locks, lease: &LeaseGrant, duration: Duration) {
         let renewed = locks.renew(&lease.fence, &lease.token).await;
         assert!(renewed.is_ok(), "{}: {renewed:?}", lease.fence);
         tokio::time::sleep(TTL / 8).await;
-    }
-}
-
-pub async fn abandoned_request_spares_the_lock_of_its_retry(f: &TwoClients) {
-    let (Some(one), Some(other)) = (f.one.service(), f.other.service()) else {
-        return;
-    };
-    let request = || LockRequest::new(name("f"), LockOwner::from([7; 32]), LONG_TTL);
-    for retrying in [one, other] {
-        let (first, retry) = (request(), request());
-        for (service, request) in [(one, &first), (retrying, &retry)] {
-            service.acquire(request).await.unwrap();
-            // For the last server of a Redlock.
-            wait_for_releases().await;
-        }
-        one.abandon(&first).await.unwrap();
-        retrying.renew(&retry.fence, &retry.owner).await.unwrap();
-        retrying.abandon(&retry).await.unwrap();
-        wait_for_releases().await;
-        assert!(one.status(&retry.fence).await.unwrap().holder.is_none());
     }
 }

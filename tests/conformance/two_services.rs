@@ -3,16 +3,22 @@
 use fencegate::{AcquireOptions, Error, Locks, connect, internal::clock::Moment};
 
 use super::{TwoClients, acquire, assert_held};
-use crate::support::{backend::name, eventually, eventually::CONDITION_TIMEOUT};
+use crate::support::{
+    backend::name, eventually, eventually::CONDITION_TIMEOUT, postgres::with_long_connect_timeout,
+};
 
 pub async fn lease_of_the_database_keeps_the_service_waiting(f: &TwoClients) {
-    let database = connect(&f.backend.url, None).await.unwrap();
+    let database = connect(&with_long_connect_timeout(&f.backend.url), None)
+        .await
+        .unwrap();
     // A client of a gateway may renew through one that has another lock service.
     excludes(f, &database, &f.one, &f.other).await;
 }
 
 pub async fn lease_of_the_service_keeps_the_database_waiting(f: &TwoClients) {
-    let database = connect(&f.backend.url, None).await.unwrap();
+    let database = connect(&with_long_connect_timeout(&f.backend.url), None)
+        .await
+        .unwrap();
     excludes(f, &f.one, &f.other, &database).await;
 }
 
