@@ -21,7 +21,8 @@ async fn session_of_role(backend: &Backend, setting: &str) -> Session {
 async fn short_statement_timeout_leaves_time_to_end_a_stalled_writer() {
     let backend = Backend::postgres().await;
     let mut stalled = backend.session().await;
-    let token = stalled.text("select fencegate.acquire('f', '100 ms')").await;
+    let token = stalled.acquire("f").await.expose();
+    stalled.expire("f").await;
     stalled
         .must(&format!("begin; select fencegate.enter('f', '{token}')"))
         .await;

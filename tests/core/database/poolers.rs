@@ -1,7 +1,5 @@
 //! Detection of connection poolers, however they open their sessions.
 
-use std::time::Duration;
-
 use fencegate::{
     PrimaryPool,
     internal::database::postgres::{PoolSize, begin, connect},
@@ -47,17 +45,17 @@ async fn pooler_is_detected_whatever_its_startup_message() {
 
 #[tokio::test]
 async fn idle_program_keeps_no_session_of_the_pooler() {
-    let backend = Backend::postgres().await;
+    let mut backend = Backend::postgres().await;
     let pooler = PgBouncer::start(backend.postgres.as_ref().unwrap(), 3).await;
     let locks = fencegate::connect(&pooler.url(), None).await.unwrap();
     let lease = locks.acquire("f", CONDITION_TIMEOUT).await.unwrap();
     lease.release().await.unwrap();
     let kept = "select from pg_stat_activity where state = 'idle in transaction'";
     let mut session = backend.session().await;
-    // Postgres itself would terminate such a session a little later.
-    let is_free = format!("select not exists ({kept})");
-    let freed = tokio::time::timeout(Duration::from_secs(4), session.until(&is_free)).await;
-    assert!(freed.is_ok(), "a session is still in a transaction");
+    session.until(&format!("select not exists ({kept})")).await;
+    // The program must end the transaction, and not leave that to Postgres.
+    let log = backend.postgres.as_mut().unwrap().process().log();
+    assert!(!log.contains("idle-in-transaction timeout"), "{log}");
 }
 
 /// Each program is the first client of its session, and both give their first statement the same name.

@@ -1,11 +1,11 @@
 //! Rights: `grant usage on schema fencegate` is all that a program needs, and it gives no way around the
 //! rule.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fencegate::{Locks, Token, connect};
 
-use crate::support::{Backend, Postgres, Session, session::ISOLATION_LEVELS};
+use crate::support::{Backend, Postgres, Session, eventually::in_time, session::ISOLATION_LEVELS};
 
 /// A role `app` with the right to use the schema, a role `stranger` without it, and a protected table that
 /// both may write to.
@@ -295,10 +295,15 @@ async fn stalled_writer_is_ended_by_the_next_client_of_its_role() {
         Session::open(&url("app")).await,
         Session::open(&url("other")).await,
     );
+    let mut owner = Session::open(&url("owner")).await;
     for call in ["acquire('f')", "take('f')", "release('f', '{token}')"] {
         let mut stalled = Session::open(&url("app")).await;
         let token = match call {
-            "acquire('f')" => stalled.text("select fencegate.acquire('f', '100 ms')").await,
+            "acquire('f')" => {
+                let token = stalled.acquire("f").await;
+                owner.expire("f").await;
+                token.expose()
+            }
             _ => stalled.text("select fencegate.take('f')").await,
         };
         stalled.begin("read committed").await;
@@ -306,28 +311,23 @@ async fn stalled_writer_is_ended_by_the_next_client_of_its_role() {
         stalled.must("insert into t values (1)").await;
         let limit = "show idle_in_transaction_session_timeout";
         assert_eq!(stalled.text(limit).await, "0", "{call}");
-        other
-            .until("select coalesce(expires_at < clock_timestamp(), true) from fencegate.fences")
-            .await;
 
         // A client of another role waits for the transaction.
         assert_eq!(other.run("select fencegate.take('f')").await, Err("55P03".into()));
         stalled.must("insert into t values (2)").await;
 
-        let started = Instant::now();
+        // A client of the same role does not wait until the handover gives up.
+        owner
+            .rewrite_function("end_writers", "7 * pause", "interval '1 h'")
+            .await;
         let sql = format!("select fencegate.{}", call.replace("{token}", &token));
-        next.text(&sql).await;
-        assert!(
-            started.elapsed() < Duration::from_secs(3),
-            "{call}: {:?}",
-            started.elapsed()
-        );
+        in_time(next.text(&sql)).await;
+        owner
+            .rewrite_function("end_writers", "interval '1 h'", "7 * pause")
+            .await;
         stalled.assert_terminated().await;
         assert_eq!(next.run("select from t").await, Ok(0), "{call}");
-        Session::open(&url("owner"))
-            .await
-            .must("select fencegate.force_release('f')")
-            .await;
+        owner.must("select fencegate.force_release('f')").await;
     }
 }
 

@@ -27,7 +27,8 @@ defects! {
         fails "a commit after the handover left: Ok(1)";
     "stalled writers are not disconnected" end_writers:
         "if pg_terminate_backend(writer) then" => "if false then",
-        "rule::handover::stalled_writer_is_disconnected" fails "started.elapsed() < MAX_HANDOVER";
+        "rule::handover::latency::stalled_writer_delays_a_handover_only_briefly"
+        fails "started.elapsed() < MAX_HANDOVER";
     "release overtakes a takeover" release:
         "perform pg_advisory_xact_lock(fencegate.takeover_lock(hash));" => "",
         "rule::handover::holder_that_was_disconnected_learns_of_its_loss" fails "the lease outlived force_release";
@@ -108,10 +109,10 @@ defects! {
         "rule::handover::fast_paths::write_of_a_record_keeps_its_token_from_being_replaced"
         fails "the write holds no lock left: Ok(1)";
     "locked records hold up the others" write_records: "for update skip locked" => "for update",
-        "store::batches::locked_records_delay_no_other_record" fails "a write took";
+        "store::batches::latency::locked_records_delay_no_other_record" fails "a write took";
     "locked record counts as absent" write_records:
         "is null and exists (" => "is null and false and exists (",
-        "store::batches::locked_records_delay_no_other_record" fails "a write took";
+        "store::batches::latency::locked_records_delay_no_other_record" fails "a write took";
     "fence is deleted under its writer" delete_idle_fences:
         "not fencegate.try_lock_token(seen.holder)" => "false",
         "leases::idle_fences::fence_stays_while_a_transaction_writes_under_its_expired_token"

@@ -42,7 +42,7 @@ async fn unused_queues_are_removed() {
     assert_eq!(queues.count(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn release_in_this_process_ends_the_pause() {
     let queues = LocalQueues::default();
     let fence = "a".parse().unwrap();
@@ -55,9 +55,8 @@ async fn release_in_this_process_ends_the_pause() {
         let acquired = (attempts == 200).then_some(());
         async move { Ok::<_, ()>(acquired) }
     });
-    // 200 pauses without a release take over 20 seconds.
-    assert_eq!(
-        tokio::time::timeout(Duration::from_secs(5), acquired).await,
-        Ok(Ok(Some(())))
-    );
+    let started = tokio::time::Instant::now();
+    assert_eq!(acquired.await, Ok(Some(())));
+    // The paused clock advances only if the waiter sleeps.
+    assert_eq!(started.elapsed(), Duration::ZERO);
 }

@@ -10,11 +10,10 @@ use fencegate::{
     },
 };
 use futures::StreamExt;
-use tokio::time::timeout;
 
-use crate::support::{Backend, PgBouncer, Session, backend::name, eventually::CONDITION_TIMEOUT};
+use crate::support::{Backend, PgBouncer, Session, backend::name, eventually::in_time};
 
-const TTL: Duration = Duration::from_secs(30);
+const TTL: Duration = Duration::from_secs(3600);
 const LISTENERS: &str =
     "(select count(*) from pg_stat_activity where query like 'LISTEN%' and state = 'idle')";
 
@@ -27,28 +26,14 @@ async fn waiter_is_woken_long_before_its_pause_ends() {
     let backend = Backend::postgres().await;
     let mut admin = backend.session().await;
     let held = admin.acquire("f").await;
-    // Behind so many waiters, the database advises its longest pause.
     admin
-        .must("insert into fencegate.waiter (fence, nonce, since, expires_at)
-               select 'f', gen_random_uuid(), now() - interval '1 min', now() + interval '1 h' from generate_series(1, 2000)")
+        .rewrite_function("join_queue", "pause := ", "pause := interval '1 h' + ")
         .await;
     let locks = backend.locks.clone();
     let waiter = tokio::spawn(async move { locks.acquire("f", TTL).await });
     until_listeners(&mut admin, 1).await;
-    let has_just_asked = "select exists (select from fencegate.waiter
-                           where expires_at - clock_timestamp() between '2.8 s' and '1 min')";
-    admin.until(has_just_asked).await;
-    admin
-        .must("delete from fencegate.waiter where expires_at > now() + interval '1 min'")
-        .await;
     assert_eq!(admin.call("release", "f", &held).await, Ok(true));
-    drop(
-        timeout(Duration::from_millis(1500), waiter)
-            .await
-            .expect("no notification")
-            .unwrap()
-            .unwrap(),
-    );
+    drop(in_time(waiter).await.unwrap().unwrap());
     until_listeners(&mut admin, 0).await;
 }
 
@@ -82,10 +67,7 @@ async fn listener_comes_back_after_its_connection_has_ended() {
         .must("update fencegate.waiter set expires_at = now() + interval '1 h'")
         .await;
     assert_eq!(admin.call("release", "f", &held).await, Ok(true));
-    assert_eq!(
-        timeout(CONDITION_TIMEOUT, woken).await.unwrap().unwrap().0,
-        Some(())
-    );
+    assert_eq!(in_time(woken).await.unwrap().0, Some(()));
 }
 
 #[tokio::test]

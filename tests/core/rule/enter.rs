@@ -65,14 +65,8 @@ async fn only_the_current_token_enters() {
 #[tokio::test]
 async fn expired_token_enters_until_the_next_lease() {
     let (_backend, mut session) = backend().await;
-    let expired: Token = session
-        .text("select fencegate.acquire('f', '100 ms')")
-        .await
-        .parse()
-        .unwrap();
-    session
-        .until("select not held from fencegate.fences where name = 'f'")
-        .await;
+    let expired = session.acquire("f").await;
+    session.expire("f").await;
     session.begin("read committed").await;
     assert_eq!(session.enter("f", &expired).await, Ok(true));
     session.must("insert into guarded values (1); commit").await;

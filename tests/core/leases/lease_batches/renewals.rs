@@ -4,7 +4,6 @@ use fencegate::Token;
 
 use crate::support::{Backend, Session};
 
-const EXPIRE: &str = "update fencegate.current_token set expires_at = now()";
 const HELD: &str = "select string_agg(name, ' ' order by name) from fencegate.fences where held";
 
 /// Returns the places of the leases that were renewed.
@@ -29,7 +28,9 @@ async fn only_current_tokens_are_renewed() {
         session.acquire("c").await,
     );
     assert_eq!(session.call("release", "b", &b).await, Ok(true));
-    session.must(EXPIRE).await;
+    for fence in ["a", "b", "c"] {
+        session.expire(fence).await;
+    }
     let leases = [("c", &a), ("b", &b), ("a", &a), ("unknown", &c), ("a", &a)];
     assert_eq!(
         renew(&mut session, &leases).await,
@@ -45,7 +46,8 @@ async fn fence_that_is_changing_hands_is_left_out_and_holds_up_no_other() {
     let backend = Backend::postgres().await;
     let (mut holder, mut next) = (backend.session().await, backend.session().await);
     let (a, b) = (holder.acquire("a").await, holder.acquire("b").await);
-    holder.must(EXPIRE).await;
+    holder.expire("a").await;
+    holder.expire("b").await;
     next.must("begin").await;
     next.acquire("a").await;
     assert_eq!(
@@ -66,7 +68,7 @@ async fn takeover_that_meets_a_renewal_gets_nothing() {
         backend.session().await,
     );
     let token = holder.acquire("f").await;
-    holder.must(EXPIRE).await;
+    holder.expire("f").await;
     holder.must("begin").await;
     assert_eq!(renew(&mut holder, &[("f", &token)]).await, "{1}");
     let pid = next.pid;
@@ -82,7 +84,7 @@ async fn client_that_does_not_commit_its_renewals_is_disconnected() {
     let backend = Backend::postgres().await;
     let (mut holder, mut next) = (backend.session().await, backend.session().await);
     let token = holder.acquire("f").await;
-    holder.must(EXPIRE).await;
+    holder.expire("f").await;
     holder.must("begin").await;
     assert_eq!(renew(&mut holder, &[("f", &token)]).await, "{1}");
     let acquired = next.run("select where fencegate.acquire('f') is not null").await;
@@ -97,7 +99,7 @@ async fn expired_lease_is_renewed_or_taken_over_and_never_both() {
     for round in 0..200 {
         let fence = format!("f{round}");
         let token = holder.acquire(&fence).await;
-        holder.must(&format!("{EXPIRE} where name = '{fence}'")).await;
+        holder.expire(&fence).await;
         let acquire = format!("select fencegate.acquire('{fence}', '1 h')");
         // The renewal comes at another step of the takeover in each round.
         let renewal = format!(

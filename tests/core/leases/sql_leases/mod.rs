@@ -113,9 +113,9 @@ async fn failover_ends_a_living_lease() {
 #[tokio::test]
 async fn repeated_request_gets_a_new_token_after_expiry() {
     let (_backend, mut session) = backend().await;
-    let request = "select fencegate.acquire('f', '100 ms', nonce => '6f1c1e1c-35a0-4b0e-9d0c-0d7c3ad3f7a5')";
+    let request = "select fencegate.acquire('f', '1 h', nonce => '6f1c1e1c-35a0-4b0e-9d0c-0d7c3ad3f7a5')";
     let paused: Token = session.text(request).await.parse().unwrap();
-    session.until(IS_FREE_QUERY).await;
+    session.expire("f").await;
     let next: Token = session.text(request).await.parse().unwrap();
     assert!(next.number() > paused.number());
     session.begin("read committed").await;

@@ -83,9 +83,7 @@ async fn holder_that_lost_its_slot_is_refused_and_the_others_go_on() {
     let mut session = backend.session().await;
     let slow = ask(&mut session, 3, 1).await.unwrap();
     let other = ask(&mut session, 3, 2).await.unwrap();
-    session
-        .must("update fencegate.current_token set expires_at = now() where name = 'export.slot-1'")
-        .await;
+    session.expire("export.slot-1").await;
     let unused = slot(&mut session, 3, 3).await.unwrap();
     assert_eq!(unused, "export.slot-3", "a free slot comes before an expired one");
     assert_eq!(slot(&mut session, 3, 4).await.unwrap(), slow.0);

@@ -2,6 +2,7 @@
 //! more.
 
 mod fast_paths;
+mod latency;
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +11,9 @@ use sqlx::{Executor, postgres::PgDatabaseError};
 
 use crate::support::{
     Backend, Postgres, Proxy, Session, eventually,
-    eventually::CONDITION_TIMEOUT,
+    eventually::{CONDITION_TIMEOUT, in_time},
     session::{ISOLATION_LEVELS, sqlstate},
 };
-
-/// How long a handover may take while an older holder does not end its transaction.
-const MAX_HANDOVER: Duration = Duration::from_secs(2);
 
 async fn backend() -> (Backend, Session) {
     let backend = Backend::postgres().await;
@@ -27,11 +25,19 @@ async fn backend() -> (Backend, Session) {
 /// Has a handover wait so long before it disconnects a writer. The usual half second is too short for a test
 /// that has to act in between.
 pub(crate) async fn spare_writers_for(admin: &mut Session, time: &str) {
-    let definition = "select pg_get_functiondef('fencegate.end_writers'::regproc)";
-    let definition = admin.text(definition).await;
-    let patient = definition.replace("least('500 ms'", &format!("least('{time}'"));
-    assert_ne!(patient, definition);
-    admin.must(&patient).await;
+    admin
+        .rewrite_function("end_writers", "least('500 ms'", &format!("least('{time}'"))
+        .await;
+}
+
+/// Delays the last resorts of a handover by an hour: disconnecting all writers, and giving up. The handover
+/// then succeeds only if it recognizes a stalled writer.
+async fn delay_last_resorts(admin: &mut Session) {
+    for delay in ["4 * pause", "7 * pause"] {
+        admin
+            .rewrite_function("end_writers", delay, "interval '1 h'")
+            .await;
+    }
 }
 
 /// A session whose transaction has entered `f` and written a row.
@@ -136,6 +142,7 @@ async fn renewals_and_writers_do_not_wait_for_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_writer_is_disconnected() {
     let (backend, mut next) = backend().await;
+    delay_last_resorts(&mut next).await;
     for activity in [
         "",
         "select pg_sleep(600)",
@@ -147,13 +154,7 @@ async fn stalled_writer_is_disconnected() {
             drop(old.run(activity).await);
             old
         });
-        let started = Instant::now();
-        let taken = next.run("select fencegate.take('f')").await;
-        assert!(
-            started.elapsed() < MAX_HANDOVER,
-            "{activity:?}: {:?}",
-            started.elapsed()
-        );
+        let taken = in_time(next.run("select fencegate.take('f')")).await;
         assert_eq!(taken, Ok(1), "{activity:?}");
         let mut old = stalled.await.unwrap();
         old.assert_terminated().await;
@@ -165,11 +166,10 @@ async fn stalled_writer_is_disconnected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_that_was_disconnected_learns_of_its_loss() {
     let (backend, mut holder) = backend().await;
-    let definition = "select pg_get_functiondef('fencegate.end_writers'::regproc)";
-    let definition = holder.text(definition).await;
-    let slowed = definition.replace("raise log 'fencegate: ended", "perform pg_sleep(2); raise log '");
-    assert_ne!(slowed, definition);
-    holder.must(&slowed).await;
+    let log = "raise log 'fencegate: ended";
+    holder
+        .rewrite_function("end_writers", log, &format!("perform pg_sleep(2); {log}"))
+        .await;
     for takeover in ["force_release", "take"] {
         let token = holder.take("f").await;
         let old = writer(&backend, "read committed", &token).await;
@@ -216,6 +216,7 @@ async fn prepared_transaction_keeps_the_next_holder_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writer_whose_client_does_not_read_is_disconnected() {
     let (backend, mut next) = backend().await;
+    delay_last_resorts(&mut next).await;
     let token = next.take("f").await;
     let proxy = Proxy::start(format!("127.0.0.1:{}", backend.postgres.as_ref().unwrap().port())).await;
     let mut old = Session::open(&format!("postgres://postgres@{}/postgres", proxy.addr())).await;
@@ -232,9 +233,7 @@ async fn writer_whose_client_does_not_read_is_disconnected() {
         "select wait_event = 'ClientWrite' from pg_stat_activity where pid = {pid}"
     ))
     .await;
-    let started = Instant::now();
-    next.take("f").await;
-    assert!(started.elapsed() < MAX_HANDOVER, "{:?}", started.elapsed());
+    in_time(next.take("f")).await;
     proxy.resume();
     // The server has no room to send its reason.
     let error = reading.await.unwrap().unwrap_err();
@@ -246,7 +245,7 @@ async fn writer_whose_client_does_not_read_is_disconnected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overlapping_writers_do_not_delay_a_handover() {
     let (backend, mut next) = backend().await;
-    spare_writers_for(&mut next, "10 s").await;
+    spare_writers_for(&mut next, "1 h").await;
     let token = next.take("f").await;
     let writers: Vec<_> = (0..2)
         .map(|i| {
@@ -268,9 +267,7 @@ async fn overlapping_writers_do_not_delay_a_handover() {
         })
         .collect();
     next.until("select count(distinct n) = 2 from entry").await;
-    let started = Instant::now();
-    next.take("f").await;
-    assert!(started.elapsed() < MAX_HANDOVER, "{:?}", started.elapsed());
+    in_time(next.take("f")).await;
     for writer in writers {
         assert_eq!(writer.await.unwrap(), "ZF001");
     }
@@ -298,12 +295,8 @@ async fn writers_that_enter_during_a_handover_are_disconnected_too() {
         }));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    handover.await.unwrap();
-    assert!(
-        started.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        started.elapsed()
-    );
+    // A handover that does not get past the writers fails after four seconds.
+    in_time(handover).await.unwrap();
     drop(first);
     for other in others {
         let error = other.await.unwrap().unwrap_err();
@@ -336,16 +329,18 @@ async fn client_that_does_not_commit_its_acquisition_is_disconnected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_that_does_not_commit_its_renewal_is_disconnected() {
     let (backend, mut frozen) = backend().await;
-    let token = frozen.text("select fencegate.acquire('f', '1 s')").await;
+    delay_last_resorts(&mut frozen).await;
+    let token = frozen.acquire("f").await.expose();
+    frozen.expire("f").await;
     frozen.begin("read committed").await;
     let renewal = format!("select fencegate.renew('f', '{token}')");
     assert_eq!(frozen.text(&renewal).await, "t");
-    let mut next = backend.session().await;
-    next.until("select not held from fencegate.fences where name = 'f'")
+    // Only the handover may end this session.
+    frozen
+        .must("set idle_in_transaction_session_timeout = '1 h'")
         .await;
-    let started = Instant::now();
-    next.acquire("f").await;
-    assert!(started.elapsed() < MAX_HANDOVER, "{:?}", started.elapsed());
+    let mut next = backend.session().await;
+    in_time(next.acquire("f")).await;
     frozen.assert_terminated().await;
 }
 
@@ -355,20 +350,17 @@ async fn lease_that_is_renewed_during_a_handover_stays() {
     let (backend, mut holder) = backend().await;
     let mut next = backend.session().await;
     let mut admin = backend.session().await;
-    spare_writers_for(&mut admin, "10 s").await;
-    let token = holder.text("select fencegate.acquire('f', '4 s')").await;
-    admin
-        .until("select expires_at < clock_timestamp() + interval '500 ms' from fencegate.current_token")
-        .await;
+    spare_writers_for(&mut admin, "1 h").await;
+    let token = holder.acquire("f").await.expose();
+    admin.expire("f").await;
     holder.begin("read committed").await;
     holder
         .must(&format!("select fencegate.renew('f', '{token}')"))
         .await;
-    admin
-        .until("select not held from fencegate.fences where name = 'f'")
-        .await;
     let pid = next.pid;
-    let acquiring = tokio::spawn(async move { next.value("select fencegate.acquire('f')").await });
+    let acquiring = in_time(tokio::spawn(async move {
+        next.value("select fencegate.acquire('f')").await
+    }));
     admin.until_blocked(pid).await;
     holder.must("commit").await;
     assert_eq!(acquiring.await.unwrap(), None);
@@ -382,11 +374,9 @@ async fn writer_of_a_lease_that_is_renewed_during_a_handover_goes_on() {
     let mut admin = backend.session().await;
     spare_writers_for(&mut admin, "3 s").await;
     for _ in 0..2 {
-        let token = admin.text("select fencegate.acquire('f', '100 ms')").await;
+        let token = admin.acquire("f").await.expose();
         let mut old = writer(&backend, "read committed", &token.parse().unwrap()).await;
-        admin
-            .until("select not held from fencegate.fences where name = 'f'")
-            .await;
+        admin.expire("f").await;
         let pid = next.pid;
         let acquiring =
             tokio::spawn(async move { (next.value("select fencegate.acquire('f')").await, next) });
@@ -426,13 +416,8 @@ async fn holder_that_goes_on_writing_is_disconnected() {
         })
         .collect();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let started = Instant::now();
-    next.take("f").await;
-    assert!(
-        started.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        started.elapsed()
-    );
+    // A handover that does not get past the writers fails after four seconds.
+    in_time(next.take("f")).await;
     for writer in writers {
         writer.await.unwrap();
     }
