@@ -15,6 +15,7 @@ use crate::support::{
     Process, eventually,
     eventually::CONDITION_TIMEOUT,
     gateway::{Program, ProgramOutput},
+    postgres::LONG_CONNECT_TIMEOUT,
     process::descendants,
 };
 
@@ -57,6 +58,12 @@ impl Terminal {
     /// Sets an environment variable.
     pub fn set(&mut self, name: &'static str, value: &str) {
         self.environment.push((name, value.into()));
+    }
+
+    /// Sets `DATABASE_URL` to a Postgres that stays up, and gives each login [`LONG_CONNECT_TIMEOUT`].
+    pub fn set_database(&mut self, url: &str) {
+        self.set("DATABASE_URL", url);
+        self.set("PGCONNECT_TIMEOUT", LONG_CONNECT_TIMEOUT);
     }
 
     /// Returns an environment variable that a test has set.

@@ -20,8 +20,8 @@ fn outcomes(terminal: &Terminal, fence: &str) -> Value {
 async fn each_run_is_kept_with_its_exit_status_also_with_etcd() {
     let (backend, etcd) = tokio::join!(Backend::postgres(), Etcd::start());
     let [mut on_postgres, mut on_etcd] = [Terminal::new(), Terminal::new()];
-    on_postgres.set("DATABASE_URL", &backend.url);
-    on_etcd.set("DATABASE_URL", &backend.url);
+    on_postgres.set_database(&backend.url);
+    on_etcd.set_database(&backend.url);
     on_etcd.set("FENCEGATE_LOCKS", &etcd_url(&etcd));
     let terminals = [
         Terminal::new(),
@@ -60,7 +60,7 @@ async fn each_run_is_kept_with_its_exit_status_also_with_etcd() {
 #[tokio::test]
 async fn history_of_a_name_covers_its_slots() {
     let (backend, mut on_postgres) = (Backend::postgres().await, Terminal::new());
-    on_postgres.set("DATABASE_URL", &backend.url);
+    on_postgres.set_database(&backend.url);
     for terminal in [Terminal::new(), Terminal::with_gateway(&[]).await, on_postgres] {
         for other in ["export.slot-x", "export.slot-1.slot-1", "exports"] {
             terminal.run(&format!("fencegate run {other} -- true"));
@@ -77,7 +77,7 @@ async fn history_of_a_name_covers_its_slots() {
 #[tokio::test]
 async fn runs_that_lose_their_lease_are_no_success() {
     let (backend, mut terminal) = (Backend::postgres().await, Terminal::new());
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     terminal.fail(
         76,
         "fencegate run nightly -- fencegate lease release nightly --force",

@@ -16,7 +16,7 @@ use crate::{
 
 fn terminal_on(backend: &Backend) -> Terminal {
     let mut terminal = Terminal::new();
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     terminal
 }
 

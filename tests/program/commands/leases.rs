@@ -180,7 +180,7 @@ fn idle_fences_are_deleted() {
 #[tokio::test]
 async fn token_of_another_fence_is_called_so() {
     let (backend, mut direct) = (Backend::postgres().await, Terminal::new());
-    direct.set("DATABASE_URL", &backend.url);
+    direct.set_database(&backend.url);
     for mut terminal in [direct, Terminal::with_gateway(&[]).await] {
         let token = terminal.acquire("a");
         terminal.acquire("b");
@@ -210,7 +210,7 @@ async fn holder_of_another_database_is_shown(locks: &str) {
     let production = staging.postgres.as_ref().unwrap().create_database().await;
     Backend::at(&production).await;
     let mut terminal = Terminal::new();
-    terminal.set("DATABASE_URL", &production);
+    terminal.set_database(&production);
     terminal.set("FENCEGATE_LOCKS", locks);
     terminal.run("fencegate run known -- true");
     for fence in ["new", "known"] {

@@ -9,7 +9,7 @@ use crate::{
 
 async fn open() -> (Backend, Session, Terminal) {
     let (backend, mut terminal) = (Backend::postgres().await, Terminal::new());
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     let mut session = backend.session().await;
     let create = "create table invoice (id int, ledger text); create table \"Mixed Case\" (\"Ledger\" text);
          create schema billing; create table billing.\"Odd.Name\" (id int); create view seen as select";
@@ -20,7 +20,7 @@ async fn open() -> (Backend, Session, Terminal) {
 #[tokio::test]
 async fn printed_schema_is_installed_by_psql() {
     let (mut terminal, server) = (Terminal::new(), Postgres::start().await);
-    terminal.set("DATABASE_URL", &server.url());
+    terminal.set_database(&server.url());
     terminal
         .run("fencegate migrate --print | psql -X -q -v ON_ERROR_STOP=1 --single-transaction $DATABASE_URL");
     terminal.acquire("a");
@@ -108,7 +108,7 @@ async fn login_that_assumes_the_owners_role_protects_after_the_named_grant() {
     let roles = "create role shop; create role shop_login login noinherit in role shop;
          alter role shop_login set role shop; alter table invoice owner to shop";
     session.must(roles).await;
-    terminal.set("DATABASE_URL", &backend.url.replace("postgres@", "shop_login@"));
+    terminal.set_database(&backend.url.replace("postgres@", "shop_login@"));
     let grant = "grant usage on schema fencegate to shop";
     for command in ["protect invoice --fence f", "unprotect invoice"] {
         let error = terminal.fail(1, &format!("fencegate {command}"));
@@ -184,7 +184,7 @@ async fn error_names_the_reason() {
             "only tables in Postgres can be protected",
         ),
         (
-            "invoice --fence f --store postgres://127.0.0.1:1/app",
+            "invoice --fence f --store postgres://127.0.0.1:1/app?connect_timeout=2",
             69,
             "fencegate doctor",
         ),
@@ -216,7 +216,7 @@ async fn fence_with_the_name_of_a_column_gets_a_warning() {
 #[tokio::test]
 async fn doctor_accepts_a_view_with_the_old_name_while_its_table_is_protected() {
     let (mut terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
-    terminal.set("DATABASE_URL", &server.url());
+    terminal.set_database(&server.url());
     let mut session = Session::open(&server.url()).await;
     session.must("create table invoice (id int, ledger text)").await;
     terminal.run("fencegate migrate && fencegate protect invoice --fence-column ledger");

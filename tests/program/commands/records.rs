@@ -74,7 +74,7 @@ fn token_comes_from_flag_file_input_or_environment_and_is_never_shown() {
 async fn refused_write_is_recorded_in_postgres() {
     let backend = Backend::postgres().await;
     let mut terminal = Terminal::new();
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     let token = backend.grant("a").await.expose();
     let mut session = backend.session().await;
     session.must("select fencegate.force_release('a')").await;

@@ -92,7 +92,7 @@ async fn status_agrees_with_the_gateway_and_says_that_redis_is_down() {
 async fn legend_explains_only_the_marks_that_appear() {
     let backend = Backend::postgres().await;
     let mut terminal = Terminal::new();
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     for (day, legend) in [(1, ""), (2, ""), (3, ""), (5, ", ? missing")] {
         terminal.run(&format!(
             "fencegate run nightly --once-for 2026-01-0{day} -- true"

@@ -10,7 +10,7 @@ const SCHEMAS: &str = "select count(*) from pg_namespace where nspname = 'fenceg
 /// Protects the tables `a` and `b`.
 async fn open() -> (Backend, Session, Terminal) {
     let (backend, mut terminal) = (Backend::postgres().await, Terminal::new());
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     let mut session = backend.session().await;
     session
         .must(
@@ -89,7 +89,7 @@ async fn owner_removes_it_without_a_superuser() {
         )
         .await;
     let mut terminal = Terminal::new();
-    terminal.set("DATABASE_URL", &server.url().replace("postgres@", "deploy@"));
+    terminal.set_database(&server.url().replace("postgres@", "deploy@"));
     terminal.run("fencegate migrate $DATABASE_URL; psql $DATABASE_URL -c 'create table own (id int)'; fencegate protect own --fence f");
     session
         .must("select fencegate.protect('theirs', fence => 'f')")
@@ -167,7 +167,7 @@ async fn objects_of_a_role_named_fencegate_are_kept_and_can_be_moved() {
     session
         .must("create function fencegate.release(invoice int) returns int return 1")
         .await;
-    terminal.set("DATABASE_URL", &backend.url.replace("postgres@", "fencegate@"));
+    terminal.set_database(&backend.url.replace("postgres@", "fencegate@"));
     let report = terminal.run("! fencegate doctor");
     assert!(
         report.contains("alter role fencegate set search_path = public"),

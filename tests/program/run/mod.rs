@@ -119,7 +119,7 @@ async fn role_of_a_program_needs_only_usage_of_the_schema() {
     let (backend, mut terminal) = (Backend::postgres().await, Terminal::new());
     let mut session = backend.session().await;
     session.must("create role app login").await;
-    terminal.set("DATABASE_URL", &backend.url.replace("postgres@", "app@"));
+    terminal.set_database(&backend.url.replace("postgres@", "app@"));
     let error = terminal.fail(1, "fencegate run nightly -- true");
     assert!(error.contains("run: grant usage on schema fencegate"), "{error}");
     session.must("grant usage on schema fencegate to app").await;
@@ -163,7 +163,7 @@ fn fence_can_be_named_by_a_flag() {
 #[tokio::test]
 async fn command_ends_soon_after_a_release_by_force() {
     let (backend, mut postgres) = (Backend::postgres().await, Terminal::new());
-    postgres.set("DATABASE_URL", &backend.url);
+    postgres.set_database(&backend.url);
     let gateway = Terminal::with_gateway(&["--allow-force-release"]).await;
     for terminal in [Terminal::new(), gateway, postgres] {
         let mut run = terminal.start("fencegate run nightly --ttl 1h -- sh -c 'touch begun; exec sleep 600'");
@@ -192,7 +192,7 @@ async fn command_ends_soon_after_a_release_by_force() {
 async fn command_goes_on_if_no_other_client_came() {
     let backend = Backend::postgres().await;
     let mut terminal = Terminal::new();
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     let job = "touch begun; while ! test -e continue; do sleep 0.05; done; echo done > end";
     std::fs::write(terminal.file("job"), job).unwrap();
     for (next, status) in [("true", 0), ("fencegate run nightly -- true", 76)] {

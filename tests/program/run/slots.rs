@@ -8,7 +8,7 @@ use crate::{
 #[tokio::test]
 async fn waiter_gets_the_slot_that_another_run_has_lost() {
     let (backend, mut on_postgres) = (Backend::postgres().await, Terminal::new());
-    on_postgres.set("DATABASE_URL", &backend.url);
+    on_postgres.set_database(&backend.url);
     let gateway = Terminal::with_gateway(&["--allow-force-release"]).await;
     for terminal in [Terminal::new(), on_postgres, gateway] {
         let work = "sh -c 'echo $FENCEGATE_FENCE >> begun; exec sleep 600'";

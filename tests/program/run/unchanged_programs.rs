@@ -14,7 +14,7 @@ async fn open() -> (Backend, Session, Terminal) {
         select fencegate.protect('invoice', fence => 'billing')";
     session.must(create).await;
     let mut terminal = Terminal::new();
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     (backend, session, terminal)
 }
 
@@ -73,7 +73,7 @@ async fn job_waits_for_the_last_holders_transaction() {
     let server = Postgres::builder().set("max_prepared_transactions", 1);
     let backend = Backend::on(server.start().await).await;
     let (mut session, mut terminal) = (backend.session().await, Terminal::new());
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     let acquire = "select fencegate.acquire('billing', '100 ms')";
     let token = session.text(acquire).await.parse().unwrap();
     session.must("begin").await;
@@ -97,7 +97,7 @@ async fn job_waits_for_the_last_holders_transaction() {
 async fn job_waits_through_an_outage_of_postgres() {
     let mut terminal = Terminal::new();
     let mut backend = Backend::postgres().await;
-    terminal.set("DATABASE_URL", &backend.url);
+    terminal.set_database(&backend.url);
     let holder = terminal.acquire("nightly");
     let mut job = terminal.start("fencegate run nightly -- touch done");
     eventually(CONDITION_TIMEOUT, async || {
@@ -137,7 +137,7 @@ async fn table_behind_a_pooler_refuses_and_leads_to_the_cause() {
     let (world, mut session, mut terminal) = open().await;
     let pooler = PgBouncer::start(world.postgres.as_ref().unwrap(), 1).await;
     terminal.set("FENCEGATE_STORE", &world.url);
-    terminal.set("DATABASE_URL", pooler.url().split('?').next().unwrap());
+    terminal.set_database(pooler.url().split('?').next().unwrap());
     let update = "update invoice set paid_by = 'pooled'";
     let error = terminal.fail(
         1,
@@ -167,7 +167,7 @@ async fn pooler_that_refuses_the_token_leads_to_the_way_out() {
     let (world, _session, mut terminal) = open().await;
     let pooler = PgBouncer::start_with(world.postgres.as_ref().unwrap(), 2, "extra_float_digits").await;
     terminal.set("FENCEGATE_STORE", &world.url);
-    terminal.set("DATABASE_URL", pooler.url().split('?').next().unwrap());
+    terminal.set_database(pooler.url().split('?').next().unwrap());
     let error = terminal.fail(2, "fencegate run billing -- psql -X $DATABASE_URL -c 'select 1'");
     assert!(error.contains("unsupported startup parameter"), "{error}");
     let help = terminal.run("fencegate run --help");

@@ -12,7 +12,7 @@ use crate::{
 /// The account has 100, and each copy of the job adds 10.
 async fn open() -> (Postgres, Terminal) {
     let (server, mut terminal) = (Postgres::start().await, Terminal::new());
-    terminal.set("DATABASE_URL", &server.url());
+    terminal.set_database(&server.url());
     terminal.set(
         "SCRIPTS",
         concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/commands/prove"),
@@ -90,7 +90,7 @@ async fn login_with_an_assumed_role_sees_its_stopped_write() {
     let roles = "create role app; alter table account owner to app;
                  create role job login noinherit in role app; alter role job set role app";
     Session::open(&server.url()).await.must(roles).await;
-    terminal.set("DATABASE_URL", &server.url().replace("postgres@", "job@"));
+    terminal.set_database(&server.url().replace("postgres@", "job@"));
     let output = terminal.run("fencegate prove --json -- $JOB $DATABASE_URL; test $? = 4");
     assert!(output.contains("update account set"), "{output}");
 }

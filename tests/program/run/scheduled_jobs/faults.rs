@@ -36,7 +36,7 @@ async fn prepare(url: &str) -> Terminal {
         .must("create table bill (time int)")
         .await;
     let mut terminal = Terminal::new();
-    terminal.set("DATABASE_URL", url);
+    terminal.set_database(url);
     std::fs::write(terminal.file("job.sh"), JOB).unwrap();
     terminal
 }

@@ -13,7 +13,7 @@ async fn machines() -> (Backend, [Terminal; 2]) {
     let backend = Backend::postgres().await;
     let machines = [(); 2].map(|()| {
         let mut machine = Terminal::new();
-        machine.set("DATABASE_URL", &backend.url);
+        machine.set_database(&backend.url);
         machine
     });
     (backend, machines)
@@ -86,7 +86,7 @@ async fn on_each_backend(test: impl AsyncFn(&Terminal)) {
     test(&Terminal::with_gateway(&[]).await).await;
     for locks in ["", &etcd_url(&etcd)] {
         let mut terminal = Terminal::new();
-        terminal.set("DATABASE_URL", &backend.url);
+        terminal.set_database(&backend.url);
         terminal.set("FENCEGATE_LOCKS", locks);
         test(&terminal).await;
         let forget = "truncate fencegate.schedule, fencegate.scheduled_run, fencegate.ended_lease";
