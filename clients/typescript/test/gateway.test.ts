@@ -77,11 +77,17 @@ for (const service of ['etcd', 'zookeeper']) {
       const proxy = await startProxy(t, servers.GATEWAY_URL)
       const locks = new Client(pool, options([proxy.url, servers.OTHER_GATEWAY_URL]))
       const lease = await locks.lock(fence(), { ttl: 3000 })
+      // Only a release frees this lock in time, even though ZooKeeper shortens the ttl.
+      const lasting = await locks.lock(fence(), { ttl: 3_600_000 })
       proxy.cut(true)
       await assert.rejects(others.lock(lease.name, { wait: 4000 }), LockHeld)
       lease.signal.throwIfAborted()
-      assert.equal(await lease.release(), true)
-      await others.lock(lease.name, { wait: 1000 }, () => undefined)
+      // Its own renewal is not due yet.
+      assert.equal(await (lasting as unknown as { renew(): Promise<boolean> }).renew(), true)
+      for (const held of [lease, lasting]) {
+        assert.equal(await held.release(), true)
+        await others.lock(held.name, { wait: 20_000 }, () => undefined)
+      }
     })
 
     test('a gateway whose TLS handshake hangs is left before the request times out', async (t) => {
