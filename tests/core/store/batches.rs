@@ -346,6 +346,23 @@ async fn handover_waits_for_a_write_that_has_passed_the_check() {
     ));
 }
 
+/// The write requires that the record exists, so it would be rejected if the record counted as absent.
+#[tokio::test]
+async fn batch_skips_a_locked_record() {
+    let backend = Backend::postgres().await;
+    let mut gateway = backend.session().await;
+    let token = gateway.acquire("f").await;
+    backend.put("f", &token, "k", "old").await.unwrap();
+    let mut other = backend.session().await;
+    other.must("begin; select from fencegate.record for update").await;
+    let write = "select outcome from fencegate.current_token t, fencegate.write_records(
+        '{f}', array[t.number], array[t.holder], '{1}', '{k}', '{true}', '{new}', '{a/b}',
+        conditions => '{2}', versions => '{0}', replaced => '{0}', waits => false)";
+    assert_eq!(gateway.try_value(write).await, Ok(Some("again".into())));
+    other.must("rollback").await;
+    assert_eq!(gateway.text(write).await, "written");
+}
+
 /// Memory and connections are bounded while a fence's writes cannot go on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_writes_are_bounded() {
