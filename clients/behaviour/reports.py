@@ -202,7 +202,7 @@ class Reports(unittest.TestCase):
     def test_limit_of_status(self) -> None:
         for program in (CLI, PYTHON, NODE):
             lines = run(program, "status", "--limit", "1").lines
-            self.assertIn("X failed", lines[3])
+            self.assertEqual(lines[3], "(oldest time first: . succeeded, ? missing)")
             self.assertEqual(lines[4], "(the first 1)")
             self.assertRegex(lines[9], r"^\(the first 1: .* has all\)")
 
