@@ -13,11 +13,12 @@ import sys
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from testbed.checks import TIMEOUT
 from testbed.production import SHIPPED, replace, start_empty_database
 from testbed.servers import ROOT, Servers, fencegate, program
 
 PAGE = (ROOT / "docs/production.md").read_text()
+# For all commands together. They need over ten seconds of processor time, which a busy machine stretches.
+PAGE_TIMEOUT = 600
 # The heading of each lock service, and its address on the page.
 SERVICES = {"etcd": "127.0.0.1:2379", "zookeeper": "127.0.0.1:2181"}
 # The administrator has only the rights of the main user at Supabase or Neon.
@@ -78,7 +79,7 @@ def follow_the_page(servers: Servers, service: str) -> str:
         PYTHONPATH=str(ROOT / "clients/python"),
         ETCDCTL_COMMAND_TIMEOUT="1m",
     )
-    status = servers.processes["shell"].wait(TIMEOUT)
+    status = servers.processes["shell"].wait(PAGE_TIMEOUT)
     printed = (servers.folder / "shell.log").read_text()
     assert status == 0, printed
     return printed

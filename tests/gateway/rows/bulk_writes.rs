@@ -223,6 +223,7 @@ async fn upsert_uses_all_partial_indexes_on_its_columns() {
     assert_eq!(served.rows("job").await, rows);
 }
 
+/// Runs alone, because Postgres needs seconds for so many columns, and the gateway's statements have timeouts.
 #[tokio::test]
 async fn table_with_the_most_columns_takes_many_rows() {
     let names = (1..1600).map(|number| format!("c{number}"));
