@@ -106,7 +106,8 @@ FOLDER = Path(__file__).resolve().parent
 ADAPTERS = {
     "rust": [str(FOLDER.parent.parent / "target/debug/examples/behaviour")],
     "python": [sys.executable, str(FOLDER / "adapter.py")],
-    "typescript": ["node", str(FOLDER / "adapter.mjs")],
+    # With this variable, Node.js takes a tenth of a second longer to start.
+    "typescript": ["env", "-u", "NODE_EXTRA_CA_CERTS", "node", str(FOLDER / "adapter.mjs")],
 }
 # With those that tools/test-java and tools/test-go build.
 CLIENTS = {

@@ -74,7 +74,7 @@ impl GatewayBackend {
     }
 
     pub async fn postgres() -> Self {
-        Self::on(Postgres::start().await).await
+        Self::on(Postgres::builder().migrated().start().await).await
     }
 
     /// Everything in this Postgres server.
@@ -163,7 +163,7 @@ pub struct InProcessGateway {
 }
 
 impl InProcessGateway {
-    /// Migrates the database first, if it answers.
+    /// Migrates the database first, if it needs that and answers.
     pub async fn start(store: &str, locks: Option<&str>, config: Config) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         Self::start_at(listener, store, locks, config).await
@@ -171,7 +171,9 @@ impl InProcessGateway {
 
     pub async fn start_at(listener: TcpListener, store: &str, locks: Option<&str>, config: Config) -> Self {
         let (locks, store) = connect::open(store, locks).await.unwrap();
-        let _ = store.migrate().await;
+        if store.check().await.is_err() {
+            let _ = store.migrate().await;
+        }
         Self::serve(listener, locks, store, config)
     }
 
