@@ -65,7 +65,7 @@ fn described_routes() -> OpenApiRouter<Arc<Gateway>> {
         .routes(routes!(dashboard::show))
 }
 
-/// This description
+/// Get the OpenAPI description
 #[utoipa::path(
     get, path = "/openapi.json", operation_id = "describe", tag = "monitoring",
     responses((status = 200, description = "OpenAPI 3.1", body = Object, content_type = "application/json"),
