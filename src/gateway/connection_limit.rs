@@ -82,6 +82,11 @@ impl ConnectionLimit {
         self.slots.available_permits() < self.headroom
     }
 
+    /// Returns whether even half of those slots are in use.
+    pub(super) fn is_critical(&self) -> bool {
+        self.slots.available_permits() < self.headroom / 2
+    }
+
     /// Returns the number of connections.
     pub(super) fn count(&self) -> usize {
         self.total_slots - self.slots.available_permits() - self.reserved_slots.available_permits()

@@ -35,6 +35,9 @@ use crate::{
 /// How long a `lock-held` response waits to learn the database of the holder.
 const HOLDER_DATABASE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The longest pause that an overloaded gateway asks for. The Rust client retries for only ten seconds.
+const MAX_OVERLOAD_PAUSE: Duration = Duration::from_secs(8);
+
 /// Options of an acquisition.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -211,8 +214,11 @@ pub(super) async fn acquire(
         return Err(malformed_body(format!("wait must be at most {longest}")));
     }
     // Over HTTP/1, a waiter occupies its whole connection. If few are left, it gets only a free fence.
-    let cannot_wait =
-        !options.wait.is_zero() && version < Version::HTTP_2 && gateway.connections.is_nearly_reached();
+    let is_short_of_connections = version < Version::HTTP_2 && gateway.connections.is_nearly_reached();
+    if is_short_of_connections {
+        admit_to_queue(&gateway, options.wait)?;
+    }
+    let cannot_wait = is_short_of_connections && !options.wait.is_zero();
     if cannot_wait {
         options.wait = Duration::ZERO;
     }
@@ -281,6 +287,18 @@ fn no_connection_to_wait_on() -> ApiError {
     let detail = "the fence is held, and the gateway keeps its last connections for renewals and writes: try \
         again later, or raise --max-connections";
     ApiError::new(TOO_MANY_WAITING, detail)
+}
+
+/// Fails if an acquisition would wait for its turn on one of the connections that renewals need.
+fn admit_to_queue(gateway: &Gateway, wait: Duration) -> Result<(), ApiError> {
+    if !gateway.connections.is_critical() || gateway.locks.admission.queue_length() == 0 {
+        return Ok(());
+    }
+    let detail = "the gateway is overloaded with acquisitions, and keeps its last connections for renewals and \
+        writes: try again later, or raise --max-connections";
+    // Each retry costs a new connection. Thousands of them every second would starve the renewals, too.
+    let pause = (wait / 4).min(MAX_OVERLOAD_PAUSE);
+    Err(ApiError::new(TOO_MANY_WAITING, detail).retry_after(pause))
 }
 
 fn admit_waiter(gateway: &Gateway) -> Result<SemaphorePermit<'_>, ApiError> {

@@ -7,7 +7,7 @@ mod conversions;
 mod response;
 pub(super) mod types;
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use axum::http::HeaderName;
 
@@ -46,6 +46,7 @@ struct ErrorParts {
     last_line: Option<usize>,
     /// Whether the write of an `outcome-unknown` is known to be over.
     is_over: bool,
+    retry_after: Option<Duration>,
     header: Option<(HeaderName, &'static str)>,
 }
 
@@ -67,6 +68,7 @@ impl ApiError {
             failed: None,
             last_line: None,
             is_over: false,
+            retry_after: None,
             header: None,
         }))
     }
@@ -109,6 +111,12 @@ impl ApiError {
     /// Adds sentences to the detail.
     pub(super) fn append(mut self, text: &str) -> Self {
         self.0.detail = format!("{}. {text}", self.0.detail);
+        self
+    }
+
+    /// Asks the client for a longer pause than the usual second.
+    pub(super) fn retry_after(mut self, pause: Duration) -> Self {
+        self.0.retry_after = Some(pause);
         self
     }
 

@@ -53,7 +53,8 @@ impl ApiError {
         if problem.is_retryable {
             // Until the lock expires, if the problem is a lock that is held.
             let expires_in = parts.holder.as_ref().and_then(|holder| holder.expires_in);
-            let seconds = expires_in.unwrap_or_default().as_secs_f64().ceil();
+            let pause = parts.retry_after.or(expires_in).unwrap_or_default();
+            let seconds = pause.as_secs_f64().ceil();
             headers.insert(header::RETRY_AFTER, (seconds.clamp(1.0, 10.0) as u64).into());
         }
         response

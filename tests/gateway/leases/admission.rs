@@ -5,6 +5,7 @@ use std::time::Duration;
 use fencegate::internal::gateway::Config;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use serde_json::json;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway},
@@ -13,18 +14,17 @@ use crate::{
 };
 
 /// Starts a gateway whose requests to etcd pass a proxy.
-async fn start(lease_timeout: Duration) -> (GatewayBackend, Proxy, InProcessGateway) {
+async fn start(configure: impl FnOnce(&mut Config)) -> (GatewayBackend, Proxy, InProcessGateway) {
     let mut backend = GatewayBackend::etcd().await;
     let proxy = Proxy::start(backend.etcd.as_ref().unwrap().endpoint()).await;
     backend.locks = Some(format!("etcd://{}", proxy.addr()));
-    let configure = |config: &mut Config| config.lease_timeout = lease_timeout;
     let gateway = backend.gateway_with(configure).await;
     (backend, proxy, gateway)
 }
 
 #[tokio::test]
 async fn metric_shows_the_queue_until_each_acquisition_has_had_its_turn() {
-    let (_backend, proxy, gateway) = start(4 * CONDITION_TIMEOUT).await;
+    let (_backend, proxy, gateway) = start(|config| config.lease_timeout = 4 * CONDITION_TIMEOUT).await;
     let client = gateway.client();
     proxy.pause();
     let acquire = async |number| client.lease(&format!("f{number}"), json!({})).await.expect(201);
@@ -38,7 +38,7 @@ async fn metric_shows_the_queue_until_each_acquisition_has_had_its_turn() {
 
 #[tokio::test]
 async fn acquisition_without_a_turn_is_overloaded_and_sends_nothing_to_etcd() {
-    let (backend, proxy, gateway) = start(Duration::from_secs(3)).await;
+    let (backend, proxy, gateway) = start(|config| config.lease_timeout = Duration::from_secs(3)).await;
     let client = gateway.client();
     proxy.pause();
     let acquire = async |number| {
@@ -59,6 +59,44 @@ async fn acquisition_without_a_turn_is_overloaded_and_sends_nothing_to_etcd() {
 }
 
 #[tokio::test]
+async fn queue_leaves_client_connections_to_holders() {
+    let (_backend, proxy, gateway) = start(|config| {
+        config.lease_timeout = 4 * CONDITION_TIMEOUT;
+        config.max_connections = 60;
+    })
+    .await;
+    let client = gateway.client();
+    let token = client.acquire("held").await;
+    proxy.pause();
+    let acquire = |number: usize| {
+        let request = gateway
+            .client()
+            .lease(&format!("f{number}"), json!({"wait": "20s"}));
+        AbortOnDropHandle::new(tokio::spawn(request.into_future()))
+    };
+    // These get the eight turns.
+    let mut admitted = Vec::from_iter((0..8).map(acquire));
+    let rejected = loop {
+        let mut acquisition = acquire(admitted.len());
+        let queued = format!("acquisitions_queued {}", admitted.len() + 1 - 8);
+        tokio::select! {
+            response = &mut acquisition => break response.unwrap(),
+            () = until_metric(&client, &queued) => admitted.push(acquisition),
+        }
+    };
+    assert!(admitted.len() >= 50, "{}", admitted.len());
+    assert_eq!(rejected.header("retry-after"), Some("5"), "{rejected:?}");
+    let problem = rejected.problem(503, "too-many-waiting");
+    assert!(problem["detail"].as_str().unwrap().contains("overloaded"));
+    gateway.client().put("held", "k", &token, "v").await.expect(201);
+
+    proxy.resume();
+    for acquisition in admitted {
+        acquisition.await.unwrap().expect(201);
+    }
+}
+
+#[tokio::test]
 async fn stuck_acquisitions_leave_connections_to_renewals() {
     let backend = GatewayBackend::postgres().await;
     let (proxy, url) = backend.database_proxy().await;
@@ -69,6 +107,7 @@ async fn stuck_acquisitions_leave_connections_to_renewals() {
     let acquire = async |number| client.lease(&format!("stuck{number}"), json!({})).await;
     let mut acquisitions: FuturesUnordered<_> = (0..40).map(acquire).collect();
     let renewal = async {
+        proxy.until_faults_fired().await;
         // Time for the acquisitions to take every connection that they may.
         tokio::time::sleep(Duration::from_secs(1)).await;
         client.renew("held", &token).await.expect(200);
