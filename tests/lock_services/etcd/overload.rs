@@ -1,11 +1,14 @@
-//! A member that refuses requests because it is overloaded.
+//! A member that refuses requests or loses leases, because it is overloaded.
+
+use std::sync::Arc;
 
 use fencegate::internal::lock::LockService;
 use http::Response;
+use regex::Regex;
 use tokio::net::TcpListener;
 
-use super::{connect, once};
-use crate::support::{Etcd, Proxy};
+use super::{connect, keys, once, plain_client};
+use crate::support::{Etcd, Proxy, eventually::in_time};
 
 #[tokio::test]
 async fn refused_request_is_repeated() {
@@ -33,4 +36,21 @@ async fn refused_request_is_repeated() {
     let acquire = async { connect(address).await.acquire(&once()).await.unwrap() };
     let (refused, _) = tokio::join!(refuse_first_connection, acquire);
     assert!(refused > 0);
+}
+
+#[tokio::test]
+async fn acquisition_gives_up_if_each_lease_ends_before_its_key_arrives() {
+    let etcd = Arc::new(Etcd::builder().quick().start().await);
+    let proxy = Proxy::start(etcd.endpoint()).await;
+    let server = etcd.clone();
+    let key = Regex::new("locks/f/(?<lease>[0-9a-f]+)").unwrap();
+    proxy.observe_requests(move |request| {
+        if let Some(found) = key.captures(&String::from_utf8_lossy(request)) {
+            server.control(&["lease", "revoke", &found["lease"]]);
+        }
+    });
+    let locks = connect(proxy.addr()).await;
+    let error = in_time(locks.acquire(&once())).await.unwrap_err();
+    assert!(error.is_retryable(), "{error}");
+    assert!(keys(&mut plain_client(&etcd).await).await.is_empty());
 }
