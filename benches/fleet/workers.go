@@ -53,6 +53,8 @@ type worker struct {
 	transport *http.Transport
 	fence     int
 	token     string
+	// The pause that the last response has asked for.
+	retryAfter time.Duration
 }
 
 func newWorker(ctx context.Context, fence int) *worker {
@@ -79,6 +81,7 @@ func (w *worker) send(kind, method, path, body string, timeout time.Duration) in
 		request.Header.Set("Idempotency-Key", randomHex())
 	}
 	status, sent := 0, time.Now()
+	w.retryAfter = time.Second
 	client := http.Client{Transport: w.transport, Timeout: timeout}
 	if response, err := client.Do(request); err == nil {
 		_, _ = io.Copy(io.Discard, response.Body)
@@ -86,6 +89,9 @@ func (w *worker) send(kind, method, path, body string, timeout time.Duration) in
 		status = response.StatusCode
 		if token := response.Header.Get("Fencing-Token"); token != "" {
 			w.token = token
+		}
+		if pause, err := time.ParseDuration(response.Header.Get("Retry-After") + "s"); err == nil {
+			w.retryAfter = pause
 		}
 	}
 	if w.ctx.Err() != nil {
@@ -112,7 +118,7 @@ func (w *worker) acquire(kind string) time.Time {
 			return sent
 		}
 		if status != http.StatusConflict {
-			time.Sleep(time.Second)
+			time.Sleep(w.retryAfter)
 		}
 	}
 }
