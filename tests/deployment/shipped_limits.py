@@ -187,8 +187,8 @@ def lease_request_with_a_late_body_is_repeated_after_a_503(setup: Setup) -> None
 
 def nginx_paces_only_acquisitions_and_only_while_all_gateways_fail(setup: Setup) -> None:
     """With a far lower rate, so that the speed of the machine does not matter."""
-    first, second = setup.gateway_ports
-    nginx = setup.start_proxy(first, second, ("rate=100r/s", "rate=1r/m"), (" burst=700 delay=200", ""))
+    changes = {"rate=100r/s": "rate=1r/m", " burst=700 delay=200": ""}
+    nginx = setup.start_proxy(*setup.gateway_ports, changes=changes)
 
     def problems(method: str) -> set[str]:
         responses = [setup.request(nginx, method, f"{FENCE}/lease") for _ in range(8)]
