@@ -97,7 +97,7 @@ async fn job_waits_for_the_last_holders_transaction() {
 async fn job_waits_through_an_outage_of_postgres() {
     let mut terminal = Terminal::new();
     let mut backend = Backend::postgres().await;
-    terminal.set_database(&backend.url);
+    terminal.set("DATABASE_URL", &backend.url);
     let holder = terminal.acquire("nightly");
     let mut job = terminal.start("fencegate run nightly -- touch done");
     eventually(CONDITION_TIMEOUT, async || {
