@@ -18,7 +18,10 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::support::{self, Proxy, ZooKeeper, eventually, eventually::CONDITION_TIMEOUT};
+use crate::support::{
+    self, Proxy, ZooKeeper, eventually,
+    eventually::{CONDITION_TIMEOUT, in_time},
+};
 
 /// With this TTL, a lock that is left behind fails the test.
 const LONG_TTL: Duration = Duration::from_secs(60);

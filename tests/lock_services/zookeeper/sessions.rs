@@ -53,7 +53,8 @@ async fn ttl_is_at_most_the_longest_session_that_the_server_allows() {
     let ensemble = Ensemble::with(server);
     let locks = ensemble.process().await;
     for (requested, granted) in [(100, 100), (3000, 3000), (60_000, 8000)] {
-        let grant = acquire(&locks, once(Duration::from_millis(requested)))
+        // With a wait, because the shortest lease can expire before its acquisition returns.
+        let grant = acquire(&locks, waiting(Duration::from_millis(requested)))
             .await
             .unwrap();
         assert_eq!(grant.term.ttl, Duration::from_millis(granted));
@@ -165,18 +166,23 @@ async fn short_disconnect_loses_neither_lease_nor_place() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_with_many_waiters_survives_a_disconnect() {
     const FENCE_COUNT: usize = 300;
-    let ensemble = Ensemble::start().await;
+    // No lease is renewed in the background, and a busy machine needs minutes for so many.
+    let ttl = Duration::from_secs(600);
+    let server = ZooKeeper::builder().set("maxSessionTimeout", ttl.as_millis());
+    let ensemble = Ensemble::with(server.start().await);
     let proxy = Proxy::start(ensemble.server.endpoint()).await;
     let (holder, locks) = (ensemble.process().await, ensemble.process_at(proxy.addr()).await);
     // ZooKeeper does not accept these characters, so that each byte takes three in the path.
     let fence = |i: usize| -> FenceName { format!("{}{i}", "🦀".repeat(45)).parse().unwrap() };
-    let kept = acquire(&locks, once(LONG_TTL)).await.unwrap();
+    let kept = acquire(&locks, once(ttl)).await.unwrap();
     let (mut held, mut waiters) = (Vec::new(), Vec::new());
     for i in 0..FENCE_COUNT {
-        held.push(holder.acquire_grant(&fence(i), once(LONG_TTL)).await.unwrap());
+        held.push(holder.acquire_grant(&fence(i), once(ttl)).await.unwrap());
         let locks = locks.clone();
         waiters.push(tokio::spawn(async move {
-            locks.acquire_grant(&fence(i), waiting(LONG_TTL)).await
+            let mut options = once(ttl);
+            options.wait = ttl;
+            locks.acquire_grant(&fence(i), options).await
         }));
     }
     let last = fence(FENCE_COUNT - 1);
@@ -191,7 +197,7 @@ async fn session_with_many_waiters_survives_a_disconnect() {
     // In turn: on a slow disk, SQLite's queue of writers times out with hundreds of commits.
     for (grant, waiter) in held.iter().zip(waiters) {
         release(&holder, grant).await;
-        waiter.await.unwrap().unwrap();
+        in_time(waiter).await.unwrap().unwrap();
     }
     renew(&locks, &kept).await.unwrap();
 }
