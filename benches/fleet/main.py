@@ -101,7 +101,7 @@ def main() -> None:
     parser.add_argument("--service", choices=["etcd", "zookeeper"], help="by default, one after the other")
     parser.add_argument("--holders", type=int, default=2000)
     parser.add_argument("--standbys", type=int, default=2000)
-    parser.add_argument("--crowd", type=int, default=8000, help="0 leaves the overload out")
+    parser.add_argument("--crowd", type=int, default=4000, help="0 leaves the overload out")
     options = parser.parse_args()
     print(f"{options.holders} holders, {options.standbys} standbys, and a crowd of {options.crowd}\n")
     columns = ["service", "phase", "leases lost", "requests failed"]

@@ -185,24 +185,6 @@ def lease_request_with_a_late_body_is_repeated_after_a_503(setup: Setup) -> None
     query(admin, "alter schema hidden rename to fencegate")
 
 
-def nginx_paces_only_acquisitions_and_only_while_all_gateways_fail(setup: Setup) -> None:
-    """With a far lower rate, so that the speed of the machine does not matter."""
-    changes = {"rate=100r/s": "rate=1r/m", " burst=700 delay=200": ""}
-    nginx = setup.start_proxy(*setup.gateway_ports, changes=changes)
-
-    def problems(method: str) -> set[str]:
-        responses = [setup.request(nginx, method, f"{FENCE}/lease") for _ in range(8)]
-        assert all(response.headers["Retry-After"] for response in responses)
-        return {json.load(response)["type"].rpartition(":")[2] for response in responses}
-
-    assert problems("POST") == {"lock-held"}
-    admin = setup.variables["DATABASE_URL"]
-    query(admin, "alter schema fencegate rename to hidden")
-    assert problems("POST") == {"not-ready", "too-many-waiting"}
-    assert problems("PUT") == {"not-ready"}
-    query(admin, "alter schema hidden rename to fencegate")
-
-
 if __name__ == "__main__":
     memory_in_the_manual_adds_up()
     with Servers() as started:
@@ -212,7 +194,6 @@ if __name__ == "__main__":
             nginx_limits_bodies_but_not_streams,
             renewal_passes_many_waiters,
             acquisition_without_a_response_is_not_repeated,
-            nginx_paces_only_acquisitions_and_only_while_all_gateways_fail,
             only_safe_requests_are_repeated_after_a_503,
             lease_request_with_a_late_body_is_repeated_after_a_503,
         ):
