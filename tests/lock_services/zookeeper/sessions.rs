@@ -52,11 +52,13 @@ async fn ttl_is_at_most_the_longest_session_that_the_server_allows() {
     let server = ZooKeeper::builder().set("maxSessionTimeout", 8000).start().await;
     let ensemble = Ensemble::with(server);
     let locks = ensemble.process().await;
-    for (requested, granted) in [(100, 100), (3000, 3000), (60_000, 8000)] {
-        // With a wait, because the shortest lease can expire before its acquisition returns.
-        let grant = acquire(&locks, waiting(Duration::from_millis(requested)))
-            .await
-            .unwrap();
+    for (options, granted) in [
+        // With a wait, because this lease can expire before its acquisition returns.
+        (waiting(Duration::from_millis(100)), 100),
+        (once(Duration::from_secs(3)), 3000),
+        (once(Duration::from_secs(60)), 8000),
+    ] {
+        let grant = acquire(&locks, options).await.unwrap();
         assert_eq!(grant.term.ttl, Duration::from_millis(granted));
         release(&locks, &grant).await;
     }
