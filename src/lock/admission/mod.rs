@@ -86,8 +86,14 @@ pub(crate) async fn take_turn() -> Result<(), Error> {
     };
     if acquisition.turn.lock().is_none() {
         let admission = &acquisition.admission;
-        let turn = timeout(acquisition.deadline.remaining(), Turn::wait(admission)).await;
-        *acquisition.turn.lock() = Some(turn.map_err(|_| admission.overloaded())?);
+        let must_wait = admission.free.available_permits() == 0;
+        let time_left = acquisition.deadline.remaining();
+        let queued = Instant::now();
+        let turn = timeout(time_left, Turn::wait(admission)).await.ok();
+        // After a stall, the turn and the timeout come together. The whole queue would begin its attempts.
+        let is_late = must_wait && queued.elapsed() > time_left;
+        let turn = turn.filter(|_| !is_late).ok_or_else(|| admission.overloaded())?;
+        *acquisition.turn.lock() = Some(turn);
     }
     Ok(())
 }

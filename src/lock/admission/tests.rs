@@ -170,3 +170,15 @@ async fn acquisition_without_a_turn_fails_after_its_wait_and_its_timeout() {
     assert!(error.is_retryable() && error.to_string().contains("overloaded"));
     assert_eq!(admission.queue_length(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn turn_that_comes_after_a_stall_begins_no_overdue_attempt() {
+    let (admission, turns) = full_queue().await;
+    let mut acquisition = Box::pin(admission.run(SECOND, take_turn()));
+    assert!((&mut acquisition).now_or_never().is_none());
+    tokio::time::advance(HOUR).await;
+    drop(turns);
+    let error = acquisition.await.unwrap_err();
+    assert!(error.to_string().contains("overloaded"), "{error}");
+    assert_eq!(admission.free.available_permits(), MIN_LIMIT);
+}

@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::{
     in_process_gateway::{GatewayBackend, InProcessGateway},
     operations::outages::until_metric,
-    support::{Proxy, eventually::CONDITION_TIMEOUT},
+    support::{Proxy, eventually, eventually::CONDITION_TIMEOUT},
 };
 
 /// Starts a gateway whose requests to etcd pass a proxy.
@@ -41,21 +41,36 @@ async fn acquisition_without_a_turn_is_overloaded_and_sends_nothing_to_etcd() {
     let (backend, proxy, gateway) = start(|config| config.lease_timeout = Duration::from_secs(3)).await;
     let client = gateway.client();
     proxy.pause();
-    let acquire = async |number| {
-        let response = client.lease(&format!("f{number}"), json!({})).await;
-        response.problem(503, "lock-service-unavailable")
+    // Each attempt keeps its turn for two seconds, so a newcomer would wait for over ten.
+    let keep_queueing = async |number| loop {
+        client.lease(&format!("f{number}"), json!({"wait": "5m"})).await;
     };
-    let problems = join_all((0..100).map(acquire)).await;
-    assert!(problems.iter().all(|problem| problem["retryable"] == true));
-    let details = problems.iter().map(|problem| problem["detail"].as_str().unwrap());
-    let overloaded = details.filter(|detail| detail.contains("overloaded")).count();
-    assert!(overloaded >= 50, "{problems:?}");
+    let newcomer = async {
+        until_metric(&client, "acquisitions_queued 56").await;
+        client.lease("new", json!({"ttl": "4321s"})).await
+    };
+    let problem = tokio::select! {
+        _ = join_all((0..64).map(keep_queueing)) => unreachable!(),
+        response = newcomer => response.problem(503, "lock-service-unavailable"),
+    };
+    assert_eq!(problem["retryable"], true);
+    let detail = problem["detail"].as_str().unwrap();
+    assert!(detail.contains("overloaded"), "{detail}");
 
     // The requests that the proxy has held back reach etcd before this one.
+    until_metric(&client, "acquisitions_queued 0").await;
     proxy.resume();
-    client.acquire("later").await;
-    let leases = backend.etcd.as_ref().unwrap().control(&["lease", "list"]);
-    assert!(leases.lines().count() < 80, "{leases}");
+    let later = json!({"ttl": "1234s", "nonce": "a".repeat(32)});
+    let acquire_later = async || client.lease("later", later.clone()).await.status == 201;
+    eventually(CONDITION_TIMEOUT, acquire_later).await;
+    let endpoint = backend.etcd.as_ref().unwrap().endpoint();
+    let mut etcd = etcd_client::Client::connect([endpoint], None).await.unwrap();
+    let mut ttls = Vec::new();
+    for lease in etcd.leases().await.unwrap().leases() {
+        let status = etcd.lease_time_to_live(lease.id(), None).await.unwrap();
+        ttls.push(status.granted_ttl());
+    }
+    assert!(ttls.contains(&1234) && !ttls.contains(&4321), "{ttls:?}");
 }
 
 #[tokio::test]
