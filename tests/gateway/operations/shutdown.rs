@@ -9,7 +9,7 @@ use crate::{
     in_process_gateway::{GatewayBackend, SHORT_TIMEOUT, sqlite_gateway},
     support::{
         eventually,
-        eventually::CONDITION_TIMEOUT,
+        eventually::{CONDITION_TIMEOUT, in_time},
         gateway::{HttpResponse, record},
     },
 };
@@ -41,11 +41,7 @@ async fn shutdown_finishes_writes_and_refuses_waiting_requests(backend: GatewayB
     tokio::time::sleep(SHORT_TIMEOUT).await;
 
     gateway.shutdown.cancel();
-    let refused = tokio::time::timeout(Duration::from_secs(5), waiter).await;
-    refused
-        .expect("it is refused at once")
-        .unwrap()
-        .problem(503, "draining");
+    in_time(waiter).await.unwrap().problem(503, "draining");
     eventually(CONDITION_TIMEOUT, async || {
         TcpStream::connect(("127.0.0.1", client.port())).await.is_err()
     })

@@ -1,9 +1,6 @@
 //! redis-py's `Lock` and ours exclude each other.
 
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{path::Path, time::Duration};
 
 use fencegate::{
     Error,
@@ -15,7 +12,7 @@ use fencegate::{
 use tokio::process::Command;
 
 use super::external_client::ExternalClient;
-use crate::support::{Redis, installed_programs};
+use crate::support::{Redis, eventually::in_time, installed_programs};
 
 const LOCK_KEY: &str = "fencegate/locks/a";
 const LONG_TTL: Duration = Duration::from_secs(60);
@@ -54,17 +51,11 @@ async fn external_lock_excludes_leases() {
     assert!(matches!(error, Error::Held { .. }), "{error}");
 
     let ours = request(LONG_TTL);
-    let (acquired, released) = tokio::join!(locks.acquire(&ours), async {
+    let (acquired, ()) = tokio::join!(in_time(locks.acquire(&ours)), async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert_eq!(python.ask("release").await, "released");
-        Instant::now()
     });
     acquired.unwrap();
-    assert!(
-        released.elapsed() < Duration::from_secs(2),
-        "{:?}",
-        released.elapsed()
-    );
     assert_eq!(python.ask(&format!("acquire {LOCK_KEY} 60 0")).await, "busy");
 }
 
