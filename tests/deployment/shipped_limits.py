@@ -185,6 +185,33 @@ def lease_request_with_a_late_body_is_repeated_after_a_503(setup: Setup) -> None
     query(admin, "alter schema hidden rename to fencegate")
 
 
+def nginx_rejects_a_crowd_only_while_the_gateways_do(setup: Setup) -> None:
+    first, second = setup.servers.free_port(), setup.servers.free_port()
+    for port in (first, second):
+        setup.start_gateway(port, "--max-waiting=3")
+        setup.gateways[f"gateway-{port}"] = f"https://127.0.0.1:{port}"
+    nginx = setup.start_proxy(first, second, {"acquisitions 3600": "acquisitions 4"})
+    waiters = []
+    for count in range(1, 7):
+        waiters.append(setup.send(nginx, "POST", f"{FENCE}/lease", WAIT))
+        setup.await_waiters(count)
+
+    def is_rejected_by_nginx_alone() -> bool:
+        before = setup.metric(UNAVAILABLE)
+        response = setup.request(nginx, "POST", f"{FENCE}/lease", WAIT)
+        problem = json.load(response)
+        assert (response.status, problem["type"]) == (503, "urn:fencegate:problem:too-many-waiting")
+        assert problem["retryable"] and response.headers["Retry-After"]
+        return setup.metric(UNAVAILABLE) == before
+
+    wait_until("a rejection reaches no gateway", is_rejected_by_nginx_alone)
+    assert setup.request(nginx, "PUT", f"{FENCE}/lease").status == 200
+    for waiter in waiters:
+        waiter.close()
+    setup.await_waiters(0)
+    assert setup.request(nginx, "POST", "/v1/fences/free/lease").status == 201
+
+
 if __name__ == "__main__":
     memory_in_the_manual_adds_up()
     with Servers() as started:
@@ -196,6 +223,7 @@ if __name__ == "__main__":
             acquisition_without_a_response_is_not_repeated,
             only_safe_requests_are_repeated_after_a_503,
             lease_request_with_a_late_body_is_repeated_after_a_503,
+            nginx_rejects_a_crowd_only_while_the_gateways_do,
         ):
             test(running)
             print("ok ", test.__name__)

@@ -151,7 +151,9 @@ class Production:
         command = [fencegate(), "serve", f"--listen=127.0.0.1:{port}", *self.gateway_flags, *flags]
         self.servers.start(f"gateway-{port}", command, lambda: accepts_connections(port))
 
-    def start_proxy(self, first_gateway: int, second_gateway: int) -> str:
+    def start_proxy(
+        self, first_gateway: int, second_gateway: int, changes: dict[str, str] | None = None
+    ) -> str:
         """Starts nginx in front of the gateways on these ports, and returns its URL."""
         port = self.servers.free_port()
         addresses = {
@@ -160,7 +162,7 @@ class Production:
             "listen 8443": f"listen 127.0.0.1:{port}",
         }
         file = self.folder / f"nginx-{port}.conf"
-        file.write_text(replace((SHIPPED / "nginx.conf").read_text(), addresses))
+        file.write_text(replace((SHIPPED / "nginx.conf").read_text(), addresses | (changes or {})))
         # A folder for each proxy's own files.
         prefix = self.folder / f"nginx-{port}"
         prefix.mkdir()
