@@ -153,7 +153,7 @@ chaos: ## Inject faults into running clients and servers, and check their histor
 	@tools/install-dependencies test
 	cargo test --all-features --test chaos -- --nocapture --test-threads 1
 
-bench: ## Measure the speed of leases and fenced writes beside peers, in 35 minutes (ROUNDS=1 SECONDS=1 for a trial)
+bench: ## Measure the speed of leases and fenced writes beside peers, in 40 minutes (ROUNDS=1 SECONDS=1 for a trial)
 	@tools/install-dependencies bench
 	@cargo bench --profile dist --features mimalloc --bench speed
 	@echo
@@ -161,7 +161,7 @@ bench: ## Measure the speed of leases and fenced writes beside peers, in 35 minu
 	@echo
 	@$(MAKE) --no-print-directory bench-fleet
 
-bench-fleet: ## Measure only a fleet of workers behind nginx, in ten minutes (FLEET="--holders 10000")
+bench-fleet: ## Measure only a fleet of workers behind nginx, in 13 minutes (FLEET="--holders 10000")
 	@tools/install-dependencies build gateways go
 	@cargo build --quiet --profile dist --features mimalloc --bin fencegate
 	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate PYTHONPATH=tests python3 benches/fleet/main.py $(FLEET)

@@ -1,7 +1,8 @@
 """Runs a fleet of workers through the shipped nginx, overloads it, and then stops one of the two gateways.
 
 Each holder renews a lease of 30 seconds, and writes a row twice a minute. Each standby waits for a holder's
-fence. So does a crowd of further waiters, which arrives within 50 seconds, and leaves 30 seconds later.
+fence. So does a crowd of further waiters, which stays for a minute once it has arrived, and leaves at once.
+By default, there are then twice as many waiters as two cores can carry.
 
 The program fails if a lease is lost, if a gateway exceeds the memory limit in deploy/, or if the fleet is not
 normal before the crowd and a minute after it. FENCEGATE_TEST_PROGRAM should name an optimized build.
@@ -40,11 +41,9 @@ class Phase:
 
 # With the start of the standbys, this is long enough for their waits to be repeated.
 SETTLING_SECONDS = 35
-CROWD = [
-    Phase("with the crowd", 80, order="leave"),
-    Phase("the minute after it", 60),
-    Phase("later", 30, is_normal=True),
-]
+# This is longer than a wait.
+CROWD_SECONDS = 60
+AFTER_CROWD = [Phase("the minute after it", 60), Phase("later", 30, is_normal=True)]
 # This covers the drain notice and a TTL.
 ONE_GATEWAY = Phase("one gateway", 45)
 
@@ -63,21 +62,24 @@ def latency(seconds: list[float]) -> str:
     return f"{1000 * percentile(seconds, 50):.0f} / {1000 * percentile(seconds, 99):.0f} ms"
 
 
-def measure(servers: Servers, service: str, holders: int, standbys: int, crowd: int) -> Iterator[str]:
+def measure(servers: Servers, service: str, options: argparse.Namespace) -> Iterator[str]:
     """Prints a row for each phase, and yields the problems."""
     servers.run([program("go"), "build", "-o", "workers", str(Path(__file__).with_name("workers.go"))])
     setup = Production(servers)
     variables = setup.start(service, has_test_tables=False)
     stopping, staying = (servers.processes[f"gateway-{port}"] for port in setup.gateway_ports)
+    holders, standbys, crowd = options.holders, options.standbys, options.crowd
+    arrival = crowd / options.rate
     ramp = max(holders, standbys) / WORKERS_PER_SECOND
     command = [f"{servers.folder}/workers", f"-holders={holders}", f"-standbys={standbys}", f"-ramp={ramp}s"]
-    command.append(f"-crowd={crowd}")
+    command += [f"-crowd={crowd}", f"-arrival={arrival}s"]
     start = Phase("start", 2 * ramp + SETTLING_SECONDS, is_normal=True, order="arrive")
+    overload = [Phase("with the crowd", arrival + CROWD_SECONDS, order="leave"), *AFTER_CROWD]
     environment = os.environ | variables | {"SSL_CERT_FILE": variables["GATEWAY_CA"]}
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environment, text=True) as workers:
         assert workers.stdin and workers.stdout
-        for phase in [start, *(CROWD if crowd else []), ONE_GATEWAY]:
+        for phase in [start, *(overload if crowd else []), ONE_GATEWAY]:
             if phase is ONE_GATEWAY:
                 stopping.terminate()
             time.sleep(phase.seconds)
@@ -101,7 +103,8 @@ def main() -> None:
     parser.add_argument("--service", choices=["etcd", "zookeeper"], help="by default, one after the other")
     parser.add_argument("--holders", type=int, default=2000)
     parser.add_argument("--standbys", type=int, default=2000)
-    parser.add_argument("--crowd", type=int, default=4000, help="0 leaves the overload out")
+    parser.add_argument("--crowd", type=int, default=10000, help="0 leaves the overload out")
+    parser.add_argument("--rate", type=int, default=WORKERS_PER_SECOND, help="the crowd's arrivals a second")
     options = parser.parse_args()
     print(f"{options.holders} holders, {options.standbys} standbys, and a crowd of {options.crowd}\n")
     columns = ["service", "phase", "leases lost", "requests failed"]
@@ -111,7 +114,7 @@ def main() -> None:
     problems: list[str] = []
     for service in [options.service] if options.service else ["etcd", "zookeeper"]:
         with Servers(on_disk=True) as servers:
-            problems += measure(servers, service, options.holders, options.standbys, options.crowd)
+            problems += measure(servers, service, options)
     sys.exit("\n".join(problems) or None)
 
 

@@ -23,7 +23,6 @@ const (
 	ttl           = 30 * time.Second
 	wait          = 50 * time.Second
 	writeInterval = 30 * time.Second
-	crowdRamp     = 50 * time.Second
 )
 
 var (
@@ -31,6 +30,7 @@ var (
 	standbys = flag.Int("standbys", 0, "the number of workers that wait for one of those fences")
 	ramp     = flag.Duration("ramp", 0, "the time in which all holders start, and then all standbys")
 	crowd    = flag.Int("crowd", 0, "the number of waiters in the crowd")
+	arrival  = flag.Duration("arrival", 0, "the time in which the crowd arrives")
 )
 
 type figures struct {
@@ -165,7 +165,7 @@ func runFence(fence int) {
 func runCrowd(ctx context.Context) {
 	for number := 0; number < *crowd; number++ {
 		waiter := newWorker(ctx, number%*holders)
-		time.AfterFunc(crowdRamp*time.Duration(number)/time.Duration(*crowd), func() {
+		time.AfterFunc(*arrival*time.Duration(number)/time.Duration(*crowd), func() {
 			waiter.acquire("crowd")
 			waiter.transport.CloseIdleConnections()
 		})
