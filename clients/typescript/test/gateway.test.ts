@@ -162,6 +162,21 @@ for (const service of ['etcd', 'zookeeper']) {
       assert.equal((await pool.query('select from written where n = 7')).rowCount, 0)
     })
 
+    test('a release after the deadline reports a write that was rolled back', async (t) => {
+      const [writer, own] = [await pool.connect(), new Client(pool, options(servers.GATEWAY_URL))]
+      const disconnected = new Promise((resolve) => writer.on('error', resolve))
+      const clock = performance.now.bind(performance)
+      const forgetful = own.lock(fence(), { ttl: 50_000 }, async () => {
+        await writer.query('begin; insert into written values (8)')
+        await writer.query('set idle_in_transaction_session_timeout = 100')
+        await disconnected
+        t.mock.method(performance, 'now', () => clock() + 50_000)
+      })
+      await assert.rejects(forgetful, LeaseLost).finally(() => writer.release(true))
+      assert.equal((await pool.query('select from written where n = 8')).rowCount, 0)
+      await own.close()
+    })
+
     test('a job that reads after its completion has run, before the gateway gets its release', async () => {
       const connection = await pool.connect()
       const { ran } = await locks.onceFor(fence(), 0, async (lease) => {
@@ -197,6 +212,16 @@ for (const service of ['etcd', 'zookeeper']) {
     })
   })
 }
+
+test('a long Retry-After does not outlast the wait', { timeout: 45_000 }, async (t) => {
+  const server = createServer((_, response) => response.writeHead(503, { 'Retry-After': '60' }).end())
+  t.after(() => server.close())
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  const gateway = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+  const locks = new Client(undefined, { gateway })
+  await assert.rejects(locks.lock('a', { wait: 100 }), /answered 503/)
+  await locks.close()
+})
 
 test('a URL that is no gateway', async (t) => {
   for (const gateway of ['', [], 'localhost:7411', 'http://me:hunter2@localhost']) {

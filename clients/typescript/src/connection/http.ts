@@ -183,7 +183,8 @@ export class Gateways {
         end ??= now() + (this.#hasAnswered ? patience : 0)
         if (!mayPass(error) || isFinal(error)) throw error
         if (tries >= 2 * this.#urls.length && now() >= end) throw error
-        await sleep(error.retryAfter || backoff, undefined, { signal: next.signal })
+        const retryAfter = Math.min(error.retryAfter, Math.max(end - now(), LONGEST_BACKOFF))
+        await sleep(retryAfter || backoff, undefined, { signal: next.signal })
       }
     }
   }

@@ -42,6 +42,11 @@ export class OpenTransactions {
     return this.#writers().length > 0
   }
 
+  /** Whether a write is uncommitted, and no commit can be under way. */
+  get hasIdleWrite(): boolean {
+    return this.#writers().some((writer) => !writer.isBusy())
+  }
+
   /** Whether the server has rolled back a write. */
   get hasLostWrite(): boolean {
     return this.#writers().some((writer) => writer.hasFailed() || writer.isDisconnected())
