@@ -191,7 +191,7 @@ def nginx_rejects_a_crowd_only_while_the_gateways_do(setup: Setup) -> None:
         setup.start_gateway(port, "--max-waiting=3")
         setup.gateways[f"gateway-{port}"] = f"https://127.0.0.1:{port}"
     # The second change makes any number of requests count as busy.
-    nginx = setup.start_proxy(first, second, {"acquisitions 3600": "acquisitions 4", r"\d{4}": r"\d"})
+    nginx = setup.start_proxy(first, second, changes={"acquisitions 3600": "acquisitions 4", r"\d{4}": r"\d"})
     waiters = []
     for count in range(1, 7):
         waiters.append(setup.send(nginx, "POST", f"{FENCE}/lease", WAIT))

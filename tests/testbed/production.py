@@ -152,7 +152,7 @@ class Production:
         self.servers.start(f"gateway-{port}", command, lambda: accepts_connections(port))
 
     def start_proxy(
-        self, first_gateway: int, second_gateway: int, changes: dict[str, str] | None = None
+        self, first_gateway: int, second_gateway: int, *, changes: dict[str, str] | None = None
     ) -> str:
         """Starts nginx in front of the gateways on these ports, and returns its URL."""
         port = self.servers.free_port()
