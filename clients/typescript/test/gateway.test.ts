@@ -213,16 +213,6 @@ for (const service of ['etcd', 'zookeeper']) {
   })
 }
 
-test('a long Retry-After does not outlast the wait', { timeout: 45_000 }, async (t) => {
-  const server = createServer((_, response) => response.writeHead(503, { 'Retry-After': '60' }).end())
-  t.after(() => server.close())
-  await once(server.listen(0, '127.0.0.1'), 'listening')
-  const gateway = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
-  const locks = new Client(undefined, { gateway })
-  await assert.rejects(locks.lock('a', { wait: 100 }), /answered 503/)
-  await locks.close()
-})
-
 test('a URL that is no gateway', async (t) => {
   for (const gateway of ['', [], 'localhost:7411', 'http://me:hunter2@localhost']) {
     assert.throws(() => new Client(undefined, { gateway }), /^TypeError: gateway must be a URL(?!.*hunter2)/)

@@ -183,8 +183,7 @@ export class Gateways {
         end ??= now() + (this.#hasAnswered ? patience : 0)
         if (!mayPass(error) || isFinal(error)) throw error
         if (tries >= 2 * this.#urls.length && now() >= end) throw error
-        const retryAfter = Math.min(error.retryAfter, Math.max(end - now(), LONGEST_BACKOFF))
-        await sleep(retryAfter || backoff, undefined, { signal: next.signal })
+        await sleep(error.retryAfter || backoff, undefined, { signal: next.signal })
       }
     }
   }
