@@ -175,11 +175,14 @@ async fn take_fences_a_lock_that_the_program_holds() {
     backend.postgres.as_mut().unwrap().restart().await;
     write(&second).await.unwrap();
 
+    // A new lease, because a background renewal of `second` may have seen the lock as held, and still be
+    // waiting for a connection.
+    let third = locks.take("f", renew.clone()).await.unwrap();
     is_held.store(false, Ordering::Relaxed);
     assert!(locks.take("f", renew).await.unwrap_err().is_lost());
-    write(&second).await.unwrap();
+    write(&third).await.unwrap();
     backend.postgres.as_mut().unwrap().restart().await;
-    assert!(write(&second).await.unwrap_err().is_lost());
+    assert!(write(&third).await.unwrap_err().is_lost());
 }
 
 #[tokio::test]
