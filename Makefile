@@ -54,9 +54,9 @@ test-failover: program clients ## Fail over a Patroni cluster under load, and me
 	@tools/install-dependencies failover
 	@PYTHONPATH=tests $(PYTHON) tests/outages/matrix.py $(or $(addprefix patroni:,$(CASES)),patroni)
 
-test-outages: program node-client ## Break each part of the production setup under load, in ten minutes (OUTAGES=etcd:cut-locks)
+test-outages: program node-client ## Break each part of the production setup under load, in 20 minutes (OUTAGES=etcd:cut-locks)
 	@tools/install-dependencies gateways
-	@PYTHONPATH=tests python3 tests/outages/matrix.py --clusters 2 $(OUTAGES)
+	@PYTHONPATH=tests python3 tests/outages/matrix.py $(OUTAGES)
 
 # Debian 12 lacks these extensions, so they are not part of `make check`.
 EXTENSION_TEST := PYTHONPATH=clients:clients/behaviour $(PYTHON)

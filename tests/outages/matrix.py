@@ -109,7 +109,7 @@ def run_faults(service: str, faults: list[str], is_quick: bool) -> list[str]:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # Stops the servers, too.
     problems = []
     with Servers() as servers:
-        servers.callback(save_logs, servers, f"{service}-{faults[0]}")
+        servers.callback(save_logs, servers, service)
         cluster = PatroniCluster(servers) if service == "patroni" else Cluster(servers, service)
         for fault in faults:
             urls = workload.routes(cluster, fault)
@@ -129,7 +129,6 @@ def run_faults(service: str, faults: list[str], is_quick: bool) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("cases", nargs="*", help=f"SERVICE, FAULT or SERVICE:FAULT. Faults: {SERVICES}")
-    parser.add_argument("--clusters", type=int, default=1, help="how many run side by side for each service")
     parser.add_argument("--quick", action="store_true", help="for a busy machine: only nginx, at any speed")
     options = parser.parse_args()
     names = {(one, fault): {one, f"{one}:{fault}"} for one in SERVICES for fault in SERVICES[one]}
@@ -146,11 +145,11 @@ def main() -> None:
     print_row(*columns)
     print_row(*["---"] * len(columns))
     runs = []
-    with ProcessPoolExecutor(len(SERVICES) * options.clusters) as pool:
+    # One cluster for each service. With more on two cores, the times would measure the wait for a processor.
+    with ProcessPoolExecutor(len(SERVICES)) as pool:
         for service in SERVICES:
-            faults = [fault for fault in SERVICES[service] if names[service, fault] & wanted]
-            shares = [faults[index :: options.clusters] for index in range(options.clusters)]
-            runs += [pool.submit(run_faults, service, share, options.quick) for share in shares if share]
+            if faults := [fault for fault in SERVICES[service] if names[service, fault] & wanted]:
+                runs.append(pool.submit(run_faults, service, faults, options.quick))
     if problems := [problem for run in runs for problem in run.result()]:
         sys.exit("\n".join([*problems, f"The logs are in {LOGS}"]))
 
