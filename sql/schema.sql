@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 68;
+    revision constant int := 69;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1192,7 +1192,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 68$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 69$$;
 
 
 -- sql/fences/clock.sql
@@ -5942,7 +5942,8 @@ begin
             execute function fencegate.check_concurrent_change();
         alter event trigger fencegate_ddl_command_start enable always;
     end if;
-    insert into fencegate.protected_schema (name, fence, schema) values (target::name, fence, target)
+    insert into fencegate.protected_schema (name, fence, schema)
+    values ((select n.nspname from pg_namespace n where n.oid = target), fence, target)
     on conflict (name) do update set fence = excluded.fence, schema = excluded.schema;
     perform fencegate.note_protected_schemas();
 end;
@@ -5956,7 +5957,7 @@ create or replace function fencegate.unprotect_schema(target regnamespace) retur
     language plpgsql volatile set search_path = pg_catalog, pg_temp
 as $$
 begin
-    delete from fencegate.protected_schema p where p.name = target::name;
+    delete from fencegate.protected_schema p using pg_namespace n where n.oid = target and p.name = n.nspname;
     perform fencegate.note_protected_schemas();
     if not exists (select from fencegate.protected_schema) then
         drop event trigger if exists fencegate_ddl_command_start;
@@ -7489,6 +7490,19 @@ end;
 $$;
 $file$;
     end if;
+
+-- sql/install/unquote_schema_names.sql
+execute $file$
+-- Up to 0.1.8, protect_schema stored a name that needs quotes with its quotes, so no check found the row.
+with quoted as (
+    delete from fencegate.protected_schema p using pg_namespace n
+     where p.name = quote_ident(n.nspname)::name
+       and not exists (select from pg_namespace o where o.nspname = p.name)
+    returning n.nspname, p.fence, n.oid
+)
+insert into fencegate.protected_schema (name, fence, schema) table quoted
+on conflict do nothing;
+$file$;
     perform fencegate.note_protected_schemas();
     -- An upgrade pauses the jobs until it commits, and this check takes time for each protected table.
     if is_upgrade and (select count(*) from fencegate.protected_table) > 500 then

@@ -125,6 +125,7 @@ begin
     if dumped is not null then
         @file install/restore_protections.sql
     end if;
+    @file install/unquote_schema_names.sql
     perform fencegate.note_protected_schemas();
     -- An upgrade pauses the jobs until it commits, and this check takes time for each protected table.
     if is_upgrade and (select count(*) from fencegate.protected_table) > 500 then

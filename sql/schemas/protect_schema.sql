@@ -25,7 +25,8 @@ begin
             execute function fencegate.check_concurrent_change();
         alter event trigger fencegate_ddl_command_start enable always;
     end if;
-    insert into fencegate.protected_schema (name, fence, schema) values (target::name, fence, target)
+    insert into fencegate.protected_schema (name, fence, schema)
+    values ((select n.nspname from pg_namespace n where n.oid = target), fence, target)
     on conflict (name) do update set fence = excluded.fence, schema = excluded.schema;
     perform fencegate.note_protected_schemas();
 end;

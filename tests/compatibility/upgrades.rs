@@ -152,6 +152,24 @@ async fn table_that_cannot_be_renewed_is_named_and_fails_the_doctor() {
 }
 
 #[tokio::test]
+async fn upgrade_repairs_the_protection_of_a_schema_whose_name_needs_quotes() {
+    let (_server, mut session) = V0_1_1.restore().await;
+    let protect = r#"create schema "App"; select fencegate.protect_schema('"App"', 'app')"#;
+    session.must(protect).await;
+    session.must(r#"create table "App".t ()"#).await;
+
+    session.must(SCRIPT).await;
+    let change = r#"drop table "App".t"#;
+    assert_eq!(session.run(change).await, Err("ZF003".into()));
+    let names = "select string_agg(name, ' ' order by name) from fencegate.protected_schema";
+    assert_eq!(session.text(names).await, "App app_schema");
+    let token = session.acquire("app").await;
+    session.must("begin").await;
+    session.enter("app", &token).await.unwrap();
+    session.must(&format!("{change}; commit")).await;
+}
+
+#[tokio::test]
 async fn doctor_notices_a_function_that_a_release_has_put_back() {
     let (server, mut session) = V0_1_1.restore().await;
     let released = session

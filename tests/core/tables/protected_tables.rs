@@ -629,6 +629,29 @@ async fn protected_schema_is_renamed_with_the_token_only() {
     table.needs_f("create table shop.invoice ()").await;
 }
 
+#[tokio::test]
+async fn schema_whose_name_needs_quotes_is_protected() {
+    for schema in [r#""App""#, r#""tenant-1""#, r#""user""#, r#""a ""b""""#] {
+        let mut table = with(&format!(
+            "create schema {schema}; create table {schema}.t (id int);
+             create rule old as on delete to {schema}.t do instead nothing;
+             select fencegate.protect_schema('{schema}', 'f')"
+        ))
+        .await;
+        for change in [
+            format!("create table {schema}.other ()"),
+            format!("create policy new on {schema}.t"),
+            format!("drop rule old on {schema}.t"),
+            format!("drop table {schema}.t"),
+            format!("drop schema {schema} cascade"),
+        ] {
+            table.needs_f(&change).await;
+        }
+        let unprotected = format!("select fencegate.unprotect_schema('{schema}'); drop table {schema}.t");
+        table.session.must(&unprotected).await;
+    }
+}
+
 /// Postgres does not tell the schema of some of them.
 #[tokio::test]
 async fn definitions_in_a_protected_schema_are_changed_with_the_token_only() {
