@@ -50,7 +50,7 @@ metrics! {
     PROBLEMS, Counter, "problems_total", ["type"],
         "Error responses, by problem type without `urn:fencegate:problem:`.";
     ACQUISITIONS, Counter, "acquisitions_total", ["outcome"],
-        "Lease requests: `acquired`; `held`, if another client held the lock until the wait was over; `failed`.";
+        "Lease requests: `acquired`; `held`, if the lock was still held after the wait or a job was skipped; `failed`.";
     WAIT_SECONDS, Histogram(LEASE_SECONDS), "lease_wait_seconds", ["lock_service"],
         "Time from a lease request to its lease.";
     HOLD_SECONDS, Histogram(LEASE_SECONDS), "lease_hold_seconds", [],
