@@ -81,6 +81,7 @@ async fn what_cannot_be_read_or_checked_here_is_a_warning() {
             "store = 'sqlite:a.db'\nlocks = 'rediss://127.0.0.1:1?cert=no.pem&key=no.key'",
             "no.pem,no.key",
         ),
+        #[cfg(feature = "zookeeper-tls")]
         (
             "store = 'sqlite:a.db'\nlocks = 'zookeepers://127.0.0.1:1?ca=no.pem'",
             "no.pem",
