@@ -8,12 +8,10 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Deque;
 import java.util.concurrent.ConcurrentLinkedDeque;
-import java.util.concurrent.Semaphore;
-import java.util.concurrent.TimeUnit;
 import org.postgresql.PGConnection;
 
 /** A bounded pool of the client's own connections. Each request has a timeout. */
-final class Pool {
+final class Pool implements Turns.Connections {
   /** The server's functions give up after five seconds. */
   static final Duration REQUEST_TIMEOUT = Duration.ofSeconds(7);
 
@@ -38,8 +36,7 @@ final class Pool {
   private record Idle(Session session, Deadline expiry) {}
 
   private final Connector connector;
-  private final Semaphore turns;
-  private final Semaphore acquisitionTurns;
+  private final Turns turns;
   private final Deque<Idle> idle = new ConcurrentLinkedDeque<>();
   private volatile Deadline lastAnswer = Deadline.after(Duration.ZERO);
   private volatile Deadline lastLostAnswer = Deadline.after(Duration.ZERO);
@@ -48,8 +45,7 @@ final class Pool {
 
   Pool(Connector connector, int maxConnections) {
     this.connector = connector;
-    this.turns = new Semaphore(maxConnections, true);
-    this.acquisitionTurns = new Semaphore(maxConnections - 1, true);
+    this.turns = new Turns(this, maxConnections);
   }
 
   Object[] query(String sql, Object... parameters) {
@@ -61,43 +57,38 @@ final class Pool {
    * more, on a new connection, so the query has to be idempotent.
    */
   Object[] query(Duration timeout, String sql, Object... parameters) {
-    awaitTurn(turns, timeout);
-    try {
-      return Uninterrupted.get(() -> attemptTwice(timeout, sql, parameters));
-    } finally {
-      turns.release();
-    }
+    return turns.run(timeout, () -> send(timeout, sql, parameters));
   }
 
   Object[] queryForAcquisition(String sql, Object... parameters) {
     return queryForAcquisition(REQUEST_TIMEOUT, sql, parameters);
   }
 
-  /** Acquisitions queue here, and leave one connection free for the releases of holders. */
+  /** Like {@link #query}, but lets the requests of holders go first. */
   Object[] queryForAcquisition(Duration timeout, String sql, Object... parameters) {
-    awaitTurn(acquisitionTurns, timeout);
-    try {
-      return query(timeout, sql, parameters);
-    } finally {
-      acquisitionTurns.release();
-    }
+    return turns.runAcquisition(timeout, () -> send(timeout, sql, parameters));
   }
 
   /** Like {@link #query}, without a second attempt. */
   Object[] queryOnce(Duration timeout, String sql, Object... parameters) {
-    awaitTurn(turns, timeout);
-    try {
-      return attempt(timeout, sql, parameters, false);
-    } catch (SQLException e) {
-      throw Errors.translate(e);
-    } finally {
-      turns.release();
-    }
+    return turns.run(
+        timeout,
+        () -> {
+          try {
+            return attempt(timeout, sql, parameters, false);
+          } catch (SQLException e) {
+            throw Errors.translate(e);
+          }
+        });
   }
 
   /** Whether a request was sent since then that got no response. It may have been executed. */
   boolean hasLostAnswerSince(Deadline time) {
     return time.isBefore(lastLostAnswer);
+  }
+
+  private Object[] send(Duration timeout, String sql, Object[] parameters) {
+    return Uninterrupted.get(() -> attemptTwice(timeout, sql, parameters));
   }
 
   private Object[] attemptTwice(Duration timeout, String sql, Object[] parameters) {
@@ -116,27 +107,28 @@ final class Pool {
     }
   }
 
-  /** Waits as long as other requests get answers. An interrupted thread must be able to release. */
-  private void awaitTurn(Semaphore semaphore, Duration timeout) {
-    boolean wasInterrupted = false;
+  @Override
+  public boolean addIdle() {
     try {
-      while (true) {
-        try {
-          if (semaphore.tryAcquire(timeout.toNanos(), TimeUnit.NANOSECONDS)) {
-            return;
-          }
-          if (lastAnswer.plus(timeout).hasPassed()) {
-            throw new NoAnswerException("Postgres did not answer the earlier requests", null);
-          }
-        } catch (InterruptedException e) {
-          wasInterrupted = true;
-        }
-      }
-    } finally {
-      if (wasInterrupted) {
-        Thread.currentThread().interrupt();
-      }
+      idle.push(new Idle(open(), Deadline.after(MAX_IDLE_TIME)));
+      return true;
+    } catch (SQLException | RuntimeException e) {
+      Errors.LOG.log(System.Logger.Level.DEBUG, "could not open an extra connection", e);
+      return false;
     }
+  }
+
+  @Override
+  public void removeIdle() {
+    Idle oldest = idle.pollLast();
+    if (oldest != null) {
+      oldest.session.close();
+    }
+  }
+
+  @Override
+  public boolean isSilentFor(Duration time) {
+    return lastAnswer.plus(time).hasPassed();
   }
 
   private Object[] attempt(Duration timeout, String sql, Object[] parameters, boolean isRepeated)

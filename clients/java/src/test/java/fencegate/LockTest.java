@@ -51,7 +51,7 @@ class LockTest {
           () -> {
             before.clear();
             before.addAll((List<?>) sql(blocked));
-            return before.size() >= 2;
+            return before.size() >= 3;
           });
       assertTrue(holder.release());
       assertTrue(((List<?>) sql(blocked)).containsAll(before), "it waited until one gave up");
@@ -83,7 +83,7 @@ class LockTest {
                 }));
       }
       for (var thread : threads) {
-        assertTrue((Long) thread.get() <= 5);
+        assertTrue((Long) thread.get() <= 6);
       }
     }
     assertEquals(40, counter[0]);
