@@ -20,9 +20,19 @@ final class ActiveLeases {
 
   private final AtomicBoolean hasWarned = new AtomicBoolean();
   private final AtomicBoolean hasWarnedOfOtherClient = new AtomicBoolean();
+  private volatile boolean areRequired;
 
   ActiveLeases(LeaseService service) {
     this.service = service;
+  }
+
+  void require() {
+    areRequired = true;
+  }
+
+  /** Whether a thread without a lease may only read. */
+  boolean areRequired() {
+    return areRequired;
   }
 
   /** The grants that guard this thread in the client's database. */
@@ -68,7 +78,7 @@ final class ActiveLeases {
 
   /** Warns once if this thread, which has no lease, sends a statement while the process leads. */
   void noteStatementWithoutLease() {
-    if (terms.isEmpty() || hasWarned.get() || Context.current().isUnguarded()) {
+    if (areRequired || terms.isEmpty() || hasWarned.get() || Context.current().isUnguarded()) {
       return;
     }
     for (Term term : terms.values()) {

@@ -55,6 +55,11 @@ final class Errors {
     return hasState(error, "08", "57P", "53300", "25P03") && !hasState(error, LOGIN_IMPOSSIBLE);
   }
 
+  /** "Cannot run inside a transaction block", or "invalid transaction termination". */
+  static boolean needsOwnTransactions(Throwable error) {
+    return hasState(error, "25001", "2D000");
+  }
+
   /** Whether Postgres has rejected the role or its password. */
   static boolean isRejectedLogin(SQLException error) {
     return hasState(error, "28", LOGIN_IMPOSSIBLE);

@@ -24,7 +24,7 @@ import javax.sql.DataSource;
  * }</pre>
  *
  * <p>It opens up to five connections of its own, on demand: three for requests, one for renewals,
- * and one for notifications.
+ * and one for notifications. It briefly opens a sixth if acquisitions hold up a release.
  */
 public final class Fencegate implements AutoCloseable {
   final Postgres service;
@@ -60,6 +60,19 @@ public final class Fencegate implements AutoCloseable {
    */
   public DataSource guard(DataSource source) {
     return new GuardedDataSource(leases, Objects.requireNonNull(source, "source"));
+  }
+
+  /**
+   * Makes all data sources that this client guards reject writes without a lease. A transaction
+   * that has written or locked rows, and has entered no fence, is rolled back with {@link
+   * NoLeaseException}. That includes {@link #unguarded} work, so writes that need no lock must use
+   * a second pool, without the guard. Call it before you use the data sources.
+   *
+   * @return this client
+   */
+  public Fencegate requireLease() {
+    leases.require();
+    return this;
   }
 
   /** Waits for the lock, in the order of arrival. The lease is renewed until it is closed. */

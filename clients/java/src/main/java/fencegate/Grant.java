@@ -8,6 +8,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
@@ -86,6 +87,7 @@ final class Grant {
   private volatile Deadline holdLimit = Deadline.never();
   private volatile boolean isLossReported;
   private volatile boolean hasSeenOutage;
+  private final AtomicBoolean hasWarnedOfLateTask = new AtomicBoolean();
   private final List<ExternalLock> externalLocks = new CopyOnWriteArrayList<>();
 
   /** Covers the fields below. It is held during a release, so that nothing resumes the grant. */
@@ -222,7 +224,10 @@ final class Grant {
     RefusalReason reason = RefusalReason.of(error);
     String message = Errors.message(error);
     if (isReleased()) {
-      message += ". Its block has ended: lock again, or run lockless work in Fencegate.unguarded";
+      message +=
+          ". Its block has ended: wait for the task inside the lock, or lock again. Use"
+              + " Fencegate.unguarded only for work that needs no lock";
+      warnOfLateTask();
     }
     if (!reason.isRenewable) {
       markLost();
@@ -232,7 +237,18 @@ final class Grant {
     return new LeaseLostException(token.fence(), message, reason.isRenewable, error);
   }
 
-  /** The same for a transaction that cannot see the grant or its renewal. The lease goes on. */
+  /** The task's exception may end in a future that the program never reads. */
+  private void warnOfLateTask() {
+    if (!isInBlock && !hasWarnedOfLateTask.getAndSet(true)) {
+      Errors.LOG.log(
+          System.Logger.Level.WARNING,
+          "task has outlived its lock, and its statement was refused. Wait for the task before the"
+              + " job or block ends: "
+              + token);
+    }
+  }
+
+  /** The refusal of a transaction that cannot see the grant or its renewal. The lease goes on. */
   LeaseLostException refusalOfOldSnapshot(SQLException error) {
     markLossReported();
     String message = "the transaction's snapshot is older than the lease of \"%s\": begin it again";

@@ -10,9 +10,7 @@ import java.lang.reflect.Proxy;
 import java.sql.BatchUpdateException;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.sql.Statement;
 import java.time.Duration;
-import java.util.Arrays;
 import java.util.Collections;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -36,9 +34,6 @@ import java.util.WeakHashMap;
  * only after a refusal. Like its connection, a guard is used by one thread at a time.
  */
 final class Guard implements Grant.Transaction {
-  /** "Cannot run inside a transaction block", and "invalid transaction termination". */
-  private static final String[] NEEDS_OWN_TRANSACTIONS = {"25001", "2D000"};
-
   /** The guards of the connections that each thread has borrowed. */
   private static final ThreadLocal<Set<Guard>> BORROWED =
       ThreadLocal.withInitial(
@@ -64,6 +59,7 @@ final class Guard implements Grant.Transaction {
   final SeenWrites writes = new SeenWrites();
   private final Pgjdbc connection;
   private final Enter enter;
+  private final LeaseRequirement requirement;
   private final Set<Guard> siblings = BORROWED.get();
   private volatile Thread user = Thread.currentThread();
 
@@ -97,6 +93,7 @@ final class Guard implements Grant.Transaction {
     this.leases = leases;
     this.connection = new Pgjdbc(connection);
     this.enter = new Enter(this.connection);
+    this.requirement = new LeaseRequirement(this.connection, enter);
     siblings.add(this);
   }
 
@@ -210,8 +207,18 @@ final class Guard implements Grant.Transaction {
   }
 
   /** Whether a lease applies. Of two guards around one connection, the inner one does the work. */
-  boolean isActive() throws SQLException {
+  private boolean isActive() throws SQLException {
     return hasLease() && !wrapsAnotherGuard();
+  }
+
+  /** Whether the client requires a lease, and none applies. */
+  private boolean lacksLease() throws SQLException {
+    return leases.areRequired() && !hasLease() && !wrapsAnotherGuard();
+  }
+
+  /** Whether the next statement is checked: for its token, or for a write without one. */
+  boolean checksStatements() throws SQLException {
+    return isActive() || lacksLease();
   }
 
   private boolean wrapsAnotherGuard() throws SQLException {
@@ -236,7 +243,9 @@ final class Guard implements Grant.Transaction {
         leases.noteStatementWithoutLease();
       }
       origin = List.of();
-      return call.run();
+      return lacksLease()
+          ? requirement.execute(new StatementText(texts), mode == Mode.BATCH, call)
+          : call.run();
     }
     noteOrigin();
     join(leases.grants());
@@ -349,16 +358,14 @@ final class Guard implements Grant.Transaction {
       boolean isPlain = mode != Mode.BATCH && text.kind() == Kind.OTHER;
       result = isPlain ? connection.withRetryOfOutdatedPlan(call) : call.run();
     } catch (SQLException | RuntimeException | Error e) {
-      if (mode == Mode.REPEATABLE
-          && !text.commits()
-          && Errors.hasState(e, NEEDS_OWN_TRANSACTIONS)) {
+      if (mode == Mode.REPEATABLE && !text.commits() && Errors.needsOwnTransactions(e)) {
         connection.rollBack(e);
         enter.acrossTransactions(grants, preamble);
         return spanning(call);
       }
       if (e instanceof BatchUpdateException batch && text.kind() != Kind.SPANNING) {
         connection.rollBack(e);
-        throw withoutSuccesses(batch);
+        throw Pgjdbc.withoutSuccesses(batch);
       }
       if (!text.begins()) {
         endAfterFailure(e);
@@ -381,26 +388,14 @@ final class Guard implements Grant.Transaction {
     }
   }
 
-  /** In autocommit the driver reports the first parts of a failed batch as committed. */
-  private static BatchUpdateException withoutSuccesses(BatchUpdateException error) {
-    var counts = new long[error.getLargeUpdateCounts().length];
-    Arrays.fill(counts, Statement.EXECUTE_FAILED);
-    var corrected =
-        new BatchUpdateException(
-            error.getMessage(),
-            error.getSQLState(),
-            error.getErrorCode(),
-            counts,
-            error.getCause());
-    corrected.setNextException(error.getNextException());
-    return corrected;
-  }
-
   /**
    * Prepares for a COPY, whose data follow in later calls. Returns whether it has begun a
    * transaction for it. The caller passes that to {@link #endCopy}.
    */
   boolean beginCopy() throws SQLException {
+    if (lacksLease()) {
+      return requirement.beginStatement();
+    }
     noteOrigin();
     join(leases.grants());
     boolean isAutocommit = connection.isAutocommit();
@@ -418,7 +413,12 @@ final class Guard implements Grant.Transaction {
 
   void endCopy(boolean hasOwnTransaction) throws SQLException {
     try {
-      if (hasOwnTransaction && !connection.isClosed()) {
+      if (connection.isClosed()) {
+        return;
+      }
+      if (leases.areRequired() && !hasGrants()) {
+        requirement.endStatement(hasOwnTransaction);
+      } else if (hasOwnTransaction) {
         commitOwnTransaction();
       }
     } finally {
@@ -430,6 +430,9 @@ final class Guard implements Grant.Transaction {
   <T> T commit(SqlCall<T> call) throws SQLException {
     try {
       if (!isActive()) {
+        if (lacksLease()) {
+          requirement.check();
+        }
         return call.run();
       }
       join(leases.grants());
@@ -504,6 +507,7 @@ final class Guard implements Grant.Transaction {
     T result;
     try {
       tieJobsToTransaction(true);
+      requirement.checkBeforeClose();
       if (mayBeOpen && !connection.isClosed()) {
         // With autosave, a refusal leaves the transaction open.
         boolean isLeftOver =

@@ -134,7 +134,7 @@ final class JdbcProxy implements Guard.Handler {
       case "executeBatch", "executeLargeBatch" -> executeBatch(call);
       case "insertRow", "updateRow", "deleteRow", "alterUserPassword" -> write(call);
       case "fastpathCall" -> send(WRITE, Mode.ONCE, call);
-      case "startCopy" -> guard.isActive() ? startCopy(call) : call.run();
+      case "startCopy" -> guard.checksStatements() ? startCopy(call) : call.run();
       default -> name.startsWith("exec") ? execute(first, call) : call.run();
     };
   }
@@ -203,7 +203,7 @@ final class JdbcProxy implements Guard.Handler {
     String sql = argument instanceof String given ? given : text;
     List<String> texts = sql == null ? StatementText.UNKNOWN : List.of(sql);
     if (!(target instanceof Statement statement
-        && guard.isActive()
+        && guard.checksStatements()
         && guard.isAutocommit()
         && statement.getFetchSize() > 0)) {
       return send(texts, Mode.REPEATABLE, call);
@@ -262,7 +262,7 @@ final class JdbcProxy implements Guard.Handler {
     if (type.isInterface()) {
       return new JdbcProxy(guard, call.run(), new Class<?>[] {type}, this, text).proxy;
     }
-    if (guard.hasLease()) {
+    if (guard.hasLease() || guard.leases.areRequired()) {
       throw new SQLException(
           "fencegate cannot guard the class "
               + type.getName()

@@ -1,5 +1,6 @@
 package fencegate;
 
+import fencegate.internal.ReturnedWork;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.SQLException;
@@ -33,6 +34,7 @@ public final class Lease implements AutoCloseable {
 
   private final AtomicBoolean isOpen = new AtomicBoolean(true);
   private volatile boolean guardsItsThread = true;
+  private volatile boolean isPassedOn;
 
   private Lease(List<Grant> grants, ManagedTransaction transaction) {
     this.grants = grants;
@@ -113,7 +115,7 @@ public final class Lease implements AutoCloseable {
 
   /** Returns a task that runs under this lease and the caller's other leases, in any thread. */
   public Runnable wrap(Runnable task) {
-    Context context = Context.current().passOn(this);
+    Context context = passOn();
     return () -> {
       Context before = Context.replace(context);
       try {
@@ -126,15 +128,30 @@ public final class Lease implements AutoCloseable {
 
   /** Returns a task that runs under this lease and the caller's other leases, in any thread. */
   public <T> Callable<T> wrap(Callable<T> task) {
-    Context context = Context.current().passOn(this);
+    Context context = passOn();
     return () -> {
       Context before = Context.replace(context);
       try {
-        return task.call();
+        T result = task.call();
+        ReturnedWork.warnIfUnfinished(result, task.getClass().getName(), name());
+        return result;
       } finally {
         Context.replace(before);
       }
     };
+  }
+
+  private Context passOn() {
+    Context context = Context.current().passOn(this);
+    context.inherited().forEach(lease -> lease.isPassedOn = true);
+    return context;
+  }
+
+  /**
+   * Whether {@link #wrap} has given this lease to a task. Integrations use it for their warnings.
+   */
+  public boolean isPassedOn() {
+    return isPassedOn;
   }
 
   /**

@@ -135,7 +135,10 @@ final class Once {
         "the outcome of the job \"%s\" is unknown: %s".formatted(name, cause.getMessage());
     if (terms.scheduledFor() != null) {
       throw new NoAnswerException(
-          message + ". Retry the job, which is skipped if it is done", cause);
+          message
+              + ". Retry the job, which is skipped if it is done. Otherwise it runs again,"
+              + " and must first read what this run has committed",
+          cause);
     }
     Errors.LOG.log(Level.WARNING, message);
   }

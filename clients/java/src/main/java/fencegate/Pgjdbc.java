@@ -4,10 +4,13 @@ import static org.postgresql.core.TransactionState.FAILED;
 import static org.postgresql.core.TransactionState.IDLE;
 import static org.postgresql.core.TransactionState.OPEN;
 
+import java.sql.BatchUpdateException;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.Arrays;
 import java.util.List;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
@@ -155,6 +158,28 @@ final class Pgjdbc {
       if (!isClosed()) {
         driver().setAutoCommit(false);
       }
+    }
+  }
+
+  /** In autocommit the driver reports the first parts of a failed batch as committed. */
+  static BatchUpdateException withoutSuccesses(BatchUpdateException error) {
+    var counts = new long[error.getLargeUpdateCounts().length];
+    Arrays.fill(counts, Statement.EXECUTE_FAILED);
+    var corrected =
+        new BatchUpdateException(
+            error.getMessage(),
+            error.getSQLState(),
+            error.getErrorCode(),
+            counts,
+            error.getCause());
+    corrected.setNextException(error.getNextException());
+    return corrected;
+  }
+
+  /** Begins a transaction as text. It uses the pool's connection, so the pool sees failures. */
+  void begin() throws SQLException {
+    try (Statement statement = connection.createStatement()) {
+      statement.execute("begin");
     }
   }
 

@@ -42,6 +42,13 @@ class FilterTest {
     protected void service(HttpServletRequest request, HttpServletResponse response)
         throws ServletException {
       String name = request.getParameter("name");
+      if (request.getParameter("async") != null) {
+        var async = request.startAsync();
+        Runnable task = async::complete;
+        async.start(
+            request.getParameter("wrap") == null ? task : Lease.current().orElseThrow().wrap(task));
+        return;
+      }
       try (Connection connection = LOCKS.guard(POOL).getConnection()) {
         if (request.getParameter("stall") != null) {
           response.getWriter().print("half an answer");
@@ -64,10 +71,14 @@ class FilterTest {
         .addContext("", null)
         .addServletContainerInitializer(
             (classes, context) -> {
-              context.addServlet("pay", new Pay()).addMapping("/*");
-              context
-                  .addFilter("token", new FencingTokenFilter(LOCKS, r -> r.getParameter("name")))
-                  .addMappingForUrlPatterns(null, false, "/*");
+              var servlet = context.addServlet("pay", new Pay());
+              servlet.addMapping("/*");
+              servlet.setAsyncSupported(true);
+              var filter =
+                  context.addFilter(
+                      "token", new FencingTokenFilter(LOCKS, r -> r.getParameter("name")));
+              filter.addMappingForUrlPatterns(null, false, "/*");
+              filter.setAsyncSupported(true);
             },
             null);
     TOMCAT.start();
@@ -114,6 +125,21 @@ class FilterTest {
     assertEquals(200, send(name, "X-Fencing-Token", several).statusCode());
     assertEquals(List.of(1), paid(name));
     assertTrue(isHeld(name));
+  }
+
+  private long asyncWarningsOf(String query) {
+    return warningsOf(() -> assertEquals(200, send(name + query, Lease.HEADER, token).statusCode()))
+        .stream()
+        .filter(warning -> warning.contains("asynchronously"))
+        .count();
+  }
+
+  @Test
+  void asyncHandlerGetsOneWarningUnlessItPassesTheLeaseOn() {
+    assertEquals(0, asyncWarningsOf(""));
+    assertEquals(0, asyncWarningsOf("&async&wrap"));
+    assertEquals(1, asyncWarningsOf("&async"));
+    assertEquals(0, asyncWarningsOf("&async"));
   }
 
   @Test

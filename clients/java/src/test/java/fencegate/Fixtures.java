@@ -3,6 +3,8 @@ package fencegate;
 import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
 import java.sql.Array;
@@ -27,6 +29,7 @@ import org.postgresql.PGConnection;
 public final class Fixtures {
   public static final String URL = jdbcUrl("DATABASE_URL");
   public static final Fencegate LOCKS = new Fencegate(URL);
+  static final Fencegate STRICT_LOCKS = new Fencegate(URL).requireLease();
 
   private static Connection operator;
 
@@ -156,6 +159,19 @@ public final class Fixtures {
       log.setFilter(null);
     }
     return warnings;
+  }
+
+  /** Asserts that the work fails for lack of a lease, and that the client logs that. */
+  public static void assertNoLease(Executable work) {
+    List<String> warnings =
+        warningsOf(
+            () -> {
+              Exception error = assertThrows(Exception.class, work);
+              assertTrue(
+                  Errors.causes(error).anyMatch(NoLeaseException.class::isInstance),
+                  error.toString());
+            });
+    assertTrue(warnings.toString().contains("has no lease"), warnings.toString());
   }
 
   /** Returns the loss that has caused the error, or null. */

@@ -121,6 +121,26 @@ class JtaTest {
     assertEquals(List.of(), paid(table));
   }
 
+  @ParameterizedTest
+  @ValueSource(classes = {Driver.class, PGXADataSource.class})
+  void requiredLeaseCoversACommitWhileTheHandleIsOpen(Class<?> provider) throws Exception {
+    connect(provider);
+    source = STRICT_LOCKS.guard(pool);
+    manager.begin();
+    try (Connection handle = source.getConnection()) {
+      execute(handle, "table " + table);
+      assertNoLease(() -> pay(handle, table, 1));
+      manager.commit();
+    }
+    manager.begin();
+    try (var lease = STRICT_LOCKS.lock(fence)) {
+      payThroughAHandle(2);
+    }
+    payThroughAHandle(3);
+    manager.commit();
+    assertEquals(List.of(2, 3), paid(table));
+  }
+
   @Test
   void handleThatOutlastsATransactionOfXaEntersTheNextOne() throws Exception {
     connect(PGXADataSource.class);

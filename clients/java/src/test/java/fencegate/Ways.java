@@ -2,7 +2,8 @@ package fencegate;
 
 import static fencegate.Fixtures.execute;
 import static fencegate.Fixtures.sql;
-import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.fail;
 
 import com.zaxxer.hikari.HikariDataSource;
 import java.io.StringReader;
@@ -51,9 +52,13 @@ final class Ways {
    *
    * @param midway called by a way of {@link #AFTER_AN_ENDING} before its write
    */
-  record Row(String table, int id, Callable<?> midway) {
+  record Row(String table, int id, Callable<?> midway, Fencegate locks) {
     Row(String table, int id) {
-      this(table, id, () -> null);
+      this(table, id, Fixtures.LOCKS);
+    }
+
+    Row(String table, int id, Fencegate locks) {
+      this(table, id, () -> null, locks);
     }
 
     String update() {
@@ -260,7 +265,12 @@ final class Ways {
         "a failed commit",
         (c, row) -> {
           execute(c, "insert into deferred values (1), (1)");
-          assertThrows(SQLException.class, c::commit);
+          try {
+            c.commit();
+            fail("the commit has succeeded");
+          } catch (SQLException e) {
+            assertEquals("23505", e.getSQLState());
+          }
         });
     after(
         "a rollback to a savepoint",
@@ -353,7 +363,7 @@ final class Ways {
     WAYS.put(
         "a second guard around Spring's proxy",
         (source, row) -> {
-          DataSource aware = Fixtures.LOCKS.guard(new TransactionAwareDataSourceProxy(source));
+          DataSource aware = row.locks.guard(new TransactionAwareDataSourceProxy(source));
           new TransactionTemplate(new DataSourceTransactionManager(source))
               .executeWithoutResult(
                   status -> DSL.using(aware, SQLDialect.POSTGRES).execute(row.update()));

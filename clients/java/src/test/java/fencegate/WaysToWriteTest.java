@@ -23,7 +23,8 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestFactory;
 
 /**
- * Runs each way to write without a lock, while it is held, and after it was lost. The rows decide.
+ * Runs each way to write without a lock, while it is held, and after it was lost, and on a pool
+ * that requires a lease. The rows decide.
  */
 class WaysToWriteTest {
   /** The way that covers each case of the list that all clients share. */
@@ -111,7 +112,7 @@ class WaysToWriteTest {
 
   private static Stream<DynamicTest> table(String url, boolean hasSessions) {
     POOLS.add(pool(url, 2));
-    DataSource source = LOCKS.guard(POOLS.get(POOLS.size() - 1));
+    DataSource source = POOLS.get(POOLS.size() - 1);
     return Stream.of(
             tests(Ways.WAYS, source, true),
             tests(Ways.AFTER_AN_ENDING, source, true),
@@ -121,7 +122,8 @@ class WaysToWriteTest {
   }
 
   private static Stream<DynamicTest> tests(
-      Map<String, Way<DataSource>> ways, DataSource source, boolean keepsToken) {
+      Map<String, Way<DataSource>> ways, DataSource pool, boolean keepsToken) {
+    DataSource source = LOCKS.guard(pool);
     return ways.entrySet().stream()
         .map(
             way ->
@@ -131,6 +133,7 @@ class WaysToWriteTest {
                         assertAll(
                             way.getKey(),
                             () -> checkOpenTable(way.getValue(), source),
+                            () -> checkRequiredLease(way.getValue(), STRICT_LOCKS.guard(pool)),
                             () -> {
                               if (keepsToken) {
                                 checkProtectedTable(way.getValue(), source);
@@ -164,7 +167,7 @@ class WaysToWriteTest {
         errors.add(
             errorOf(
                 () -> {
-                  way.write(source, new Row(open, id, loss));
+                  way.write(source, new Row(open, id, loss, LOCKS));
                   return null;
                 }));
         assertTrue(stale.isLost(), "a refused write marks the lease as lost");
@@ -175,6 +178,19 @@ class WaysToWriteTest {
     way.write(source, new Row(open, 6));
     assertEquals(List.of(1, 2, 6), paid(open));
     errors.forEach(error -> assertNotNull(lossIn(error), String.valueOf(error)));
+  }
+
+  private static void checkRequiredLease(Way<DataSource> way, DataSource source) throws Exception {
+    sql("update %s set paid = false", open);
+    assertNoLease(() -> way.write(source, new Row(open, 1, STRICT_LOCKS)));
+    try (Lease lease = STRICT_LOCKS.lock(name())) {
+      way.write(source, new Row(open, 2, STRICT_LOCKS));
+      // The holder's token does not count for the connection's next user.
+      Fencegate.unguarded(
+          () -> assertNoLease(() -> way.write(source, new Row(open, 3, STRICT_LOCKS))));
+      assertFalse(lease.isLost());
+    }
+    assertEquals(List.of(2), paid(open));
   }
 
   private static void checkProtectedTable(Way<DataSource> way, DataSource source) throws Exception {

@@ -15,6 +15,7 @@ import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
 import java.util.Collections;
 import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
@@ -49,6 +50,7 @@ public final class FencingTokenFilter implements Filter {
 
   private final Fencegate locks;
   private final Function<HttpServletRequest, String> fenceOf;
+  private final AtomicBoolean hasWarned = new AtomicBoolean();
 
   /** Guards all requests by one fence. */
   public FencingTokenFilter(Fencegate locks, String fence) {
@@ -88,6 +90,7 @@ public final class FencingTokenFilter implements Filter {
       }
       request.setAttribute(LEASE, lease);
       chain.doFilter(request, response);
+      warnOfAsyncWork(request, lease);
     } catch (ServletException | RuntimeException e) {
       LeaseLostException loss = lossOf(fence, e);
       if (loss == null || answer.isCommitted()) {
@@ -100,6 +103,18 @@ public final class FencingTokenFilter implements Filter {
       } else {
         refuse(answer, Problem.STALE, fence, "the token is stale: acquire the fence again");
       }
+    }
+  }
+
+  private void warnOfAsyncWork(ServletRequest request, Lease lease) {
+    if (request.isAsyncStarted() && !lease.isPassedOn() && !hasWarned.getAndSet(true)) {
+      System.getLogger("fencegate")
+          .log(
+              System.Logger.Level.WARNING,
+              ("a request under the lock \"%s\" continues asynchronously, and other threads are not"
+                      + " guarded. In the handler, pass the lease on with"
+                      + " Lease.current().orElseThrow().wrap(task)")
+                  .formatted(lease.name()));
     }
   }
 

@@ -3,6 +3,7 @@ package fencegate.shedlock;
 import fencegate.Fencegate;
 import fencegate.Lease;
 import fencegate.LeaseLostException;
+import fencegate.internal.ReturnedWork;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
@@ -136,6 +137,7 @@ public final class FencedLockProvider implements ExtensibleLockProvider {
     boolean hasSucceeded = false;
     try {
       T result = task.call();
+      ReturnedWork.warnIfUnfinished(result, holding.lock.name, holding.lease.name());
       hasSucceeded = !Thread.currentThread().isInterrupted();
       return result;
     } finally {

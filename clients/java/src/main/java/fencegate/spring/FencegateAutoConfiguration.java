@@ -24,6 +24,7 @@ import org.springframework.boot.task.ThreadPoolTaskExecutorCustomizer;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.core.Ordered;
+import org.springframework.core.PriorityOrdered;
 import org.springframework.core.annotation.Order;
 import org.springframework.core.env.Environment;
 import org.springframework.core.task.TaskDecorator;
@@ -39,6 +40,11 @@ import org.springframework.jdbc.datasource.SimpleDriverDataSource;
 @ConditionalOnProperty(name = "fencegate.enabled", matchIfMissing = true)
 public final class FencegateAutoConfiguration {
   FencegateAutoConfiguration() {}
+
+  @Bean
+  static RequireLease fencegateRequireLease(Environment settings) {
+    return new RequireLease(settings.getProperty("fencegate.require-lease", Boolean.class, false));
+  }
 
   /** An application with a client of its own has decided by itself what that guards. */
   @Configuration(proxyBeanMethods = false)
@@ -123,6 +129,19 @@ public final class FencegateAutoConfiguration {
         }
         return task;
       };
+    }
+  }
+
+  /** Also applies to a client of the application's own, which another post-processor may create. */
+  record RequireLease(boolean isOn) implements BeanPostProcessor, PriorityOrdered {
+    @Override
+    public Object postProcessBeforeInitialization(Object bean, String name) {
+      return isOn && bean instanceof Fencegate locks ? locks.requireLease() : bean;
+    }
+
+    @Override
+    public int getOrder() {
+      return LOWEST_PRECEDENCE;
     }
   }
 

@@ -147,7 +147,8 @@ class AutoConfigurationTest {
                 "spring.flyway.password=",
                 "fencegate.migration.enabled=true");
     for (int start = 0; start < 2; start++) {
-      try (var application = builder.build().run()) {
+      // Flyway migrates at the first start, and needs no lease on its own connections.
+      try (var application = builder.build().run("--fencegate.require-lease=" + (start == 0))) {
         assertGuards(application);
         var jdbc = application.getBean(JdbcTemplate.class);
         assertThrows(Exception.class, () -> jdbc.execute("insert into ledger values (1)"));
@@ -231,9 +232,12 @@ class AutoConfigurationTest {
 
   @Test
   void stepsBackForTheApplicationsOwnClient() {
-    try (var application = application(OwnClient.class).run()) {
+    try (var application = application(OwnClient.class).run("--fencegate.require-lease=true")) {
       assertEquals(List.of("locks"), List.of(application.getBeanNamesForType(Fencegate.class)));
       assertEquals(HikariDataSource.class, application.getBean(DataSource.class).getClass());
+      var guarded =
+          application.getBean(Fencegate.class).guard(application.getBean(DataSource.class));
+      assertNoLease(() -> new JdbcTemplate(guarded).execute("create table " + fence + " ()"));
     }
   }
 
@@ -311,6 +315,9 @@ class AutoConfigurationTest {
                       jobs.locked(() -> jobs.inAnotherThread(Lease::current).join()).isEmpty()));
       assertTrue(warnings.toString().contains("fencegate.async"), warnings.toString());
       assertEquals(1, application.getBean(KeepAlive.class).decorated.get());
+
+      warnings = warningsOf(() -> jobs.locked(CompletableFuture::new));
+      assertTrue(warnings.toString().contains("returned unfinished work"), warnings.toString());
     }
   }
 }

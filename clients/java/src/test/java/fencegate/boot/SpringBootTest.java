@@ -3,6 +3,7 @@ package fencegate.boot;
 import static fencegate.Fixtures.*;
 import static org.junit.jupiter.api.Assertions.*;
 
+import jakarta.persistence.EntityManagerFactory;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
@@ -17,10 +18,14 @@ import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.boot.jdbc.DataSourceBuilder;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Import;
+import org.springframework.jdbc.datasource.SimpleDriverDataSource;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
+import org.springframework.transaction.support.TransactionTemplate;
 
 /** An application with JPA and ShedLock, whose job outlasts lockAtMostFor. */
 class SpringBootTest {
@@ -43,6 +48,16 @@ class SpringBootTest {
 
   @Import({LockOutside.class, Fencing.class})
   static class WithItsOwnClass {}
+
+  @EnableAutoConfiguration
+  @Import({Billing.class, TransactionOutside.class})
+  static class Worker {
+    @Bean
+    LockProvider lockProvider(DataSource guarded) {
+      var second = DataSourceBuilder.derivedFrom(guarded).type(SimpleDriverDataSource.class);
+      return new JdbcTemplateLockProvider(second.build());
+    }
+  }
 
   static ConfigurableApplicationContext start(boolean isEnabled, Class<?>... parts) {
     return new SpringApplicationBuilder(Application.class)
@@ -110,6 +125,32 @@ class SpringBootTest {
       assertNull(overrun(application.getBean(Billing.class)));
     }
     assertEquals("stalled", sql("select paid_by from invoice"));
+  }
+
+  @Test
+  void withARequiredLeaseJpaWritesOnlyInAJob() throws Exception {
+    try (var application =
+        new SpringApplicationBuilder(Worker.class)
+            .web(WebApplicationType.NONE)
+            .properties(
+                "spring.datasource.url=" + URL,
+                "spring.main.banner-mode=off",
+                "spring.flyway.enabled=false",
+                "fencegate.migration.enabled=false",
+                "fencegate.require-lease=true")
+            .run()) {
+      var transactions = application.getBean(TransactionTemplate.class);
+      var entities =
+          SharedEntityManagerCreator.createSharedEntityManager(
+              application.getBean(EntityManagerFactory.class));
+      assertNoLease(
+          () ->
+              transactions.executeWithoutResult(
+                  status -> entities.find(Invoice.class, 7).pay("no lease")));
+      assertNull(sql("select paid_by from invoice"));
+      application.getBean(Billing.class).bill(() -> "job");
+      assertEquals("job", transactions.execute(status -> entities.find(Invoice.class, 7).paidBy));
+    }
   }
 
   @ParameterizedTest
