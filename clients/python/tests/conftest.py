@@ -1,13 +1,29 @@
 import os
 import shlex
 import subprocess
+import sys
 import time
 import uuid
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
 
 import psycopg
 import pytest
 
 URL = os.environ["DATABASE_URL"]  # clients/servers.py sets it.
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_setupnodes(config: pytest.Config, specs: Sequence[Any]) -> None:
+    """Tests restart Postgres and count its locks, so each further worker gets servers of its own."""
+    sys.path.append(str(Path(__file__).parents[2]))
+    from servers import ROOT, Servers
+
+    for spec in specs[1:]:
+        servers = Servers()
+        config.add_cleanup(servers.close)
+        spec.env = spec.env | servers.postgres(ROOT / "sql/schema.sql") | servers.redis()
 
 
 def eventually(condition, limit=60):
@@ -37,6 +53,13 @@ def tables():
             connection.execute(f"create table {table} (id int primary key, paid bool not null default false)")
             connection.execute(f"insert into {table} select generate_series(1, 9)")
         connection.execute("select fencegate.protect('billed', fence => 'billed')")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def new_django_connection() -> None:
+    """Files run in any order, and the last one may have restarted Postgres."""
+    if "test_django" in sys.modules:
+        sys.modules["test_django"].connection.close()
 
 
 @pytest.fixture
