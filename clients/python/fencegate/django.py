@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import closing
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from asgiref import sync
 from django.db import connections, transaction
-from django.http import HttpResponse
+from django.http import FileResponse, HttpResponse, StreamingHttpResponse
 
 from ._client.django import GuardedAlias, guard_alias, guarded_aliases
-from ._lease.context import held
+from ._lease.context import held, holding
+from ._lease.lease import Lease
+from ._lease.returned import is_async, layers
 from ._route import Refusal, Route
 
 if TYPE_CHECKING:
@@ -41,26 +45,77 @@ def require_token(client: Client, name: str) -> Callable[[View], View]:
     """
     route = Route(client, name)
 
+    async def respond(request: Any, options: dict[str, Any], work: Callable[[], Awaitable[Any]]) -> Any:
+        try:
+            async with route.guarding_async(_tokens(request), options):
+                return _guard_stream(await work())
+        except Refusal as refusal:
+            return _response(refusal)
+
+    async def resume(request: Any, options: dict[str, Any], coroutine: Coroutine[Any, Any, Any]) -> Any:
+        with closing(coroutine):  # After a refusal, it may not have started.
+            return await respond(request, options, lambda: coroutine)
+
     def decorate(view: View) -> View:
         @functools.wraps(view)
         def call(request: Any, *arguments: Any, **options: Any) -> Any:
             try:
                 with route.guarding(_tokens(request), options):
-                    return view(request, *arguments, **options)
+                    response = _guard_stream(view(request, *arguments, **options))
             except Refusal as refusal:
-                return _response(refusal)
+                return _awaitable(_response(refusal)) if _is_async_dispatch(view) else _response(refusal)
+            return resume(request, options, response) if inspect.iscoroutine(response) else response
 
         @functools.wraps(view)
         async def call_async(request: Any, *arguments: Any, **options: Any) -> Any:
-            try:
-                async with route.guarding_async(_tokens(request), options):
-                    return await view(request, *arguments, **options)
-            except Refusal as refusal:
-                return _response(refusal)
+            return await respond(request, options, lambda: view(request, *arguments, **options))
 
-        return cast(View, call_async if inspect.iscoroutinefunction(view) else call)
+        return cast(View, call_async if _is_async_view(view) else call)
 
     return decorate
+
+
+def _is_async_view(view: object) -> bool:
+    """`as_view` returns a plain function with a mark, which asgiref reads since version 3.6."""
+    return is_async(view) or (hasattr(sync, "iscoroutinefunction") and sync.iscoroutinefunction(view))
+
+
+def _is_async_dispatch(view: object) -> bool:
+    """The `dispatch` of an async class-based view is a plain method, but Django awaits its result."""
+    methods = (each for each in layers(view) if inspect.ismethod(each) and each.__name__ == "dispatch")
+    return any(getattr(method.__self__, "view_is_async", False) for method in methods)
+
+
+async def _awaitable(response: Any) -> Any:
+    return response
+
+
+def _guard_stream(response: Any) -> Any:
+    """Passes the present leases on to a response's generator, which runs after the view has returned."""
+    if isinstance(response, StreamingHttpResponse) and not isinstance(response, FileResponse):
+        guard = _chunks_async if getattr(response, "is_async", False) else _chunks
+        response.streaming_content = guard(response.streaming_content, held())
+    return response
+
+
+def _chunks(chunks: Iterator[bytes], leases: tuple[Lease, ...]) -> Iterator[bytes]:
+    while True:
+        with holding(leases):
+            chunk = next(chunks, None)
+            leases = held()  # The generator may yield inside a lock of its own.
+        if chunk is None:
+            return
+        yield chunk
+
+
+async def _chunks_async(chunks: AsyncIterator[bytes], leases: tuple[Lease, ...]) -> AsyncIterator[bytes]:
+    while True:
+        with holding(leases):
+            chunk = await anext(chunks, None)
+            leases = held()
+        if chunk is None:
+            return
+        yield chunk
 
 
 def _tokens(request: Any) -> list[str]:

@@ -12,7 +12,7 @@ from conftest import URL, eventually
 from support import DRIVERS, Network, Sql, Steal, make_engine
 
 from behaviour.network import fatal_error
-from fencegate import Client, Error, LeaseLost, OutcomeUnknown
+from fencegate import Client, Error, LeaseLost, OpenTransaction, OutcomeUnknown, held
 from fencegate._route import Route
 
 pytestmark = pytest.mark.usefixtures("unpaid")
@@ -142,3 +142,33 @@ def test_retried_verdict_knows_that_its_first_attempt_terminated_a_writer(fence:
         first.rollback()
     assert (sql(end_run, fence, token), sql(IS_PAID)) == ("open-transaction", False)
     assert sql("select fencegate.run_state(%s, '2026-12-01Z')", fence) == "due"
+
+
+@pytest.mark.parametrize("entry", ["lock", "once", "once_for", "lead"])
+def test_commit_that_outlasts_its_connection_has_an_unknown_outcome(entry: str, fence: str, sql: Sql) -> None:
+    """The test then follows the error's advice."""
+
+    def work() -> None:
+        with closing(psycopg.connect(URL)) as connection:
+            held()[0].enter(connection)
+            connection.execute(PAY)
+            # Its query runs during the commit.
+            connection.execute("declare slow cursor with hold for select pg_advisory_xact_lock(1)")
+            connection.pgconn.send_query(b"commit")
+            eventually(lambda: sql("select count(*) from pg_locks where not granted"))
+
+    locks = Client(URL)
+    run = {
+        "lock": locks.lock(fence)(work),
+        "once": lambda: locks.once(fence, 0.1, work),
+        "once_for": lambda: locks.once_for(fence, 1, work),
+        "lead": lambda: locks.lead(fence, work),
+    }[entry]
+    with psycopg.connect(URL) as blocker:
+        blocker.execute("select pg_advisory_xact_lock(1)")
+        with pytest.raises(OutcomeUnknown, match="acquire a new lease") as failure:
+            run()
+        assert isinstance(failure.value, OpenTransaction)
+        assert not sql(IS_PAID)
+    with Client(URL).lock(fence):
+        assert sql(IS_PAID)

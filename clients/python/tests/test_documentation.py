@@ -243,3 +243,12 @@ def test_every_name_is_on_the_page():
         assert f"`{name}" in table, name
         for member in vars(getattr(fencegate, name)):
             assert member.startswith("_") or f"{member}" in table, (name, member)
+
+
+def test_require_a_lease(sql: Sql, unpaid: None) -> None:
+    engine = sqlalchemy.create_engine(ENGINE.url)
+    names = {"Invoice": test_sqlalchemy.Invoice, "engine": engine, "Session": sessionmaker(engine)}
+    with pytest.raises(fencegate.NoLease):
+        run(PAGE["Require a lease"].replace('locks.lock("billing"), ', ""), **names)
+    run(PAGE["Require a lease"], **names)
+    assert sql("select paid from invoice where id = 7")

@@ -1,13 +1,14 @@
 """Leases from gateways on real etcd and ZooKeeper, and the lease of `fencegate run`."""
 
 import asyncio
+import re
 import socket
 import subprocess
 import sys
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 
 import psycopg
 import pytest
@@ -25,10 +26,15 @@ PAID = "select array_agg(id) from invoice where paid"
 @pytest.fixture(scope="module")
 def gateways() -> Iterator[Variables]:
     from servers import Servers
+    from servers import fencegate as program
 
     with Servers() as servers:
         etcd, zookeeper = servers.etcd()["LOCKS_URL"], servers.zookeeper()["LOCKS_URL"]
-        variables = servers.credentials() | servers.gateway("secure", URL, etcd, True)
+        variables = servers.credentials()
+        key, keys = re.findall(r"fgk_\w+|keys = .*", servers.run([program(), "key", "new", "locker"]))
+        with (servers.folder / "clients.toml").open("a") as clients:
+            clients.write(f'[clients.locker]\n{keys}\nrights = {{ "*" = ["lease"] }}\n')
+        variables |= {"key for leases": key} | servers.gateway("secure", URL, etcd, True)
         for name, locks in (("etcd", etcd), ("zookeeper", zookeeper), ("other zookeeper", zookeeper)):
             variables |= servers.gateway(name, URL, locks, False)
         yield variables
@@ -316,3 +322,77 @@ def test_lease_of_run_in_another_database_is_not_adopted(fence: str, monkeypatch
     monkeypatch.setenv("FENCEGATE_LEASES", f"{fence}/7-{'0' * 32}/odd")
     with Client(URL).lock(fence) as lease:
         assert lease.token.number == 1
+
+
+@pytest.mark.parametrize("key", ["GATEWAY_API_KEY", "key for leases"])
+def test_client_without_a_database_shares_the_lease_of_run(
+    gateways: Variables, key: str, fence: str, sql: Sql, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = {"gateway": gateways["secure"], "api_key": gateways[key], "ssl": gateways["GATEWAY_CA"]}
+    monkeypatch.setenv("FENCEGATE_LEASES", f"{fence}/7-{'0' * 32}")  # As from another database.
+    outer = Client(**settings).lock(fence).acquire()
+    monkeypatch.setenv("FENCEGATE_LEASES", f"{fence}/{outer.token}")
+    locks = Client(**settings)
+    assert locks.once(fence, 60, lambda lease: lease.token).value == outer.token
+    with pytest.raises(fencegate.Error, match="--once-for"):
+        locks.once_for(fence, 1, pytest.fail)
+    with locks.lock(fence, wait=0) as lease:
+        lease.check()
+        assert outer.release()
+        with pytest.raises(LeaseLost):
+            lease.check()
+
+
+@pytest.mark.parametrize("has_database", [True, False])
+def test_check_in_a_forked_process_notices_a_takeover(
+    gateways: Variables, has_database: bool, fence: str, sql: Sql
+) -> None:
+    program = f"""
+import os, fencegate
+locks = fencegate.Client({URL!r}) if {has_database} else fencegate.Client(gateway={gateways["etcd"]!r})
+lease = locks.lock({fence!r}).acquire()
+if os.fork():
+    os.wait()
+else:
+    lease.check()
+    input("held\\n")
+    try:
+        lease.check()
+    except fencegate.LeaseLost:
+        print("lost")
+"""
+    with python(program) as process:
+        assert process.stdout.readline() == "held\n"
+        sql("select fencegate.force_release(%s)", fence)
+        assert process.communicate("\n")[0] == "lost\n"
+
+
+@pytest.mark.parametrize("database", [URL, None], ids=["database", "no database"])
+def test_block_that_leaves_a_write_open_fails(
+    gateways: Variables, database: str | None, fence: str, sql: Sql
+) -> None:
+    locks = Client(database, gateway=gateways["etcd"])
+    with closing(psycopg.connect(URL)) as connection:
+        with pytest.raises(fencegate.OpenTransaction) as failure, locks.lock(fence) as lease:
+            lease.enter(connection)
+            connection.execute("update invoice set paid = true where id = 1")
+        assert not isinstance(failure.value, fencegate.OutcomeUnknown)
+        if database:  # As with a lease from Postgres, the transaction stays open.
+            connection.commit()
+    assert locks.lock(fence).acquire().release()
+    assert sql(PAID) == ([1] if database else None)
+
+
+@pytest.mark.parametrize("database", [URL, None], ids=["database", "no database"])
+@pytest.mark.parametrize("ending", ["commit and chain", "rollback to first", "select 1 / 0"])
+def test_block_without_an_open_write_succeeds(
+    gateways: Variables, database: str | None, ending: str, fence: str, sql: Sql
+) -> None:
+    locks = Client(database, gateway=gateways["etcd"])
+    with closing(psycopg.connect(URL)) as connection, locks.lock(fence) as lease:
+        connection.execute("savepoint first")
+        lease.enter(connection)
+        connection.execute("update invoice set paid = true where id = 1")
+        with suppress(psycopg.DataError):
+            connection.execute(ending)
+    assert sql(PAID) == ([1] if ending == "commit and chain" else None)

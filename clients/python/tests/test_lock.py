@@ -422,3 +422,9 @@ while done < 8:
     assert [worker.wait() for worker in workers] == [0] * 4
     assert sql("select n from counter") == 32
     assert first in lost
+
+
+def test_wait_true_gets_one_warning(fence: str, url: str, caplog: pytest.LogCaptureFixture) -> None:
+    for wait, warnings in [(1, 0), (False, 0), (True, 1), (True, 1)]:
+        Client(url).lock(fence, wait=wait)
+        assert caplog.text.count("wait=True waits for only one second") == warnings

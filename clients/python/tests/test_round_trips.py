@@ -58,6 +58,8 @@ def test_further_round_trips(
         with pytest.raises(LeaseLost):
             async with locks.lock(fence, ttl=600):
                 held = await cost()
+                Client(engine, require_lease=True)
+                assert await cost() == held
                 sql("update invoice set paid = false")
                 steal(fence)
                 await write()

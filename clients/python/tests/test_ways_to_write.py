@@ -2,6 +2,8 @@
 
 The first two runs have to return the same. test_same_behaviour.py compares errors and unusual results.
 The table `written` is not protected, so only the client's guard can refuse a write. The rows decide.
+
+With `require_lease`, directly and behind PgBouncer, a way is refused without a lock, and works in a held one.
 """
 
 import asyncio
@@ -12,7 +14,7 @@ import os
 import threading
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -27,11 +29,12 @@ from psycopg.types.json import JsonbDumper
 from psycopg2 import extensions
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
-from support import ROOT, describe, make_engine, python
+from support import ROOT, describe, make_engine, make_pooled_engine, python
 from test_django import connection as django_connection
 from test_django import transaction as django_transaction
 
-from fencegate import Client, LeaseLost, unguarded
+from fencegate import Client, LeaseLost, NoLease, unguarded
+from fencegate.django import guard_alias
 
 INSERT = "insert into written values (1)"
 COPY = "copy written from stdin"
@@ -81,6 +84,10 @@ ONLY_IN_AUTOCOMMIT = {
     "do that commits": f"do $$ begin commit; {INSERT}; end $$",
     "index concurrently": "create index concurrently made_index on indexed (n)",
 }
+
+# In autocommit, their query runs during the commit.
+CURSORS_WITH_HOLD = ["server cursor", "server cursor that writes a large object", "iterator"]
+COLUMNS = ["default", "require_lease", "require_lease behind PgBouncer"]
 
 Way = Callable[[Any], object]
 AsyncWay = Callable[[Any], Awaitable[object]]
@@ -258,11 +265,23 @@ def objects() -> Iterator[None]:
 
 
 class Judge:
-    """Runs each way three times, and collects what went wrong."""
+    """Runs each way in each mode, and collects what went wrong."""
 
     def __init__(self, admin: psycopg.Connection[Any], fence: str) -> None:
         self.admin, self.fence = admin, fence
         self.faults: list[str] = []
+        self.requires_lease = False
+        # The ways that write without a lease in spite of `require_lease`, as the manual says.
+        self.missed: Collection[str] = ()
+
+    def require_lease(self, *, autocommit: bool) -> None:
+        self.requires_lease = True
+        self.missed = CURSORS_WITH_HOLD if autocommit else ()
+
+    def modes(self, way: str) -> list[str]:
+        if self.requires_lease:
+            return ["free" if way in self.missed else "refused", "held"]
+        return ["free", "held", "lost"]
 
     def lose(self) -> None:
         self.admin.execute("select fencegate.force_release(%s)", [self.fence])
@@ -276,29 +295,32 @@ class Judge:
         except Exception as raised:
             error = raised
         (changes,) = self.admin.execute(CHANGES).fetchone()
-        expected_changes, expected_error = (0, LeaseLost) if mode == "lost" else (1, type(None))
+        refusals = {"lost": (0, LeaseLost), "refused": (0, NoLease)}
+        expected_changes, expected_error = refusals.get(mode, (1, type(None)))
         if changes != expected_changes or not isinstance(error, expected_error):
             self.faults.append(f"{way}, {mode}: {changes} changes, {error!r}")
 
     def run(self, locks: Client, way: str, write: Callable[[], object]) -> None:
         results = []
-        for mode in ("free", "held", "lost"):
-            block = contextlib.nullcontext() if mode == "free" else locks.lock(self.fence, wait=10)
-            with self.expecting(way, mode), block:
+        for mode in self.modes(way):
+            with self.expecting(way, mode), self.block(locks, mode):
                 if mode == "lost":
                     self.lose()
                 results.append(write())
         self.compare(way, results)
 
+    def block(self, locks: Client, mode: str) -> Any:
+        return locks.lock(self.fence, wait=10) if mode in ("held", "lost") else contextlib.nullcontext()
+
     def compare(self, way: str, results: list[object]) -> None:
-        if results[:1] != results[1:2]:
+        if not self.requires_lease and results[:1] != results[1:2]:
             self.faults.append(f"{way} returns {results[:1]} without a lock, and {results[1:2]} in it")
 
     async def run_async(self, locks: Client, way: str, write: Callable[[], Awaitable[object]]) -> None:
         results = []
-        for mode in ("free", "held", "lost"):
+        for mode in self.modes(way):
             with self.expecting(way, mode):
-                async with contextlib.nullcontext() if mode == "free" else locks.lock(self.fence, wait=10):
+                async with self.block(locks, mode):
                     if mode == "lost":
                         self.lose()
                     results.append(await write())
@@ -315,15 +337,22 @@ def judge(objects: None, fence: str) -> Iterator[Judge]:
         eventually(lambda: admin.execute(entered).fetchone() == (0,), 5)
 
 
+def engine_and_client(judge: Judge, driver: str, autocommit: bool, column: str) -> tuple[Any, Client]:
+    engine = (make_pooled_engine if "PgBouncer" in column else make_engine)(driver, autocommit=autocommit)
+    if column != "default":
+        judge.require_lease(autocommit=autocommit)
+    return engine, Client(engine, require_lease=judge.requires_lease)
+
+
 def statements(*, autocommit: bool, scripts: bool = True) -> dict[str, str]:
     return STATEMENTS | (SCRIPTS if scripts else {}) | (ONLY_IN_AUTOCOMMIT if autocommit else {})
 
 
 @pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
-def test_sqlalchemy(judge: Judge, driver: str, autocommit: bool) -> None:
-    engine = make_engine(driver, autocommit=autocommit)
-    locks = Client(engine)
+@pytest.mark.parametrize("column", COLUMNS)
+def test_sqlalchemy(judge: Judge, driver: str, autocommit: bool, column: str) -> None:
+    engine, locks = engine_and_client(judge, driver, autocommit, column)
 
     def by_engine(text: str) -> object:
         with engine.begin() as connection:
@@ -351,9 +380,9 @@ def test_sqlalchemy(judge: Judge, driver: str, autocommit: bool) -> None:
 
 @pytest.mark.parametrize("autocommit", [False, True], ids=["transaction", "autocommit"])
 @pytest.mark.parametrize("driver", ["psycopg_async", "asyncpg"])
-def test_sqlalchemy_async(judge: Judge, driver: str, autocommit: bool) -> None:
-    engine = make_engine(driver, autocommit=autocommit)
-    locks = Client(engine)
+@pytest.mark.parametrize("column", COLUMNS)
+def test_sqlalchemy_async(judge: Judge, driver: str, autocommit: bool, column: str) -> None:
+    engine, locks = engine_and_client(judge, driver, autocommit, column)
 
     async def by_engine(text: str) -> object:
         async with engine.begin() as connection:
@@ -378,8 +407,12 @@ def test_sqlalchemy_async(judge: Judge, driver: str, autocommit: bool) -> None:
 
 
 @pytest.mark.parametrize("autocommit", [False, True], ids=["atomic", "autocommit"])
-def test_django(judge: Judge, autocommit: bool) -> None:
-    locks = Client(django_connection)
+@pytest.mark.parametrize("column", COLUMNS[:2])
+def test_django(judge: Judge, autocommit: bool, column: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(guard_alias("default"), "requires_lease", False)  # The option must end with the test.
+    if column != "default":
+        judge.require_lease(autocommit=autocommit)
+    locks = Client(django_connection, require_lease=judge.requires_lease)
     django_connection.close()  # An earlier test may have restarted Postgres.
 
     def write(way: Way) -> object:

@@ -8,17 +8,17 @@ import inspect
 import math
 import re
 import string
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from .._connection.connection import Parameters
 from .._guard.install import observe_connection
-from .._lease.commits import explain_loss
-from .._lease.context import begin_block, current, end_block
+from .._lease.commits import explain_loss, explain_open_write
+from .._lease.context import begin_block, current, end_block, is_in_block
 from .._lease.errors import (
     LeaseLost,
-    NoAnswer,
     OpenTransaction,
     OutcomeUnknown,
     framework_remedy,
@@ -27,12 +27,13 @@ from .._lease.errors import (
     message,
 )
 from .._lease.lease import Lease
+from .._lease.returned import is_async, is_generator, judged
 from .._lease.token import Token, is_token
 from .._service.acquisition import Acquisition
-from .._service.external import ExternalGrant, prepare_take, take
+from .._service.external import ExternalGrant, ExternalLock, prepare_take, take
 from .._service.postgres import Postgres
 from .._service.service import AdoptedGrant, LockService, Options, OwnGrant
-from .._service.uncommitted import has_disconnected_write, has_uncommitted_write
+from .._service.uncommitted import has_disconnected_write, has_seen_write, has_uncommitted_write
 from .._service.verdict import end_run
 from .._threads import join_at_exit, start_in_thread, wait_in_thread
 from .options import require_name
@@ -43,7 +44,7 @@ Kind = type[BaseException] | None
 Raised = BaseException | None
 Trace = TracebackType | None
 
-_EXTERNAL_RENEWAL_TIMEOUT = 10.0
+_warned_of_context: weakref.WeakSet[LockService] = weakref.WeakSet()
 
 
 class Block:
@@ -87,7 +88,19 @@ class Block:
         return lease
 
     def __exit__(self, kind: Kind, error: Raised, trace: Trace) -> None:
+        if error is None and self._lease and not is_in_block(self._lease):
+            self._warn_of_other_context(self._lease)
         self._finish(self._end(), error)
+
+    def _warn_of_other_context(self, lease: Lease) -> None:
+        """FastAPI runs each half of a synchronous dependency, and the endpoint, in a context of its own."""
+        if lease._relies_on_context() and self._service not in _warned_of_context:
+            _warned_of_context.add(self._service)
+            logger.warning(
+                "the block of the lock %r has ended in another context, so the code in between may have run "
+                "unguarded. In FastAPI, make the dependency or generator `async`, or call `lease.enter`",
+                self.name,
+            )
 
     async def __aexit__(self, kind: Kind, error: Raised, trace: Trace) -> None:
         lease = self._end()
@@ -105,14 +118,18 @@ class Block:
 
     def _finish(self, lease: Lease, error: Raised) -> None:
         if error is None and self._has_uncommitted_write(lease):
-            self._release(lease, None, failed=True)
-            raise OpenTransaction(
+            open_write = explain_open_write(
                 f'the work under the lock "{self.name}" left a transaction open that had written: '
-                f"commit or roll back before it returns{framework_remedy()}"
+                f"commit or roll back before it returns{framework_remedy()}",
+                lease._open_transactions(),
             )
+            self._release(lease, None, failed=True)
+            raise open_write
         self._conclude(lease, error)
 
     def _has_uncommitted_write(self, lease: Lease) -> bool:
+        if self._service.database is None:  # The release cannot query Postgres for an open write.
+            return lease._is_own() and has_seen_write(lease)
         return lease._is_own() and has_disconnected_write(lease)
 
     def _conclude(self, lease: Lease, error: Raised) -> None:
@@ -198,14 +215,14 @@ class Lock(Block):
         @functools.wraps(function)
         def call(*arguments: Any, **options: Any) -> Any:
             with lock(arguments, options):
-                return function(*arguments, **options)
+                return judged(function, function(*arguments, **options))
 
         @functools.wraps(function)
         async def call_async(*arguments: Any, **options: Any) -> Any:
             async with lock(arguments, options):
-                return await function(*arguments, **options)
+                return judged(function, await function(*arguments, **options))
 
-        return cast(Function, call_async if inspect.iscoroutinefunction(function) else call)
+        return cast(Function, call_async if is_async(function) else call)
 
     def _has_uncommitted_write(self, lease: Lease) -> bool:
         if not (self._options.is_job or self._options.is_leader):
@@ -242,7 +259,7 @@ class Lock(Block):
         try:
             verdict = end_run(cast(OwnGrant, lease._grant), report, self._options)
         except OutcomeUnknown as unknown:
-            if self._options.once_for is not None:
+            if self._options.once_for is not None or isinstance(unknown, OpenTransaction):
                 raise
             logger.warning("%s", unknown)  # An error would not help, because `once` skips a retry.
             return
@@ -250,7 +267,9 @@ class Lock(Block):
             return
         if report.failed:
             raise lease._loss()
-        if verdict.reason in ("not-completed", "open-transaction"):
+        if verdict.reason == "open-transaction":
+            raise explain_open_write(verdict.detail, report.transactions)
+        if verdict.reason == "not-completed":
             raise OpenTransaction(verdict.detail)
         raise LeaseLost(verdict.detail, fences=self._names)
 
@@ -262,7 +281,7 @@ class Lock(Block):
     ) -> Callable[[Sequence[Any], Mapping[str, Any]], Lock]:
         """Returns a function from the arguments of a call to its lock."""
         signature, title = inspect.signature(function), getattr(function, "__name__", "the function")
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        if is_generator(function):
             raise TypeError(f"{title} is a generator: use `with` inside it, or it runs without the lock")
         for _, field, _, _ in string.Formatter().parse(self.name):
             argument = re.split(r"[.\[]", field or "")[0]
@@ -290,15 +309,14 @@ class Taken(Block):
         self, service: Postgres, name: str, renew: Callable[[], Any] | None, number: int | None
     ) -> None:
         super().__init__(service, [name])
-        self._renew, self._number = renew, number
+        self._lock = ExternalLock(name, renew) if renew else None
+        self._number = number
 
     def _take(self, prepared: Parameters, caller: object) -> Lease | None:
         token = take(self._service, prepared)
         if token is None:
             return None
-        # A thread cannot await `renew`. After a restart, the token then counts for as long as it is current.
-        renew = (lambda: None) if inspect.iscoroutinefunction(self._renew) else self._renew
-        grant = ExternalGrant(self._service, self.name, token, renew)
+        grant = ExternalGrant(self._service, self.name, token, self._lock)
         grant.caller = caller
         return Lease({self.name: token}, grant)
 
@@ -307,8 +325,8 @@ class Taken(Block):
         lease, caller = None, current()
         while lease is None:
             prepared = prepare_take(self._service, self.name, self._number, caller)
-            if self._renew:
-                self._renew()  # In this thread: redis-py keeps the token of a lock for each thread.
+            if self._lock and not self._lock.confirm():
+                self._require_number()
             lease = self._take(prepared, caller)
         return self._begin(lease)
 
@@ -319,19 +337,19 @@ class Taken(Block):
             prepared = await wait_in_thread(
                 lambda: prepare_take(self._service, self.name, self._number, caller)
             )
-            await self._renew_async()
+            if self._lock and not await self._lock.confirm_async():
+                self._require_number()
             lease = await wait_in_thread(functools.partial(self._take, prepared, caller))
         self._watch = Watch(lease, math.inf)
         return self._begin(lease)
 
-    async def _renew_async(self) -> None:
-        if inspect.isawaitable(renewed := self._renew and self._renew()):
-            try:
-                await asyncio.wait_for(renewed, _EXTERNAL_RENEWAL_TIMEOUT)
-            except asyncio.TimeoutError as error:
-                raise NoAnswer(
-                    f'`renew` of the lock "{self.name}" has timed out: check its lock service'
-                ) from error
+    def _require_number(self) -> None:
+        """Without a confirmation, only the lock's number keeps a late call from replacing a newer holder."""
+        if self._number is None:
+            raise TypeError(
+                f'`renew` has returned a coroutine or a future, so the lock "{self.name}" is unconfirmed: '
+                "use `async with`, or let `renew` wait for the result"
+            )
 
 
 class Adopted(Block):

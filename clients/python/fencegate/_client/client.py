@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import os
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from .._connection.connection import BlockingConnection, connect_to
 from .._connection.credential import Credential
+from .._lease.returned import is_async
 from .._service.database import Database
 from .._service.holder import Holder
 from .._service.postgres import Postgres
@@ -67,6 +67,8 @@ class Client:
         that returns the current one: it is called for each request, also in the threads that renew leases.
     api_key_file: a file with the key or JWT. It is read for each request.
     ssl: the file with the certificate of the gateway's authority, or an SSLContext.
+    require_lease: the engine or Django connection commits no write without a token, and raises NoLease. That
+        applies to all its users in this process, so writes that need no lock must use a second pool.
 
     Create one client per process or module. It connects at its first lock, and again after a fork.
     """
@@ -79,7 +81,12 @@ class Client:
         api_key: str | Callable[[], str] | None = None,
         api_key_file: str | os.PathLike[str] | None = None,
         ssl: str | os.PathLike[str] | SSLContext | None = None,
+        require_lease: bool = False,
     ) -> None:
+        if not isinstance(require_lease, bool):
+            raise TypeError(f"require_lease must be True or False, not {require_lease!r}")
+        if require_lease and not (hasattr(database, "dialect") or hasattr(database, "settings_dict")):
+            raise TypeError("require_lease needs a pool to guard: pass an engine or Django's connection")
         self._service: LockService
         self._postgres: Postgres | None
         if gateway is None:
@@ -92,6 +99,8 @@ class Client:
             guarded = None if database is None else _database(database)
             self._service = Gateway(guarded, gateway, Credential(api_key, api_key_file), ssl)
             self._postgres = _postgres(guarded) if guarded else None
+        if require_lease and self._service.database:
+            self._service.database.requires_lease = True
 
     def close(self) -> None:
         """Closes the client's idle connections. The next lock opens new ones."""
@@ -137,8 +146,8 @@ class Client:
     def take(self, name: str, *, renew: Callable[[], Any] | None = None, number: int | None = None) -> Taken:
         """Makes the database refuse the earlier holders of a lock that this program holds elsewhere.
 
-        renew: renews that lock, or raises an error if it is lost: `lock.reacquire` for redis-py. It may be a
-            coroutine function.
+        renew: renews that lock, such as `lock.reacquire` of redis-py. If the lock is lost, it must raise an
+            error or return False. With `async with`, it may be a coroutine function.
         number: the lock's own rising number, such as a czxid of ZooKeeper. It becomes the token's.
         """
         if renew is None and number is None:
@@ -245,7 +254,7 @@ class Client:
         require_job_options("lead", options)
         # A request that is repeated finds the lease whose response the outage has swallowed.
         lock = self.lock(name, **options)._with_options(is_leader=True, outage_timeout=OUTAGE_TIMEOUT)
-        run: Any = leader.lead_async if inspect.iscoroutinefunction(work) else leader.lead
+        run: Any = leader.lead_async if is_async(work) else leader.lead
         return run(lock, taking_lease(work), all_threads)  # type: ignore[no-any-return]
 
     def _require_database(self, method: str) -> Postgres:
@@ -255,7 +264,7 @@ class Client:
 
 
 def _run_job(lock: Lock, work: Any) -> Any:
-    run = jobs.run_async if inspect.iscoroutinefunction(work) else jobs.run
+    run = jobs.run_async if is_async(work) else jobs.run
     return run(lock, taking_lease(work))
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -14,6 +15,7 @@ from .._connection.connection import CONNECTION_DEFAULTS, BlockingConnection, Co
 from .._guard.install import guard_connection, instances
 from .._guard.methods import replace_method
 from .._lease.enter import is_in_test_case
+from .._lease.errors import LeaseLost, NoLease
 from .._service.database import Database
 
 guarded_aliases: dict[str, GuardedAlias] = {}
@@ -95,10 +97,22 @@ def _hook(wrapper: Any) -> None:
 
         return method
 
+    def roll_back_if_refused(commit: Callable[..., Any]) -> Callable[..., Any]:
+        def method(connection: Any) -> Any:
+            try:
+                return commit(connection)
+            except (LeaseLost, NoLease):
+                with suppress(Exception):  # Otherwise the next commit would run this one's `on_commit` hooks.
+                    connection.rollback()
+                raise
+
+        return method
+
     connection_created.connect(_guard)
     replace_method(wrapper, "create_cursor", guard_first)
     if wrapper.Database.__name__ == "psycopg2":
         _hook_psycopg2(wrapper)
+    replace_method(wrapper, "commit", roll_back_if_refused)
     # `manage.py test` changes the database, and cannot copy or drop one that has connections.
     for name in ("create_test_db", "clone_test_db", "destroy_test_db"):
         replace_method(wrapper.creation_class, name, disconnect_first)

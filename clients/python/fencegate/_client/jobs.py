@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, ExitStack
@@ -12,9 +11,10 @@ from typing import Any, Generic
 
 from .._lease.errors import LockHeld, Skipped, SkipReason, logger
 from .._lease.lease import Lease
+from .._lease.returned import is_async, judged
 from .blocks import Lock
 from .options import scheduled_time_text
-from .work import Result, finished
+from .work import Result, finished, without_lease
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ def run(lock: Lock, work: Callable[[Lease], Result]) -> Once[Result]:
             lease = stack.enter_context(lock)
         except Skipped as skip:
             return _skipped(lock, skip)
-        return Once(True, finished(work(lease)))
+        return Once(True, finished(work, work(lease)))
 
 
 async def run_async(lock: Lock, work: Callable[[Lease], Awaitable[Result]]) -> Once[Result]:
@@ -53,7 +53,7 @@ async def run_async(lock: Lock, work: Callable[[Lease], Awaitable[Result]]) -> O
             lease = await stack.enter_async_context(lock)
         except Skipped as skip:
             return _skipped(lock, skip)
-        return Once(True, await work(lease))
+        return Once(True, judged(work, await work(lease)))
 
 
 def decorate(
@@ -68,13 +68,13 @@ def decorate(
 
     @functools.wraps(function)
     def call(*arguments: Any, **options: Any) -> Once[Any]:
-        return run(lock(arguments, options), lambda _: function(*arguments, **options))
+        return run(lock(arguments, options), without_lease(function, *arguments, **options))
 
     @functools.wraps(function)
     async def call_async(*arguments: Any, **options: Any) -> Once[Any]:
-        return await run_async(lock(arguments, options), lambda _: function(*arguments, **options))
+        return await run_async(lock(arguments, options), without_lease(function, *arguments, **options))
 
-    return call_async if inspect.iscoroutinefunction(function) else call
+    return call_async if is_async(function) else call
 
 
 def for_time(lock: Lock, scheduled_time: object) -> Lock:

@@ -22,6 +22,7 @@ from .._lease.errors import (
 )
 from .._lease.leaders import Leader
 from .._lease.lease import Lease
+from .._lease.returned import judged
 from .._service.releaser import exiting
 from .._service.service import LockService
 from .._threads import clock, wait_in_thread
@@ -46,7 +47,7 @@ def lead(lock: Lock, work: Callable[[Lease], Result], all_threads: bool | None) 
                 with lock as lease:
                     term = _Term(lease, clock())
                     leader.begin_term(lease)
-                    result = finished(work(lease))
+                    result = finished(work, work(lease))
                     _require_unbroken(lease)
                 return result
             except Exception as error:
@@ -68,7 +69,7 @@ async def lead_async(
                 async with lock as lease:
                     term = _Term(lease, clock())
                     leader.begin_term(lease)
-                    result = await work(lease)
+                    result = judged(work, await work(lease))
                     _require_unbroken(lease)
                 return result
             except Exception as error:

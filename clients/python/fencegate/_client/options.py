@@ -7,6 +7,7 @@ import math
 import numbers
 from collections.abc import Mapping
 
+from .._lease.errors import warn_once
 from .._service.service import Options
 
 Seconds = float | datetime.timedelta
@@ -26,6 +27,8 @@ def lock_options(
     if limit is not None:
         if isinstance(limit, bool) or not isinstance(limit, int) or not 1 <= limit <= MAX_LIMIT:
             raise ValueError(f"limit must be a whole number from 1 to {MAX_LIMIT}, not {limit!r}")
+    if wait is True:
+        warn_once("wait=True waits for only one second: pass a number of seconds, or None to wait forever")
     return Options(
         ttl=positive_seconds("ttl", ttl),
         wait=math.inf if wait is None else _seconds("wait", wait),

@@ -18,8 +18,8 @@ from .._connection.connection import (
     in_loop,
 )
 from .._drivers import unwrap
+from .._guard.guard import needs_guard
 from .._guard.install import guard_connection, instances
-from .._lease.context import held
 from .._lease.errors import Error, is_database_error
 from .._lease.transactions import transactions
 from .._service.database import Database
@@ -41,7 +41,7 @@ class GuardedEngine(Database):
         super().__init__(self._open)
         self._engine = engine
         if engine.driver == "psycopg2":
-            _hook_psycopg2(engine)
+            _hook_psycopg2(engine, self)
         event.listen(engine, "checkout", self._guard)
         event.listen(engine, "close", self._note_close)
         event.listen(engine, "before_cursor_execute", self._guard_older)
@@ -69,7 +69,7 @@ class GuardedEngine(Database):
 
     def _guard_older(self, connection: EngineConnection, *_: object) -> None:
         """The search above misses connections after `gc.freeze`, and those of a pool that was replaced."""
-        if held():
+        if needs_guard(self):
             self._guard(connection.connection.dbapi_connection)
 
     def _open(self) -> Connection:
@@ -106,7 +106,7 @@ class GuardedEngine(Database):
         return explained
 
 
-def _hook_psycopg2(engine: Engine) -> None:
+def _hook_psycopg2(engine: Engine, database: Database) -> None:
     """psycopg2 is guarded by subclasses, which a connection has to have from its start."""
     from .._guard import psycopg2
 
@@ -126,7 +126,7 @@ def _hook_psycopg2(engine: Engine) -> None:
     @event.listens_for(engine, "commit")
     def guard_commit(connection: EngineConnection) -> None:
         if (
-            held()
+            needs_guard(database)
             and not connection.invalidated
             and psycopg2.is_plain(connection.connection.dbapi_connection)
         ):
@@ -134,5 +134,5 @@ def _hook_psycopg2(engine: Engine) -> None:
 
     @event.listens_for(engine, "before_cursor_execute")
     def require_guard(_connection: object, cursor: object, *_: object) -> None:
-        if held() and not psycopg2.is_guarded(cursor):
+        if needs_guard(database) and not psycopg2.is_guarded(cursor):
             raise Error("cannot guard this connection: create the client before you check it out")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from .._lease.lease import Lease
+from .._lease.returned import is_generator, judged
 
 Result = TypeVar("Result")
 
@@ -15,16 +17,27 @@ def taking_lease(work: Callable[..., Result]) -> Callable[[Lease], Result]:
     """Work gets the lease if it has a parameter without a default."""
     if not callable(work):
         raise TypeError(f"work must be a function, not {type(work).__name__}")
+    if is_generator(work):  # Before the lock, because a failed run of `once` uses up its period.
+        raise TypeError("the work would run after the lock: pass a function that consumes this generator")
     try:
         parameters = inspect.signature(work).parameters.values()
     except ValueError:  # Some built-in functions have no signature.
-        return lambda _: work()
+        return without_lease(work)
     named = (each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD))
-    return work if any(each.default is each.empty for each in named) else lambda _: work()
+    return work if any(each.default is each.empty for each in named) else without_lease(work)
 
 
-def finished(result: Result) -> Result:
+def without_lease(work: Callable[..., Result], /, *arguments: Any, **options: Any) -> Callable[..., Result]:
+    """Returns a function that ignores the lease, and through which `judged` still finds the work."""
+    return functools.wraps(work, assigned=(), updated=())(lambda _: work(*arguments, **options))
+
+
+def finished(work: object, result: Result) -> Result:
+    """For plain work, which must not return any coroutine or generator."""
     if inspect.iscoroutine(result) or inspect.isgenerator(result):
         result.close()
-        raise TypeError("the work would run after the lock: pass a plain function, or an `async def` itself")
-    return result
+        raise TypeError(
+            "the work would run after the lock: pass a plain function, or an `async def` itself. As a "
+            "decorator, the job must be directly on the `async def`, below its other decorators"
+        )
+    return judged(work, result)

@@ -11,19 +11,29 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent import futures
 from contextlib import contextmanager, suppress
 
-from .._lease.errors import NoAnswer, lost_answer, sqlstate
+from .._lease.errors import NoAnswer, is_database_error, lost_answer, sqlstate
 from .._threads import clock, in_thread
 from .connection import Connection, Parameters, Row
 
 # The least time for opening a connection, with TLS and authentication.
 MIN_CONNECT_TIMEOUT = 6.0
+# A request opens a spare connection if all others have been busy with the same requests for this long.
+SPARE_DELAY = 0.25
+SPARE_POLL_INTERVAL = 0.05
 
 
 class Pool:
-    def __init__(self, connect: Callable[[], Connection], limit: int) -> None:
+    def __init__(self, connect: Callable[[], Connection], limit: int, *, spares: int = 0) -> None:
+        """spares: further connections, so that blocked acquisitions delay no release.
+
+        A spare is closed after one request. It may be the last one that the role is allowed to open, which
+        the renewer or the application needs.
+        """
         self._connect = connect
         self._slots = threading.Semaphore(limit)
-        self._acquisition_turns = threading.Semaphore(limit - 1)
+        self._acquisition_turns = threading.Semaphore(limit)
+        self._spares = threading.Semaphore(spares)
+        self._slot_taken_at = clock()
         self._idle: list[Connection] = []
         self._answered = clock()
         # When a request was last sent, and got no response. It may have been executed.
@@ -35,10 +45,10 @@ class Pool:
     def ask(
         self, sql: str, parameters: Parameters, timeout: float, *, durably: bool = False
     ) -> Sequence[Row]:
-        self._wait_for(self._slots, timeout)
+        spare = self._take_slot_or_spare(timeout)
         connection, is_intact = None, False
         try:
-            connection = self._reuse() or open_connection(self._connect, timeout)
+            connection = spare or self._reuse() or open_connection(self._connect, timeout)
             rows = (connection.ask_durably if durably else connection.ask)(sql, parameters, timeout)
             is_intact = True
             return rows
@@ -57,25 +67,47 @@ class Pool:
         finally:
             if connection and is_intact:
                 self._answered = clock()
+            if connection and is_intact and not spare:
                 self._idle.append(connection)
             elif connection:
                 connection.close()
-            self._slots.release()
+            (self._spares if spare else self._slots).release()
 
     @contextmanager
     def acquisition_turn(self, timeout: float) -> Iterator[None]:
-        """Acquisitions queue here, and leave one connection free for the releases of holders."""
-        self._wait_for(self._acquisition_turns, timeout)
+        """Acquisitions queue here, so that they never take the spare along with all other connections."""
+        began = clock()
+        while not self._acquisition_turns.acquire(timeout=timeout):
+            self._require_progress(began, timeout)
         try:
             yield
         finally:
             self._acquisition_turns.release()
 
-    def _wait_for(self, semaphore: threading.Semaphore, timeout: float) -> None:
-        """Waits as long as the requests ahead get answers."""
-        while not semaphore.acquire(timeout=timeout):
-            if clock() > self._answered + timeout:
-                raise NoAnswer(f"the database has answered no request for {timeout:.1f} seconds")
+    def _take_slot_or_spare(self, timeout: float) -> Connection | None:
+        """Returns a spare connection, or None once the caller has one of the usual slots."""
+        began = clock()
+        may_try_spare = True
+        while not self._slots.acquire(timeout=max(self._time_until_spare(), SPARE_POLL_INTERVAL)):
+            self._require_progress(began, timeout)
+            if may_try_spare and self._time_until_spare() <= 0 and self._spares.acquire(blocking=False):
+                may_try_spare = False
+                try:
+                    return open_connection(self._connect, timeout)
+                except BaseException as error:
+                    self._spares.release()
+                    if not _may_be_connection_limit(error):
+                        raise
+        self._slot_taken_at = clock()
+        return None
+
+    def _time_until_spare(self) -> float:
+        return self._slot_taken_at + SPARE_DELAY - clock()
+
+    def _require_progress(self, began: float, timeout: float) -> None:
+        """A request waits as long as the requests ahead get answers."""
+        if clock() >= max(began, self._answered) + timeout:
+            raise NoAnswer(f"the database has answered no request for {timeout:.1f} seconds")
 
     def wait_for_interrupted(self) -> None:
         """Waits until the server has finished the requests whose callers were interrupted."""
@@ -92,6 +124,11 @@ class Pool:
                 return connection
             connection.close()
         return None
+
+
+def _may_be_connection_limit(error: BaseException) -> bool:
+    """libpq gives no SQLSTATE for a failed login, and a pooler may just leave it waiting."""
+    return is_database_error(error) or lost_answer(error)
 
 
 def needs_new_session(error: BaseException) -> bool:

@@ -47,6 +47,8 @@ class AsyncpgGuard(Guard):
         if not sql.startswith("select"):
             await _execute(self.connection, sql)
             return False
+        if not parameters:  # This needs no prepared statement.
+            return bool(await _execute(self.connection, sql) != "SELECT 0")
         sql %= tuple(f"${number + 1}" for number in range(len(parameters)))
         if statement := _statements.get(self.connection, {}).get(sql):
             return bool(await _fetch_prepared(statement, *parameters))

@@ -11,6 +11,7 @@ A transaction on a standby enters no fence. It cannot write, not even after the 
 
 The protocol is written once, as coroutines. With a blocking driver they never suspend: see `complete`.
 psycopg.py, psycopg2.py and asyncpg.py hook it into the drivers. pipeline.py saves round trips.
+required_lease.py has the rules for statements without a lease.
 """
 
 from __future__ import annotations
@@ -26,13 +27,14 @@ from .._drivers import Secret, array, was_disconnected
 from .._lease.commits import sending
 from .._lease.context import held, is_subject_to_leaders
 from .._lease.enter import for_each, naming_missing_grant
-from .._lease.errors import INSUFFICIENT_PRIVILEGE, Error, LeaseLost, logger, sqlstate
+from .._lease.errors import INSUFFICIENT_PRIVILEGE, Error, LeaseLost, logger, message, sqlstate
 from .._lease.grant import Store
 from .._lease.leaders import warn_of_missing_lease
 from .._lease.lease import Lease
 from .._lease.transactions import forget_ended_transaction
 from .._threads import wait_in_thread
 from .methods import complete
+from .required_lease import HAS_UNFENCED_WRITE, may_write, no_lease, require_checkable
 from .statement import Kind, Preamble, Statement, Text, classify, has_commit
 
 Result = TypeVar("Result")
@@ -73,12 +75,15 @@ _HAS_SESSION = f"""{_IS_DIRECT}
 _ABORT = "do $$ begin raise 'an earlier statement of this transaction failed'; end $$"
 
 _READ_ONLY = "25006"
+_ABORTED = "25P02"
 # The statement cannot run inside a transaction block, or has tried to commit.
 _NEEDS_AUTOCOMMIT = ("25001", "2D000")
 
 
 class GuardedStore(Store, Protocol):
     """The database of a guarded connection, with what the application's framework knows."""
+
+    requires_lease: bool
 
     def is_guarded(self) -> bool: ...
 
@@ -98,6 +103,11 @@ class Session:
 
 
 sessions: weakref.WeakKeyDictionary[Any, Session] = weakref.WeakKeyDictionary()
+
+
+def needs_guard(store: GuardedStore) -> bool:
+    """Whether the running code must not write past the guard."""
+    return store.requires_lease or bool(held())
 
 
 def committing(connection: Any) -> AbstractContextManager[None]:
@@ -175,10 +185,10 @@ class Guard(ABC):
         """Sends a statement under the guard. `send` may be called again, if the first try changed nothing."""
         statement = await self._read(text)
         if statement is None:
-            if not self._leases:
-                return await send()
-            with committing(self.connection) if has_commit(text()) else sending(commits=False):
-                return await send()
+            if not self._requires_lease():
+                return await self._send_as_it_is(text, send)
+            async with self._requiring_lease(text()):
+                return await self._send_as_it_is(text, send)
         if statement.is_plain and (results := await self._run_at_once(send)):
             return results[0]
         try:
@@ -188,6 +198,12 @@ class Guard(ABC):
             if not (self.owns_transaction() and sqlstate(error) in _NEEDS_AUTOCOMMIT):
                 raise
         async with self._in_session():
+            return await send()
+
+    async def _send_as_it_is(self, text: Callable[[], Text], send: Callable[[], Awaitable[Result]]) -> Result:
+        if not self._leases:
+            return await send()
+        with committing(self.connection) if has_commit(text()) else sending(commits=False):
             return await send()
 
     def run_blocking(self, text: Callable[[], Text], send: Callable[[], Result]) -> Result:
@@ -201,7 +217,8 @@ class Guard(ABC):
         """Guards the statement that the block sends."""
         statement = await self._read(text)
         if statement is None:
-            yield
+            async with self._requiring_lease(text()) if self._requires_lease() else nullcontext():
+                yield
         elif (is_streamed or statement.copies_written_rows) and await self._can_stream_in_session():
             async with self._session_entered():
                 yield
@@ -215,6 +232,59 @@ class Guard(ABC):
         is_entered = all(lease.tokens in self.session.entered for lease in self._leases)
         if not is_entered and await self.execute(_HAS_WRITTEN):
             await self._enter()
+
+    async def require_fence(self) -> None:
+        """Call it before a commit. With `require_lease`, it rolls back a write that has no token."""
+        is_entered = self.session.entered and self.is_marked() and not self.is_pipelined()
+        if is_entered or not (self._requires_lease() and self.is_in_transaction()):
+            return
+        try:
+            await self._check_for_fence()
+        except Exception as error:
+            if sqlstate(error) == _ABORTED:  # The commit will be a rollback.
+                return
+            with suppress(Exception):  # A commit that fails ends the transaction.
+                await self.execute("rollback")
+            raise
+
+    async def _check_for_fence(self) -> None:
+        with sending(commits=False):
+            if not await self.execute(HAS_UNFENCED_WRITE):
+                return
+            await self._read(lambda: "commit")
+            if not self._leases:
+                raise no_lease("a transaction has written or locked rows, and was rolled back")
+            # A rollback to a savepoint can leave the fences, and the transaction still counts as a writer.
+            await self._enter()
+
+    def _requires_lease(self) -> bool:
+        return self.session.store.requires_lease and self.session.store.is_guarded()
+
+    @asynccontextmanager
+    async def _requiring_lease(self, text: Text) -> AsyncIterator[None]:
+        """For a statement that enters no fence: it has no lease, or only controls the transaction."""
+        if not self._leases:
+            require_checkable(text, is_pipelined=self.is_pipelined(), is_autocommit=self.is_autocommit())
+        if has_commit(text):
+            await self.require_fence()
+        if not (self.is_autocommit() and may_write(text)):
+            yield
+            return
+        self._has_begun = True
+        try:
+            await self.execute("begin")
+            yield
+            if self.owns_transaction():
+                await self._check_for_fence()
+        except BaseException as error:
+            with suppress(Exception):
+                await self._end("rollback")
+            if self.owns_transaction() and sqlstate(error) in _NEEDS_AUTOCOMMIT:
+                raise no_lease(
+                    f"cannot check a statement that needs autocommit ({message(error)})"
+                ) from error
+            raise
+        await self._end("commit")
 
     async def _read(self, text: Callable[[], Text]) -> Statement | None:
         """Finds the caller's leases of this database. Returns None if the statement needs no guard."""
@@ -456,7 +526,7 @@ class Guard(ABC):
                 with naming_missing_grant():
                     await self._leave()
             except Exception as error:
-                if sqlstate(error) != "25P02":
+                if sqlstate(error) != _ABORTED:
                     raise
                 # An aborted transaction runs nothing. The program gets another one to roll back.
                 await self.execute("rollback")

@@ -9,8 +9,7 @@ from types import ModuleType
 from typing import Any
 
 from .._drivers import unwrap
-from .._lease.context import held
-from .guard import GuardedStore, Session, sessions
+from .guard import GuardedStore, Session, needs_guard, sessions
 
 
 def guard_connection(connection: Any, store: GuardedStore) -> None:
@@ -20,7 +19,9 @@ def guard_connection(connection: Any, store: GuardedStore) -> None:
         driver.hook(connection)
         if connection not in sessions:
             sessions.setdefault(connection, Session(store, driver.new_mutex(connection)))
-    elif held():
+        elif store.requires_lease:  # The engines of `execution_options` share one pool.
+            sessions[connection].store = store
+    elif needs_guard(store):
         raise TypeError(f"cannot guard a {type(connection).__name__}: use psycopg, psycopg2 or asyncpg")
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any
 
 import psycopg
@@ -23,6 +24,9 @@ _ENTER = f"""
            set_config('{MARK}', 'on', true), bool_and({ENTER_ON_PRIMARY})
       from unnest(%s::text[], %s::text[]) held(fence, token)"""
 _EMPTY_QUERY = "-- fencegate: restart the idle timeout"
+
+# Whether the running commit is the guard's own, of a transaction that has entered its fences.
+is_own_commit = ContextVar("fencegate.own_commit", default=False)
 
 
 class Pipeline:
@@ -78,9 +82,11 @@ class Pipeline:
             # Some versions of psycopg remember a preparation that has failed in a pipeline, until a rollback
             # drops all prepared statements. A constraint fails later than that, so a commit can end it.
             is_commit = status == TransactionStatus.INTRANS or isinstance(self._error, psycopg.IntegrityError)
+            before = is_own_commit.set(True)
             try:
                 await self._call(connection.commit if is_commit else connection.rollback)
             finally:
+                is_own_commit.reset(before)
                 # An open transaction would swallow the later writes of the application.
                 if connection.info.transaction_status != TransactionStatus.IDLE:
                     connection.pgconn.finish()

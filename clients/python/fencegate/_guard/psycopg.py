@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, aclosing, asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, aclosing, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -19,9 +20,9 @@ from psycopg.pq import TransactionStatus
 
 from .._drivers import Secret, plain_cursor, unwrap
 from .._lease.transactions import note_commit
-from .guard import MARK, Guard, Tokens, committing, sessions
-from .methods import Method, blocking, replace_method, within, within_async
-from .pipeline import Pipeline
+from .guard import MARK, Guard, Session, Tokens, committing, sessions
+from .methods import Method, blocking, complete, replace_method, within, within_async
+from .pipeline import Pipeline, is_own_commit
 from .statement import Text, has_returning
 from .writes import Completion, observing
 
@@ -29,6 +30,9 @@ from .writes import Completion, observing
 _Cursor, _AsyncCursor = unwrap(psycopg.Cursor), unwrap(psycopg.AsyncCursor)
 _execute, _execute_async = unwrap(_Cursor.execute), unwrap(_AsyncCursor.execute)
 _HAS_PIPELINE = psycopg.Pipeline.is_supported()
+
+# The `transaction()` blocks that have a savepoint's name, and have also begun their transaction.
+_named_outermost_blocks: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
 def hook(connection: Any) -> None:
@@ -247,17 +251,78 @@ def _beginning(connection: Any, xid: object) -> AbstractContextManager[None]:
 
 
 def _entering_block(block: Any) -> AbstractContextManager[None]:
+    if block.savepoint_name and block.connection.info.transaction_status == TransactionStatus.IDLE:
+        _named_outermost_blocks.add(block)
     return observing(block.connection, lambda: f'savepoint "{block.savepoint_name}"')
 
 
 def _leaving_block(block: Any, _kind: object, error: object, _trace: object) -> AbstractContextManager[None]:
     name = f'"{block.savepoint_name}"'
     rollback = f"rollback to {name}; " if error or block.force_rollback else ""
-    if not (rollback or block.savepoint_name):  # The outermost block commits.
+    if _block_commits(block, error):
         note_commit(block.connection)
     return observing(block.connection, lambda: f"{rollback}release {name}")
 
 
+def _block_commits(block: Any, error: object) -> bool:
+    is_outermost = not block.savepoint_name or block in _named_outermost_blocks
+    return is_outermost and not (error or block.force_rollback)
+
+
+def _session_to_check(sender: Any, arguments: tuple[Any, ...]) -> Session | None:
+    """For `require_lease`. The sender is a connection that commits, or a `transaction()` block that ends."""
+    session = sessions.get(sender.connection)
+    if not (session and session.store.requires_lease) or is_own_commit.get():
+        return None
+    return session if sender is sender.connection or _block_commits(sender, arguments[1]) else None
+
+
+def _roll_back(name: str, original: Method, sender: Any, error: BaseException) -> Any:
+    """Takes the place of a refused commit, so that psycopg knows that the transaction has ended."""
+    if sender is not sender.connection:
+        return original(sender, type(error), error, error.__traceback__)
+    return sender.rollback() if name == "commit" else sender.tpc_rollback()
+
+
+def _check_commit(name: str, original: Method) -> Method:
+    def commit(sender: Any, *arguments: Any, **options: Any) -> Any:
+        session = _session_to_check(sender, arguments)
+        if session is None:
+            return original(sender, *arguments, **options)
+        with session.mutex:
+            try:
+                complete(PsycopgGuard(sender.connection, session).require_fence())
+            except BaseException as error:
+                with suppress(psycopg.Error):
+                    _roll_back(name, original, sender, error)
+                raise
+            return original(sender, *arguments, **options)
+
+    return commit
+
+
+def _check_commit_async(name: str, original: Method) -> Method:
+    async def commit(sender: Any, *arguments: Any, **options: Any) -> Any:
+        session = _session_to_check(sender, arguments)
+        if session is None:
+            return await original(sender, *arguments, **options)
+        async with session.mutex:
+            try:
+                await AsyncPsycopgGuard(sender.connection, session).require_fence()
+            except BaseException as error:
+                with suppress(psycopg.Error):
+                    await _roll_back(name, original, sender, error)
+                raise
+            return await original(sender, *arguments, **options)
+
+    return commit
+
+
+for _name in ("commit", "tpc_prepare", "tpc_commit"):
+    replace_method(unwrap(psycopg.Connection), _name, partial(_check_commit, _name))
+    replace_method(unwrap(psycopg.AsyncConnection), _name, partial(_check_commit_async, _name))
+replace_method(psycopg.Transaction, "__exit__", partial(_check_commit, "__exit__"))
+replace_method(psycopg.AsyncTransaction, "__aexit__", partial(_check_commit_async, "__aexit__"))
 replace_method(unwrap(psycopg.Connection), "commit", within(_committing))
 replace_method(unwrap(psycopg.Connection), "tpc_begin", within(_beginning))
 replace_method(psycopg.Transaction, "__enter__", within(_entering_block))

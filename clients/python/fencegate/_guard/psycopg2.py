@@ -15,16 +15,16 @@ import functools
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from typing import Any
 
 from psycopg2 import extensions, sql
 
 from .._drivers import Secret, unwrap
 from .._lease.context import held
-from .._lease.errors import LeaseLost, logger
+from .._lease.errors import logger
 from .._lease.transactions import note_commit, transactions
-from .guard import MARK, Guard, GuardedStore, Session, committing, sessions
+from .guard import MARK, Guard, GuardedStore, Session, committing, needs_guard, sessions
 from .methods import Method, blocking, complete
 from .statement import Text
 from .writes import Completion, observing
@@ -115,16 +115,21 @@ def add_factory(parameters: MutableMapping[str, Any]) -> None:
 
 
 def before_commit(connection: Any, *, is_two_phase: bool = False) -> None:
-    """Enters the fences, if the transaction has written past the guarded cursors."""
+    """Enters the fences, if the transaction has written past the guarded cursors. Applies `require_lease`."""
     session = sessions.get(connection := unwrap(connection))
     note_commit(connection)
     if transaction := transactions.get(connection):  # An unguarded cursor may begin the next one.
         transaction.forget_writes()
-    if session and held() and connection.info.transaction_status == extensions.TRANSACTION_STATUS_INTRANS:
+    if not (session and needs_guard(session.store)):
+        return
+    if connection.info.transaction_status == extensions.TRANSACTION_STATUS_INTRANS:
+        guard = Psycopg2Guard(connection, session)
         try:
             with session.mutex:
-                complete(Psycopg2Guard(connection, session).enter_before_commit())
-        except LeaseLost:
+                if held():
+                    complete(guard.enter_before_commit())
+                complete(guard.require_fence())
+        except Exception:
             with suppress(Exception):  # A commit that fails ends the transaction.
                 connection.tpc_rollback() if is_two_phase else connection.rollback()
             raise
@@ -219,7 +224,7 @@ def _guard_cursor_method(base: Any, name: str) -> Method:
         if session is None:
             with observed:
                 return send()
-        if session.store not in _warned and is_plain(cursor.connection) and held():
+        if session.store not in _warned and is_plain(cursor.connection) and needs_guard(session.store):
             _warn_of_plain_connection(session.store)
         guard = Psycopg2Guard(cursor.connection, session, mogrify if name == "execute" else None)
         with session.mutex, observed:
@@ -251,9 +256,12 @@ def _execute_each(
 
 def _guard_commit(base: Any, name: str) -> Method:
     def commit(connection: Any, *arguments: Any) -> Any:
-        before_commit(connection, is_two_phase=name != "commit")
-        with committing(connection):
-            return getattr(base, name)(connection, *arguments)
+        session = sessions.get(connection)
+        # Another thread must not write between the check and the commit.
+        with session.mutex if session and session.store.requires_lease else nullcontext():
+            before_commit(connection, is_two_phase=name != "commit")
+            with committing(connection):
+                return getattr(base, name)(connection, *arguments)
 
     return commit
 

@@ -14,7 +14,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from .errors import Error, LeaseLost, OutcomeUnknown, is_database_error, is_fatal, lost_answer, sqlstate
+from .errors import (
+    UNKNOWN_OUTCOME_REMEDY,
+    Error,
+    LeaseLost,
+    OpenTransaction,
+    OutcomeUnknown,
+    is_database_error,
+    is_fatal,
+    lost_answer,
+    sqlstate,
+)
+from .transactions import OpenTransactions
 
 # The attribute of a driver's error in which the guard notes whether a commit had been sent.
 _NOTE = "_fencegate_commits"
@@ -27,6 +38,10 @@ class CommitOutcomeUnknown(OutcomeUnknown):
 
 class LeaseLostAndOutcomeUnknown(LeaseLost, OutcomeUnknown):
     """The lock was lost, and the client cannot see whether a commit was under way."""
+
+
+class OpenTransactionAndOutcomeUnknown(OpenTransaction, OutcomeUnknown):
+    """Postgres has an open write under the lease, which may be a commit whose connection has broken."""
 
 
 @contextmanager
@@ -43,10 +58,19 @@ def sending(*, commits: bool) -> Iterator[None]:
 def explain_loss(loss: LeaseLost, error: BaseException | None) -> Error:
     """Returns the error for a block that has ended with `error`, and whose lease is lost."""
     commits = {_was_committing(cause) for cause in _breaks(error)}
-    text = f"{loss}. A connection broke, so a commit that was under way may have succeeded: check your data"
+    doubt = "A connection broke, so a commit that was under way may have succeeded"
+    text = f"{loss}. {doubt}: {UNKNOWN_OUTCOME_REMEDY}"
     if True in commits:
         return CommitOutcomeUnknown(text)
     return LeaseLostAndOutcomeUnknown(text, fences=loss.fences) if None in commits else loss
+
+
+def explain_open_write(text: str, transactions: OpenTransactions) -> OpenTransaction:
+    """The outcome is certain only if the client has seen the write in a transaction that is left open."""
+    if transactions.has_any_written():
+        return OpenTransaction(text)
+    doubt = "If its connection broke during the commit, it may still succeed"
+    return OpenTransactionAndOutcomeUnknown(f"{text}. {doubt}: {UNKNOWN_OUTCOME_REMEDY}")
 
 
 def _was_committing(error: BaseException) -> bool | None:

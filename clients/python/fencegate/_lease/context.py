@@ -108,6 +108,11 @@ def begin_block(lease: Lease) -> None:
         _let_greenlets_inherit()
 
 
+def is_in_block(lease: Lease) -> bool:
+    """Whether the running code has the context in which the lease's block began, or a copy of it."""
+    return lease in _held.get()
+
+
 def end_block(lease: Lease) -> None:
     _blocks[lease].has_ended_elsewhere = holder_of(lease) != current()
     _held.set(tuple(other for other in _held.get() if other is not lease))

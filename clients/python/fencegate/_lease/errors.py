@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import re
@@ -16,6 +17,8 @@ _DRIVERS = {"psycopg", "psycopg2", "asyncpg"}
 
 INSUFFICIENT_PRIVILEGE = "42501"
 GRANT_REMEDY = "run `grant usage on schema fencegate to ROLE`"
+# A new lease waits for the transactions of the last one, or terminates them.
+UNKNOWN_OUTCOME_REMEDY = "acquire a new lease, and only then read the data to find out"
 
 # libpq gives no SQLSTATE for a failed login, so only the text tells a rejection from an outage.
 _REJECTED_LOGIN = re.compile(
@@ -69,6 +72,10 @@ class LeaseLost(Error):
         self.fences = fences
 
 
+class NoLease(Error):
+    """With `require_lease`, code without a lease has tried to write. That write was not committed."""
+
+
 class AlreadyCompleted(Error):
     """An earlier transaction of this run has committed `complete`, so the job has succeeded.
 
@@ -91,7 +98,8 @@ class NotSent(NoAnswer):
 class OutcomeUnknown(NoAnswer):
     """A write or a job may have succeeded or not: no server has told which."""
 
-    # If false, the write is over, so a read shows whether it has happened.
+    # If false, the write is over, so a read shows whether it has happened. If true, only a read under a
+    # new lease does.
     may_still_commit = True
 
 
@@ -113,6 +121,11 @@ class GatewayUnavailable(GatewayError, NoAnswer):
 
 class OldSchema(Error):
     """The database lacks a function that the client has called."""
+
+
+@functools.lru_cache(1000)
+def warn_once(text: str) -> None:
+    logger.warning("%s", text)
 
 
 def framework_remedy() -> str:
@@ -181,6 +194,8 @@ def is_rejected_login(error: BaseException) -> bool:
 
 def lost_answer(error: BaseException) -> bool:
     """Whether the connection broke. Then the statement may have been executed all the same."""
+    if isinstance(error, OpenTransaction):  # It may be an OutcomeUnknown, but the server has responded.
+        return False
     state = sqlstate(error)
     if state:
         # 08: connection failures. 57P: the server stops, starts or is a standby. 53300: it has too many

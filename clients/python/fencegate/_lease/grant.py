@@ -88,6 +88,10 @@ class Grant(ABC):
     def refresh(self) -> None:
         """Queries whether the lease is lost, if it has no deadline until which it is sure to last."""
 
+    def is_current(self, fence: str, token: str) -> bool:
+        """Queries the lock service about a token that another process renews. True if there is no service."""
+        return True
+
     def may_be_lost(self) -> bool:
         return self.state is not State.HELD or clock() >= self.limit
 

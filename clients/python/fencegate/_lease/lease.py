@@ -6,7 +6,6 @@ Methods with an underscore are for the other rooms. Attributes with one are priv
 from __future__ import annotations
 
 import functools
-import inspect
 import math
 import os
 import time
@@ -20,9 +19,10 @@ from .._threads import clock, wait_in_thread
 from .commits import LeaseLostAndOutcomeUnknown
 from .context import held, holding
 from .enter import AsyncConnection, call, driver_connection, is_in_test_case, naming_missing_grant
-from .errors import AlreadyCompleted, LeaseLost, is_outage, message, sqlstate
+from .errors import UNKNOWN_OUTCOME_REMEDY, AlreadyCompleted, LeaseLost, is_outage, message, sqlstate
 from .grant import Grant, RunReport, State, Store
 from .refusal_reasons import refusal_reason
+from .returned import continued, is_async, is_generator
 from .row_request import RowRequest, RowResponse, fence_path, without_blocking
 from .row_transaction import RowTransaction
 from .table import AsyncTable, Columns, Table
@@ -68,6 +68,7 @@ class Lease:
         # Its token was current when the job around it committed `complete`, so a later loss is no failure.
         self._has_completed_outer_job = False
         self._may_have_written = False
+        self._has_explicit_use = False
         self._is_release_unconfirmed = False
         self._transactions = OpenTransactions()
         self._observe: Callable[[Any], None] | None = None
@@ -85,7 +86,7 @@ class Lease:
 
     @property
     def lost(self) -> bool:
-        """Whether another client may have the lock. Answers at once. A forked process does not know."""
+        """Whether another client may have the lock. Answers at once. In a forked process, use `check`."""
         is_lost = self._is_lost()
         self._was_seen_lost |= is_lost
         return is_lost
@@ -96,6 +97,8 @@ class Lease:
         if self.lost:
             raise self._loss()
         self._verify_shared_fences()
+        if self._process != os.getpid():
+            self._verify_fences_of_parent()
 
     def wait(self, seconds: float | None = None) -> bool:
         """Sleeps until the lock is lost, or for this time. Returns whether it is lost."""
@@ -131,6 +134,7 @@ class Lease:
         return RowTransaction(self, [lease for lease in held() if lease._request_rows == self._request_rows])
 
     def _send(self, request: RowRequest) -> RowResponse:
+        self._has_explicit_use = True
         if request.method != "GET":
             for lease in (self, *request.leases.values()):
                 lease._may_have_written = True
@@ -162,23 +166,24 @@ class Lease:
 
     def wrap(self, function: Function) -> Function:
         """Returns a function that runs under this lock and the caller's other locks, in any thread."""
+        self._has_explicit_use = True
         leases = held() if self in held() else (*held(), self)
 
         @functools.wraps(function)
         def call(*arguments: Any, **options: Any) -> Any:
             with holding(leases):
-                return function(*arguments, **options)
+                return continued(leases, function, function(*arguments, **options))
 
         @functools.wraps(function)
         async def call_async(*arguments: Any, **options: Any) -> Any:
             with holding(leases):
-                return await function(*arguments, **options)
+                return continued(leases, function, await function(*arguments, **options))
 
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        if is_generator(function):
             raise TypeError(
                 "wrap the function that iterates, not the generator: it would run without the lock"
             )
-        return cast(Function, call_async if inspect.iscoroutinefunction(function) else call)
+        return cast(Function, call_async if is_async(function) else call)
 
     @overload
     def enter(self, connection: AsyncConnection) -> Awaitable[None]: ...  # type: ignore[overload-overlap]
@@ -233,6 +238,7 @@ class Lease:
             await call(connection, "complete", self.tokens)
 
     def _enter(self, connection: Any) -> Awaitable[None] | None:
+        self._has_explicit_use = True
         forget_ended_transaction(driver_connection(connection))
         # It raises no error, which would abort the transaction: after a restart, a renewal is the remedy.
         with naming_missing_grant():
@@ -313,6 +319,10 @@ class Lease:
         """There are none after a fork: they belong to the parent."""
         return self._transactions if self._process == os.getpid() else OpenTransactions()
 
+    def _relies_on_context(self) -> bool:
+        """Whether the token can have reached the database only through the context of its block."""
+        return self._store() is not None and not self._has_explicit_use
+
     def _may_have_completed(self) -> bool:
         return self._has_called_complete
 
@@ -358,10 +368,26 @@ class Lease:
 
     def _verify_shared_fences(self) -> None:
         """Raises LeaseLost if the database refuses a fence that another process renews."""
-        if store := self._store():
-            for fence in self.tokens.keys() - self._grant.fences:
+        store = self._store()
+        for fence in self.tokens.keys() - self._grant.fences:
+            if store:
                 with self._refusing(fence):
                     store.verify(fence, self.tokens[fence])
+            else:
+                self._require_current(fence)
+
+    def _verify_fences_of_parent(self) -> None:
+        """A forked process sees no renewals. In an outage, it relies on the deadline from before the fork."""
+        try:
+            for fence in self._grant.fences:
+                self._require_current(fence)
+        except Exception as error:
+            if not is_outage(error) or self._grant.may_be_lost():
+                raise
+
+    def _require_current(self, fence: str) -> None:
+        if not self._grant.is_current(fence, self.tokens[fence]):
+            raise self._note_refusal(f'the lock "{fence}" was lost: its token is no longer current')
 
     @contextmanager
     def _refusing(self, fence: str) -> Iterator[None]:
@@ -383,7 +409,7 @@ class Lease:
     def _loss_after_cancellation(self) -> LeaseLost:
         if not self._may_have_written:
             return self._loss()
-        text = f"{self._loss()}. A write that was under way may have succeeded"
+        text = f"{self._loss()}. A write that was under way may have succeeded: {UNKNOWN_OUTCOME_REMEDY}"
         return self._claim(LeaseLostAndOutcomeUnknown(text, fences=tuple(self.tokens)))
 
     def _loss(self) -> LeaseLost:

@@ -95,6 +95,9 @@ class OpenTransactions:
     def has_any_written(self) -> bool:
         return any(transaction.has_written for transaction in self._snapshot().values())
 
+    def has_committable_write(self) -> bool:
+        return any(each.has_written for each in {*self._snapshot().values()}.difference(self.rolled_back()))
+
     def disconnected(self) -> list[Transaction]:
         """For a moment, the response to another thread's statement looks like a disconnection, too."""
         return [each for connection, each in self._snapshot().items() if _seems_disconnected(connection)]

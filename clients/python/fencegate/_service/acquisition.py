@@ -18,7 +18,7 @@ from .._lease.lease import Lease
 from .._threads import clock, in_thread, join_at_exit
 from .database import Database
 from .local_queue import local_queue
-from .outer import OuterGrant, outer_fences, outer_tokens
+from .outer import OuterGrant, outer_tokens
 from .refusals import default_label
 from .service import LockService, Options, OwnGrant
 
@@ -178,16 +178,14 @@ class Acquisition:
         return _acquired[lease][0] is self._service or bool(database and database.is_same(lease._store()))
 
     def _acquire(self) -> tuple[dict[str, str], Grant]:
-        wanted, database = self.fences, self._service.database
-        outer = (
-            outer_tokens(database, self._candidates(), is_slot=bool(self.options.limit)) if database else {}
-        )
-        if self.options.once_for is not None and (outer if database else wanted[0] in outer_fences()):
+        wanted = self.fences
+        outer = outer_tokens(self._service, self._candidates(), is_slot=bool(self.options.limit))
+        if self.options.once_for is not None and outer:
             raise Error(
                 f'`fencegate run` holds the lock "{wanted[0]}", so only it can record the run: give it '
                 "--once-for TIME, and call the work directly"
             )
-        if not (database and outer):
+        if not outer:
             grant = self._acquire_own()
             return dict(zip(grant.fences, grant.tokens, strict=True)), grant
         # All threads of the job share the lease of `fencegate run`, and have to take turns here.
@@ -196,7 +194,7 @@ class Acquisition:
                 turns.callback(self._wait_for_turn(fence).release)
             self.fences = [] if self.options.limit else [fence for fence in wanted if fence not in outer]
             rest = self._acquire_own() if self.fences else None
-            shared = OuterGrant(database, outer, rest, turns.pop_all().close)
+            shared = OuterGrant(self._service, outer, rest, turns.pop_all().close)
         tokens = {**outer, **dict(zip(rest.fences, rest.tokens, strict=True))} if rest else outer
         return tokens if self.options.limit else {fence: tokens[fence] for fence in wanted}, shared
 

@@ -28,7 +28,7 @@ from .._lease.refusal_reasons import RefusalReason, refusal_reason
 from .._threads import PerProcess, clock
 from .refusals import Refusals
 
-# For acquisitions and releases. Renewals and notifications have one more each.
+# For acquisitions and releases, without the pool's spare. Renewals and notifications have one more each.
 MAX_CONNECTIONS = 3
 # How long a write waits for `fencegate run` or a gateway to renew its lease after a restart of Postgres.
 RENEWAL_TIMEOUT = 3.0
@@ -66,7 +66,7 @@ class Database:
 
     def __init__(self, connect: Callable[[], Connection]) -> None:
         self._connect = connect
-        self._requests = PerProcess(lambda: Pool(connect, MAX_CONNECTIONS))
+        self._requests = PerProcess(lambda: Pool(connect, MAX_CONNECTIONS, spares=1))
         self._renewals = PerProcess(lambda: Pool(connect, 1))
         self._refusals = PerProcess(lambda: Refusals(connect))
         self._identity: Row | None = None
@@ -74,6 +74,8 @@ class Database:
         self.failed_at = -math.inf
         # Whether the server has ever accepted the login.
         self.has_logged_in = False
+        # Whether any client of the guarded pool has the option `require_lease`.
+        self.requires_lease = False
 
     def prepare(self) -> None:
         """Called before a block acquires a lock, in the thread that will write."""
@@ -141,6 +143,10 @@ class Database:
                 return reason
             raise
         return None
+
+    def is_current(self, fence: str, token: str) -> bool:
+        reason = self.refusal(fence, token)
+        return reason is None or not reason.is_final
 
     def await_renewal(self, tokens: Iterable[tuple[str, str]]) -> None:
         """After a restart of Postgres, waits until another process has renewed these fences and tokens."""

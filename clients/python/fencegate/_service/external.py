@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import math
+import threading
 import uuid
 from collections.abc import Callable
+from concurrent import futures
+from typing import Any
 
 from .._connection.connection import REQUEST_TIMEOUT, Parameters
 from .._drivers import Secret
-from .._lease.errors import LeaseLost
+from .._lease.errors import LeaseLost, NoAnswer
 from .._lease.token import Token
 from . import takeovers
 from .postgres import Postgres
 from .refusals import default_label
 from .service import OwnGrant
+
+RENEWAL_TIMEOUT = 10.0
 
 _STATE = "select number::text, server_run, generation::text from fencegate.fence_state({fence})"
 _TAKE = """
@@ -21,14 +28,55 @@ _TAKE = """
                           label => {label}, nonce => {nonce}::uuid)"""
 
 
+class ExternalLock:
+    """Calls the application's `renew`. The lock is lost if that raises an error, or returns exactly False."""
+
+    def __init__(self, name: str, renew: Callable[[], Any]) -> None:
+        self._name = name
+        self._renew = renew
+        # The event loop that has awaited `renew`, and its thread.
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._loop_thread: threading.Thread | None = None
+
+    def confirm(self) -> bool:
+        """Raises an error if the lock is lost. Returns false if this thread cannot await the result."""
+        if self._loop and self._loop_thread is not threading.current_thread():
+            return asyncio.run_coroutine_threadsafe(self.confirm_async(), self._loop).result(RENEWAL_TIMEOUT)
+        result = self._renew()  # In this thread: redis-py keeps the token of a lock for each thread.
+        if inspect.iscoroutine(result):
+            result.close()
+        return not inspect.isawaitable(result) and self._is_confirmation(result)
+
+    async def confirm_async(self) -> bool:
+        result = self._renew()
+        must_await = inspect.isawaitable(result)
+        while must_await:
+            self._loop = asyncio.get_running_loop()
+            self._loop_thread = threading.current_thread()
+            try:
+                result = await asyncio.wait_for(result, RENEWAL_TIMEOUT)
+            except asyncio.TimeoutError as error:
+                raise NoAnswer(
+                    f'`renew` of the lock "{self._name}" has timed out: check its lock service'
+                ) from error
+            # An `async def` may return the renewal without awaiting it.
+            must_await = inspect.iscoroutine(result) or asyncio.isfuture(result)
+        return self._is_confirmation(result)
+
+    def _is_confirmation(self, result: object) -> bool:
+        if result is False:
+            raise LeaseLost(f'the lock "{self._name}" was lost: `renew` returned False', fences=(self._name,))
+        return not isinstance(result, futures.Future)
+
+
 class ExternalGrant(OwnGrant):
     """It has no ttl: the application renews the external lock."""
 
     service: Postgres
 
-    def __init__(self, service: Postgres, fence: str, token: str, renew: Callable[[], object] | None) -> None:
+    def __init__(self, service: Postgres, fence: str, token: str, lock: ExternalLock | None) -> None:
         super().__init__(service, [fence], [Token(token)], math.inf, math.inf)
-        self._renew = renew
+        self._lock = lock
 
     def renewal_time(self) -> float:
         """It is only polled, and released at the exit."""
@@ -40,10 +88,9 @@ class ExternalGrant(OwnGrant):
 
     def renew_after_restart(self) -> bool:
         """Without `renew`, the client cannot tell whether the application still has the external lock."""
-        if self._renew is None:
-            return False
         try:
-            self._renew()
+            if not (self._lock and self._lock.confirm()):
+                return False
         except Exception:
             return False  # That lock is lost, and `enter` says that the token was not renewed.
         return super().renew_after_restart()

@@ -11,6 +11,7 @@ import urllib.parse
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from ssl import SSLContext
+from typing import TypeVar
 
 from .._connection.connection import REQUEST_TIMEOUT
 from .._connection.credential import Credential
@@ -27,8 +28,10 @@ from .database import Database
 from .holder import Holder, holder_in_status
 from .postgres import describe_holder
 from .renewer import MAX_CONCURRENT_RENEWALS, renewal_timeout
-from .rows import LEASE_IS_OVER, RowExchange
+from .rows import LEASE_IS_OVER, NEEDS_RENEWAL, RowExchange
 from .service import LONGEST_SILENCE, LockService, OwnGrant
+
+Result = TypeVar("Result")
 
 # Of one request. Many proxies give up after a minute.
 MAX_WAIT = 50.0
@@ -103,10 +106,29 @@ class Gateway(LockService):
         )
 
     def holder(self, fence: str) -> Holder | None:
+        return self._retry(lambda: self._request_holder(fence))
+
+    def is_current(self, fence: str, token: str) -> bool:
+        if self.database:
+            return self.database.is_current(fence, token)
+        return self._retry(lambda: self._request_check(fence, token))
+
+    def _retry(self, request: Callable[[], Result]) -> Result:
         for _ in range(self._tries - 1):
             with suppress(NoAnswer):
-                return self._request_holder(fence)
-        return self._request_holder(fence)
+                return request()
+        return request()
+
+    def _request_check(self, fence: str, token: str) -> bool:
+        transport = self._requests.get()
+        answer = transport.request("POST", fence_path(fence, "check"), REQUEST_TIMEOUT, token=token)
+        if answer.status == 403:  # A key that may only lock finds out by a renewal.
+            return _renew(transport, fence, token, REQUEST_TIMEOUT) is not None
+        if answer.problem in LEASE_IS_OVER:
+            return False
+        if answer.status >= 300 and answer.problem not in NEEDS_RENEWAL:
+            raise answer.error()
+        return True
 
     def _request_holder(self, fence: str) -> Holder | None:
         answer = self._requests.get().request("GET", fence_path(fence), REQUEST_TIMEOUT)

@@ -7,30 +7,20 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 
 from .._lease.token import Token, is_token
-from .database import Database
-from .service import AdoptedGrant, OwnGrant
+from .service import AdoptedGrant, LockService, OwnGrant
 
 # fence/token/fence/token, the innermost last. Names and tokens contain no slash.
 LEASES_VARIABLE = "FENCEGATE_LEASES"
 
 
-def outer_fences() -> list[str]:
-    return os.environ.get(LEASES_VARIABLE, "").split("/")[::2]
-
-
-def outer_tokens(database: Database, fences: Sequence[str], *, is_slot: bool) -> dict[str, str]:
+def outer_tokens(service: LockService, fences: Sequence[str], *, is_slot: bool) -> dict[str, str]:
     """Returns the tokens that are current in this database: the same name may be a fence in another one."""
     parts = os.environ.get(LEASES_VARIABLE, "").split("/")
     found: dict[str, str] = {}
     for fence, token in zip(parts[::2], map(Token, parts[1::2]), strict=False):
-        if fence in fences and is_token(token) and _is_current(database, fence, token):
+        if fence in fences and is_token(token) and service.is_current(fence, token):
             found = {fence: token} if is_slot else {**found, fence: token}
     return found
-
-
-def _is_current(database: Database, fence: str, token: str) -> bool:
-    reason = database.refusal(fence, token)
-    return reason is None or not reason.is_final
 
 
 class OuterGrant(AdoptedGrant):
@@ -38,13 +28,14 @@ class OuterGrant(AdoptedGrant):
 
     def __init__(
         self,
-        database: Database,
+        service: LockService,
         tokens: Mapping[str, str],
         rest: OwnGrant | None,
         end_turn: Callable[[], None],
     ) -> None:
         """end_turn: lets the next thread of the job have the lock."""
-        super().__init__(database)
+        super().__init__(service.database)
+        self._service = service
         self._tokens, self._rest, self._end_turn = tokens, rest, weakref.finalize(self, end_turn)
         self.fences = rest.fences if rest else ()
 
@@ -56,8 +47,12 @@ class OuterGrant(AdoptedGrant):
     def may_be_lost(self) -> bool:
         return super().may_be_lost() or bool(self._rest and self._rest.may_be_lost())
 
+    def is_current(self, fence: str, token: str) -> bool:
+        return self._service.is_current(fence, token)
+
     def renew_after_restart(self) -> bool:
-        self.store.await_renewal(self._tokens.items())
+        if self.store:
+            self.store.await_renewal(self._tokens.items())
         return self._rest is None or self._rest.renew_after_restart()
 
     def release(self, *, failed: bool = False, unused: bool = False, may_be_in_use: bool = False) -> bool:

@@ -161,6 +161,9 @@ class Postgres(LockService):
     def holder(self, fence: str) -> Holder | None:
         return query_holder(self.database, fence)
 
+    def is_current(self, fence: str, token: str) -> bool:
+        return self.database.is_current(fence, token)
+
     def lock_held(self, acquisition: Acquisition) -> LockHeld:
         if not acquisition.options.may_skip:
             return describe_holder(self.database, acquisition)

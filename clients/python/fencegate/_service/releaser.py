@@ -20,10 +20,14 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from .._connection.connection import REQUEST_TIMEOUT
+from .._lease.commits import explain_open_write
 from .._lease.errors import LockHeld, OpenTransaction, framework_remedy, is_outage, logger, message, sqlstate
 from .._lease.grant import State
+from .._lease.lease import Lease
+from .._lease.transactions import OpenTransactions
 from .._threads import clock, in_thread, join_releasing_threads
 from .database import Usage
+from .uncommitted import persists
 
 if TYPE_CHECKING:
     from .service import LockService, OwnGrant
@@ -69,7 +73,7 @@ class Releaser:
                 usage = _usage(grant) if may_be_in_use else Usage.NONE
                 if usage is Usage.READ:
                     return self._release_after_reader(grant, failed)
-                if usage is Usage.WRITTEN and grant.is_job:  # A gateway would roll it back.
+                if usage is Usage.WRITTEN and (grant.is_job or _would_lose_write(grant, failed)):
                     raise open_transaction(grant)
                 return self._release_now(grant, failed, unused)
             except Exception as error:
@@ -194,10 +198,19 @@ class Releaser:
 
 
 def open_transaction(grant: OwnGrant) -> OpenTransaction:
-    return OpenTransaction(
+    lease = grant.owner and grant.owner()
+    return explain_open_write(
         f'commit before you release the lock "{grant.name}": a transaction that has written under it '
-        f"is still open{framework_remedy()}"
+        f"is still open{framework_remedy()}",
+        lease._open_transactions() if isinstance(lease, Lease) else OpenTransactions(),
     )
+
+
+def _would_lose_write(grant: OwnGrant, failed: bool) -> bool:
+    """Postgres rejects a release during an open write, but a gateway would roll that write back."""
+    if failed or not grant.service.disconnects_writers:
+        return False
+    return persists(lambda: _usage(grant) is Usage.WRITTEN)
 
 
 def _usage(grant: OwnGrant) -> Usage:

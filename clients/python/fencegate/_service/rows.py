@@ -17,6 +17,7 @@ from .._connection.http import Answer, Transport
 from .._drivers import Secret
 from .._lease import values
 from .._lease.errors import (
+    UNKNOWN_OUTCOME_REMEDY,
     AlreadyCompleted,
     Error,
     GatewayError,
@@ -37,7 +38,7 @@ RETRY_TIMEOUT = 30.0
 FIRST_PAUSE, MAX_PAUSE = 0.05, 1.0
 
 LEASE_IS_OVER = ("lease-lost", *(reason.problem for reason in REASONS if reason.is_final))
-_NEEDS_RENEWAL = [reason.problem for reason in REASONS if not reason.is_final]
+NEEDS_RENEWAL = [reason.problem for reason in REASONS if not reason.is_final]
 
 
 class RowExchange:
@@ -90,7 +91,7 @@ class RowExchange:
         """Returns whether another attempt may help."""
         if not isinstance(error, GatewayError) or error.problem is None:
             return isinstance(error, NoAnswer)
-        if error.problem in _NEEDS_RENEWAL:
+        if error.problem in NEEDS_RENEWAL:
             lease = self._refused_lease(error.details)
             lease._renew_after_restart()
             if lease._is_lost() and not self._doubts:
@@ -146,9 +147,12 @@ class RowExchange:
             self._doubts.append(may_still_commit)
 
     def _outcome_unknown(self, cause: Error) -> OutcomeUnknown:
-        remedy = "acquire the lock again, then read the data" if any(self._doubts) else "read the data"
+        remedy = UNKNOWN_OUTCOME_REMEDY if any(self._doubts) else "read the data to find out"
+        if any(self._doubts) and not self._lease._is_own():
+            remedy += ". Only the next `fencegate run` gets a new lease"
         error = OutcomeUnknown(
-            f'a write under the lock "{self._lease.name}" may have happened: {remedy} to find out ({cause})'
+            f'a write under the lock "{self._lease.name}" may have happened: {remedy}. Repeating the call '
+            f"could write twice, because each call has its own idempotency key ({cause})"
         )
         error.may_still_commit = any(self._doubts)
         return error

@@ -102,6 +102,9 @@ class OwnGrant(Grant):
     def may_be_lost(self) -> bool:
         return super().may_be_lost() or clock() >= self.deadline
 
+    def is_current(self, fence: str, token: str) -> bool:
+        return self.service.is_current(fence, token)
+
     def renew_after_restart(self) -> bool:
         return self.service.renew_after_restart(self)
 
@@ -117,11 +120,11 @@ class OwnGrant(Grant):
 class AdoptedGrant(Grant):
     """The lease of another process, which renews and releases it."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database | None) -> None:
         self._database = database
 
     @property
-    def store(self) -> Database:
+    def store(self) -> Database | None:
         return self._database
 
     def release(self, *, failed: bool = False, unused: bool = False, may_be_in_use: bool = False) -> bool:
@@ -159,6 +162,10 @@ class LockService(ABC):
     @abstractmethod
     def holder(self, fence: str) -> Holder | None:
         """Returns None if the fence is not held."""
+
+    @abstractmethod
+    def is_current(self, fence: str, token: str) -> bool:
+        """Whether the token may write, now or after its next renewal."""
 
     def lock_held(self, acquisition: Acquisition) -> LockHeld:
         """Returns the error for a wait that is over. It names the holder, if the service can tell."""

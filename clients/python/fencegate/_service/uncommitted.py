@@ -22,11 +22,17 @@ COMMIT_POLL_INTERVAL = 0.05
 def has_disconnected_write(lease: Lease) -> bool:
     """For a plain block. Its release finds an open write, and the application knows of an aborted one."""
     transactions = lease._open_transactions()
-    if _persists(lambda: any(each.has_written for each in transactions.disconnected())):
+    if persists(lambda: any(each.has_written for each in transactions.disconnected())):
         return True
     if transactions.disconnected():
         _warn_of_rollback(lease)
     return False
+
+
+def has_seen_write(lease: Lease) -> bool:
+    """For a plain block of a client without a database. The application knows of an aborted write."""
+    transactions = lease._open_transactions()
+    return has_disconnected_write(lease) or persists(transactions.has_committable_write)
 
 
 def has_uncommitted_write(lease: Lease, database: Database | None) -> bool:
@@ -40,14 +46,15 @@ def has_uncommitted_write(lease: Lease, database: Database | None) -> bool:
             return any(each.has_written for each in transactions.rolled_back())
         return usage is Usage.WRITTEN or transactions.has_any_written()
 
-    if _persists(is_uncommitted):
+    if persists(is_uncommitted):
         return True
     if transactions.rolled_back():
         _warn_of_rollback(lease)
     return False
 
 
-def _persists(condition: Callable[[], bool]) -> bool:
+def persists(condition: Callable[[], bool]) -> bool:
+    """Whether the condition outlasts the time that another thread gets for its commit."""
     end = clock() + COMMIT_TIMEOUT
     while condition():
         if clock() >= end:

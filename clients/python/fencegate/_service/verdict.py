@@ -22,6 +22,8 @@ _END_RUN = """
                              called_complete => {called_complete}::boolean, end_writers => false)"""
 _LOCK_NOT_AVAILABLE = "55P03"
 
+_RETRY_REMEDY = "A retry is skipped if the job is done. Otherwise it repeats the work, whose commits stay"
+
 # A gateway sends only the reason.
 _DETAILS = {
     "not-completed": "did not commit a transaction that calls complete",
@@ -59,7 +61,7 @@ def end_run(grant: OwnGrant, report: RunReport, options: Options) -> Verdict:
                 raise open_transaction(grant) from None
             if clock() >= end or not (is_outage(error) or sqlstate(error) == _LOCK_NOT_AVAILABLE):
                 grant.release_later(failed=report.failed or report.called_complete)
-                remedy = "" if is_once else ". Retry the job, which is skipped if it is done"
+                remedy = "" if is_once else f". {_RETRY_REMEDY}"
                 raise OutcomeUnknown(
                     f'the outcome of the job "{grant.name}" is unknown: {message(error)}{remedy}'
                 ) from error
@@ -102,7 +104,8 @@ def _release_and_ask(grant: OwnGrant, report: RunReport, *, is_once: bool) -> Ve
             return Verdict(has_succeeded, "not-completed", detail)
         reason = "lease-lost"
     cause = _DETAILS.get(reason, "ended before a success was stored")
-    return Verdict(has_succeeded, reason, f'the job "{grant.name}" {cause}: run the job again')
+    remedy = "run the job again if it is safe to repeat, because its earlier commits stay"
+    return Verdict(has_succeeded, reason, f'the job "{grant.name}" {cause}: {remedy}')
 
 
 def _confirm_repeated_verdict(verdict: Verdict, grant: OwnGrant, report: RunReport) -> Verdict:
