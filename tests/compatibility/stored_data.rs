@@ -1,6 +1,8 @@
 //! Data that a release stored is opened, and its protections hold.
 
-use super::{BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8};
+use super::{
+    BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
+};
 use crate::{
     support::{Postgres, Session},
     terminal::{Terminal, json},
@@ -51,6 +53,7 @@ fn sqlite_file_is_opened() {
         (V0_1_6, [1798590450088776, 1798590450097136]),
         (V0_1_7, [1798688678956254, 1798688678963086]),
         (V0_1_8, [1798738565670949, 1798738565690507]),
+        (V0_1_9, [1798835453780212, 1798835453803797]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -111,6 +114,11 @@ async fn eighth_postgres_database_is_opened() {
 #[tokio::test]
 async fn ninth_postgres_database_is_opened() {
     check_database(V0_1_8, "nightly", 1, [1798738561058630, 1798738561070964]).await;
+}
+
+#[tokio::test]
+async fn tenth_postgres_database_is_opened() {
+    check_database(V0_1_9, "nightly", 1, [1798835448974207, 1798835449022611]).await;
 }
 
 #[tokio::test]
