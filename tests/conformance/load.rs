@@ -69,11 +69,23 @@ async fn renewal_does_not_wait_behind_a_crowd(service: Service) {
     let (locks, traffic) = (&service.client, service.proxies[0].traffic());
     let options = || waiting(4 * CONDITION_TIMEOUT);
     let holder = acquire(locks, "holder", options()).await;
-    let before = traffic.bytes();
-    for number in 0..10 {
-        acquire(locks, &format!("sample:{number}"), options()).await;
+    // A login to Postgres and its prepared statements have the bytes of many acquisitions. So all connections
+    // are opened first, or their number would decide both the sample and the result.
+    for round in 0..3 {
+        let warm_up = (0..32).map(async |number| {
+            locks.renew(&holder.fence, &holder.token).await.unwrap();
+            acquire(locks, &format!("warm:{round}:{number}"), options()).await;
+        });
+        join_all(warm_up).await;
     }
-    let of_acquisition = (traffic.bytes() - before) / 10;
+    let mut samples = Vec::new();
+    for number in 0..11 {
+        let before = traffic.bytes();
+        acquire(locks, &format!("sample:{number}"), options()).await;
+        samples.push(traffic.bytes() - before);
+    }
+    samples.sort_unstable();
+    let of_acquisition = samples[samples.len() / 2];
     for proxy in &service.proxies {
         proxy.traffic().limit(of_acquisition * ACQUISITIONS_PER_SECOND);
     }
