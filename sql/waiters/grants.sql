@@ -7,3 +7,6 @@ to public;
 grant execute on function
     fencegate.count_waiters, fencegate.wait_for_attempt
 to public;
+
+-- Only `fencegate run` calls this.
+grant execute on function fencegate.suspend_waiter to public;

@@ -2,6 +2,7 @@
 
 mod notifications;
 mod slots;
+mod suspension;
 
 use crate::support::{Backend, Session};
 
