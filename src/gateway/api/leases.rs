@@ -32,8 +32,9 @@ use crate::{
     token::Nonce,
 };
 
-/// How long a `lock-held` response waits to learn the database of the holder.
-const HOLDER_DATABASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a `lock-held` response waits to learn the database of the holder. It is only a hint, so it
+/// is left out if the lock service is slow.
+const HOLDER_DATABASE_TIMEOUT: Duration = Duration::from_millis(25);
 
 /// The longest pause that an overloaded gateway asks for. The Rust client retries for only ten seconds.
 const MAX_OVERLOAD_PAUSE: Duration = Duration::from_secs(8);
