@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
+    clock::Moment,
     error::Error,
     fence::{Fence, JobStatus, Listing, LostProtection, NameFilter, TroubledFence},
     http_api::{FenceInfo, ScheduledTimeInfo, ServerHealth, milliseconds, rfc3339},
@@ -146,13 +147,16 @@ async fn read_holders(locks: &Locks, filter: &NameFilter, limit: u32) -> Result<
 
 /// Returns the problem of the lock service, if it is a server of its own and grants no lock in this time.
 pub async fn check_lock_service(locks: &Locks, timeout: Duration) -> Option<String> {
-    match tokio::time::timeout(timeout, locks.service()?.check()).await {
-        Ok(checked) => checked.err().map(|error| error.to_string()),
-        Err(_) => Some(format!(
-            "no answer within {}",
-            humantime::format_duration(timeout)
-        )),
+    let service = locks.service()?;
+    let start = Moment::now();
+    if let Ok(checked) = tokio::time::timeout(timeout, service.check()).await {
+        return checked.err().map(|error| error.to_string());
     }
+    let problem = format!("no answer within {}", humantime::format_duration(timeout));
+    Some(match service.last_failure(start) {
+        Some(failure) => format!("{problem}. The last attempt failed: {failure}"),
+        None => problem,
+    })
 }
 
 /// Describes the servers behind these locks, given the problems of the database and of the lock service.

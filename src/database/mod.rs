@@ -3,6 +3,7 @@
 mod id;
 #[cfg(feature = "postgres-base")]
 pub mod postgres;
+mod queue_deadline;
 #[cfg(feature = "sqlite-base")]
 pub mod sqlite;
 mod sqlstate;
@@ -10,6 +11,7 @@ mod sqlstate;
 pub use id::DatabaseId;
 #[cfg(feature = "postgres-base")]
 pub use postgres::schema;
+pub(crate) use queue_deadline::{queue_deadline, with_queue_deadline};
 pub(crate) use sqlstate::SqlClass;
 pub use sqlstate::SqlState;
 

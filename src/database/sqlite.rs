@@ -261,9 +261,11 @@ impl SqliteFile {
     ///
     /// # Errors
     /// [`DatabaseError::Conflict`] if another process held the lock for five seconds;
-    /// [`DatabaseError::Overloaded`] if transactions of this process did for ten.
+    /// [`DatabaseError::Overloaded`] if transactions of this process did for ten, and an acquisition has no
+    /// time left to wait.
     pub async fn begin(&self) -> Result<SqliteTransaction, DatabaseError> {
-        let writer = tokio::time::timeout(QUEUE_TIMEOUT, self.writer.clone().lock_owned()).await;
+        let timeout = super::queue_deadline().remaining().max(QUEUE_TIMEOUT);
+        let writer = tokio::time::timeout(timeout, self.writer.clone().lock_owned()).await;
         let writer = writer.map_err(|_| DatabaseError::Overloaded)?;
         let transaction = self.pool.begin_with("begin immediate").await?;
         Ok(SqliteTransaction {

@@ -252,6 +252,13 @@ pub trait Fences: Jobs + FenceAdmin {
         false
     }
 
+    /// Lets later waiters pass this one until its next request, and returns when to send that. Returns `None`
+    /// if the database cannot keep the waiter's position.
+    async fn suspend_waiter(&self, fence: &FenceName, nonce: &Nonce) -> Option<Duration> {
+        let _ = (fence, nonce);
+        None
+    }
+
     /// Returns a stream that yields when the waiter with this nonce should ask again. It may miss releases.
     fn notifications(&self, nonce: &Nonce) -> BoxStream<'static, ()> {
         let _ = nonce;
@@ -265,8 +272,9 @@ pub trait Fences: Jobs + FenceAdmin {
     async fn state(&self, fence: &FenceName) -> Result<FenceState, Error>;
 
     /// Sends a cheap request that waits behind the acquisitions of this process. Its duration shows their queue.
-    async fn probe(&self, fence: &FenceName) {
-        let _ = self.state(fence).await;
+    /// Returns whether it has succeeded.
+    async fn probe(&self, fence: &FenceName) -> bool {
+        self.state(fence).await.is_ok()
     }
 
     /// Acquires a fence, if no other client holds it or has reserved it: a lease that this database itself grants.

@@ -142,6 +142,16 @@ impl Fences for PostgresFences {
         true
     }
 
+    async fn suspend_waiter(&self, fence: &FenceName, nonce: &Nonce) -> Option<Duration> {
+        let row = database::run_alone(&self.acquisitions, || {
+            sqlx::query("select extract(epoch from fencegate.suspend_waiter($1, $2))::float8")
+                .bind(fence.as_str())
+                .bind(Uuid::from_bytes(nonce.0))
+        });
+        let seconds = row.await.ok()?.try_get(0).ok()?;
+        Duration::try_from_secs_f64(seconds).ok()
+    }
+
     fn notifications(&self, nonce: &Nonce) -> BoxStream<'static, ()> {
         self.notifications.subscribe(nonce)
     }

@@ -277,8 +277,8 @@ impl Fences for SqliteFences {
     }
 
     /// A read would not wait for the file's one writer.
-    async fn probe(&self, _: &FenceName) {
-        let _ = self.file.begin().await;
+    async fn probe(&self, _: &FenceName) -> bool {
+        self.file.begin().await.is_ok()
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error> {

@@ -53,7 +53,7 @@ const MAX_RESERVATION_PAUSE: Duration = Duration::from_secs(5);
 /// The longest additional pause between two attempts while each of them has to open a connection.
 const MAX_CONNECTION_PAUSE: Duration = Duration::from_secs(10);
 
-/// While connections are short, a waiter with a longer pause than this leaves the queue for a while.
+/// While connections are short, a waiter with a longer pause than this closes its connection.
 const MAX_CONNECTED_PAUSE: Duration = Duration::from_millis(100);
 
 /// How often an acquisition begins again after its lock was lost, even if the wait is over.
@@ -164,8 +164,11 @@ impl Locks {
                 (keeps_place, pauses) = (true, Poll::queue_pauses());
             } else if pause > MAX_CONNECTED_PAUSE && self.fences.is_short_of_connections() {
                 // Give up the place before the connection: an absent waiter would hold up all behind it.
-                keeps_place = false;
-                continue;
+                let Some(absence) = self.fences.suspend_waiter(fence, request.nonce()).await else {
+                    keeps_place = false;
+                    continue;
+                };
+                pause = absence;
             }
             tokio::select! {
                 () = poll.pause(pause.min(give_up.remaining())) => {}

@@ -11,7 +11,7 @@ use super::{LeaseGrant, Locks, kind::Acquire, options::TTL_RANGE};
 use crate::{
     background_release::{self, UndoGuard},
     clock::Moment,
-    database::DatabaseError,
+    database::{DatabaseError, queue_deadline, with_queue_deadline},
     error::Error,
     fence::{AcquireRequest, Acquisition},
     lock::{QueuePlace, Term},
@@ -151,10 +151,11 @@ impl<'a> DatabaseRequest<'a> {
         );
         let is_undone = self.asked.options.nonce.is_none();
         let mut undo = is_undone.then(|| Undo::new(undo(self.locks.clone(), request.clone()).boxed()));
+        let deadline = queue_deadline();
         // Also if the caller goes away: the database would execute a dropped request all the same, perhaps
         // only when the fence is free, and after it was undone.
         let (acquired, undo) = background_release::complete(async move {
-            let acquired = fences.acquire(&request).await;
+            let acquired = with_queue_deadline(deadline, fences.acquire(&request)).await;
             // A caller that repeats its request waits until then. Otherwise this one could acquire again,
             // after the caller has released.
             drop(place);

@@ -260,10 +260,11 @@ fn new_admission(fences: Arc<dyn Fences>, service: Option<Arc<dyn LockService>>)
         let (fences, service) = (fences.clone(), service.clone());
         let probe = async move {
             let fence = HEALTH_CHECK_FENCE.parse().expect("the name is valid");
-            fences.probe(&fence).await;
+            let mut has_succeeded = fences.probe(&fence).await;
             if let Some(service) = service {
-                service.probe(&fence).await;
+                has_succeeded &= service.probe(&fence).await;
             }
+            has_succeeded
         };
         probe.boxed()
     };

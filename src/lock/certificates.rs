@@ -2,9 +2,14 @@
 //!
 //! They are read again for each new connection, so that a renewed certificate needs no restart.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
 
 use parking_lot::Mutex;
+use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
+use webpki::{EndEntityCert, KeyUsage};
 
 use crate::{server_url::decode, text};
 
@@ -96,5 +101,40 @@ impl Certificates {
             read_again(key_file, key);
         }
         last.clone()
+    }
+
+    /// Returns what is wrong with the client's own certificate, as far as that can be seen without a server.
+    fn identity_problem(&self) -> Option<String> {
+        let (file, _) = self.files.identity.as_ref()?;
+        let (pem, _) = self.last.lock().identity.clone()?;
+        let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+        // Without authorities, a good certificate fails only for its unknown issuer.
+        let verified = EndEntityCert::try_from(&der).and_then(|certificate| {
+            let usage = KeyUsage::client_auth();
+            certificate
+                .verify_for_usage(&[], &[], &[], UnixTime::now(), usage, None, None)
+                .map(drop)
+        });
+        let problem = match verified.err()? {
+            webpki::Error::CertExpired { .. } => "has expired: renew it",
+            webpki::Error::CertNotValidYet { .. } => "is not valid yet: check this machine's clock",
+            webpki::Error::UnsupportedCertVersion => {
+                "must be of X.509 version 3, not 1: issue it with an extension, such as \
+                 extendedKeyUsage=clientAuth"
+            }
+            _ => return None,
+        };
+        Some(format!("The client certificate {} {problem}", file.display()))
+    }
+}
+
+/// Adds a problem of the client's certificate to an error. A server that rejects the certificate rarely says why.
+pub(super) fn with_certificate_problem(
+    error: impl fmt::Display,
+    certificates: Option<&Certificates>,
+) -> String {
+    match certificates.and_then(Certificates::identity_problem) {
+        Some(problem) => format!("{error}. {problem}"),
+        None => error.to_string(),
     }
 }

@@ -21,6 +21,8 @@ mod certificates;
 pub mod etcd;
 #[cfg(feature = "redis")]
 mod first_success;
+#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
+mod last_failure;
 mod local_queue;
 #[cfg(feature = "redis")]
 pub mod redis;
@@ -224,8 +226,9 @@ pub trait LockService: LockServiceAdmin {
     }
 
     /// Sends a cheap request that waits behind the requests of this process. Its duration shows their queue.
-    async fn probe(&self, fence: &FenceName) {
-        let _ = self.status(fence).await;
+    /// Returns whether it has succeeded.
+    async fn probe(&self, fence: &FenceName) -> bool {
+        self.status(fence).await.is_ok()
     }
 
     /// Checks that the service grants locks to this client, by acquiring and releasing one. A read would not
@@ -247,6 +250,12 @@ pub trait LockService: LockServiceAdmin {
 pub trait LockServiceAdmin: fmt::Debug + Send + Sync {
     /// Returns version and settings of each server behind the service, for `fencegate doctor`.
     async fn servers(&self) -> Vec<Server>;
+
+    /// Returns the error of the latest attempt that has failed since `start`, and that may still be retried.
+    fn last_failure(&self, start: Moment) -> Option<String> {
+        let _ = start;
+        None
+    }
 
     /// Releases the lock of a fence, also if the caller does not own it. Waiting clients keep their places.
     ///

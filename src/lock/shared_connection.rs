@@ -40,6 +40,8 @@ pub(super) struct SharedConnection<C: Connect> {
 
 pub(super) struct OpenConnection<T> {
     pub(super) client: T,
+    #[cfg(feature = "etcd")]
+    opened: Moment,
     /// When the first request after the last response was sent, even if its caller has given up.
     silent_since: parking_lot::Mutex<Option<Moment>>,
     has_failed: AtomicBool,
@@ -53,11 +55,21 @@ impl<T> OpenConnection<T> {
     fn new(client: T) -> Arc<Self> {
         Arc::new(Self {
             client,
+            #[cfg(feature = "etcd")]
+            opened: Moment::now(),
             silent_since: parking_lot::Mutex::default(),
             has_failed: AtomicBool::new(false),
             probing: Mutex::default(),
             replaced: CancellationToken::new(),
         })
+    }
+
+    /// Makes later requests open a new connection. Those that are on their way keep this one.
+    #[cfg(feature = "etcd")]
+    pub(super) fn retire_if_older_than(&self, age: Duration) {
+        if self.opened.elapsed() > age {
+            self.has_failed.store(true, Ordering::Relaxed);
+        }
     }
 }
 

@@ -7,11 +7,12 @@ use std::{path::Path, sync::Arc, time::Duration};
 use fencegate::internal::{
     connect::open_lock_service,
     lock::{LockRequest, LockService},
+    overview::check_lock_service,
     token::LockOwner,
 };
 
 use crate::support::{
-    Etcd, Redis, ZooKeeper,
+    Etcd, Redis,
     certificates::{url_parameters, write_certificates},
     eventually,
     eventually::CONDITION_TIMEOUT,
@@ -50,11 +51,15 @@ async fn etcd_lock_outlives_its_certificates() {
     holder.until_renewed().await;
 }
 
+#[cfg(feature = "zookeeper-tls")]
 #[tokio::test]
 async fn zookeeper_lock_outlives_its_certificates() {
     let files = folder("tls");
     write_certificates(files.path());
-    let mut server = ZooKeeper::builder().tls(files.path()).start().await;
+    let mut server = crate::support::ZooKeeper::builder()
+        .tls(files.path())
+        .start()
+        .await;
     let holder = Holder::acquire(format!("zookeepers://{}", server.secure_endpoint()), files.path()).await;
     // While the session tries to reconnect.
     server.kill9();
@@ -113,5 +118,50 @@ async fn redis_and_its_client_check_their_certificates() {
     ] {
         let error = open(parameters).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn health_check_names_an_untrusted_server_and_an_expired_client() {
+    let (files, untrusted, expired) = (folder("tls"), folder("tls"), folder("tls"));
+    write_certificates(files.path());
+    write_certificates(untrusted.path());
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut certificate = rcgen::CertificateParams::default();
+    certificate.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    std::fs::write(
+        expired.path().join("client.pem"),
+        certificate.self_signed(&key).unwrap().pem(),
+    )
+    .unwrap();
+    std::fs::write(expired.path().join("client.key"), key.serialize_pem()).unwrap();
+    std::fs::copy(files.path().join("ca.pem"), expired.path().join("ca.pem")).unwrap();
+
+    let etcd = Etcd::builder().tls(files.path()).start().await;
+    let redis = Redis::builder().tls(files.path()).start().await;
+    #[cfg(feature = "zookeeper-tls")]
+    let zookeeper = crate::support::ZooKeeper::builder()
+        .tls(files.path())
+        .start()
+        .await;
+    let store = format!("sqlite:{}/store.db", files.path().display());
+    for server in [
+        format!("etcds://{}", etcd.endpoint()),
+        format!("rediss://{}", redis.secure_endpoint()),
+        #[cfg(feature = "zookeeper-tls")]
+        format!("zookeepers://{}", zookeeper.secure_endpoint()),
+    ] {
+        for (client, cause) in [(&untrusted, "certificate"), (&expired, "client.pem has expired")] {
+            let url = format!("{server}?{}", url_parameters(client.path()));
+            let locks = fencegate::connect(&store, Some(&url)).await.unwrap();
+            // On a busy machine, no handshake may end within the timeout.
+            eventually(CONDITION_TIMEOUT, async || {
+                check_lock_service(&locks, Duration::from_secs(1))
+                    .await
+                    .unwrap()
+                    .contains(cause)
+            })
+            .await;
+        }
     }
 }

@@ -13,7 +13,8 @@ pub(crate) struct PoolShares {
     /// For leases, for records, and for cancelling a request.
     spare: usize,
     /// How many of all connections acquisitions may use. A crowd of them waits outside the pool, and so not in
-    /// front of a renewal. A smaller part would slow them down if the server is far away.
+    /// front of a renewal. A smaller part would slow them down if the server is far away. A small pool keeps
+    /// nothing back, or one blocked fence would hold up all others.
     pub(crate) acquisitions: usize,
 }
 
@@ -29,7 +30,7 @@ impl PoolShares {
             common: (size - reserved - spare).max(1),
             reserved,
             spare,
-            acquisitions: (size - size.div_ceil(8)).max(1),
+            acquisitions: size - size / 8,
         }
     }
 

@@ -36,7 +36,10 @@ use super::{
     sqlx_gaps::{dropped_begin::clean_released_connection, encryption_fallback},
     timeouts::{CONNECT_TIMEOUT, PING_TIMEOUT, POOL_MAX_IDLE_WITHOUT_PING, within},
 };
-use crate::{database::DatabaseError, server_url::UrlSource};
+use crate::{
+    database::{DatabaseError, queue_deadline},
+    server_url::UrlSource,
+};
 
 /// Pause between two looks for an idle connection, while a new one is being opened.
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
@@ -183,12 +186,15 @@ impl PrimaryPool {
         }
     }
 
-    /// Waits until a statement fits into the share of this value, for as long as it would wait for the pool.
+    /// Waits until a statement fits into the share of this value: for as long as it would wait for the pool, or
+    /// until the caller's [`queue_deadline`].
     pub(super) async fn reserve(&self) -> Result<Option<SemaphorePermit<'_>>, DatabaseError> {
         let Some(share) = &self.share else {
             return Ok(None);
         };
-        let permit = tokio::time::timeout(self.pool.options().get_acquire_timeout(), share.acquire()).await;
+        let pool_timeout = self.pool.options().get_acquire_timeout();
+        let permit =
+            tokio::time::timeout(queue_deadline().remaining().max(pool_timeout), share.acquire()).await;
         Ok(permit.map_err(|_| sqlx::Error::PoolTimedOut)?.ok())
     }
 

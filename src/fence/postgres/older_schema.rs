@@ -20,6 +20,7 @@
 //! | 0.1.6 | `repeat_grant` | a retry finds only a token that was granted since the server started |
 //! | 0.1.7 | a repeatable verdict for jobs without a scheduled time | [`was_released`] |
 //! | 0.1.8 | `protections` | [`with_stored_names`] |
+//! | 0.1.10 | `suspend_waiter` | a waiter without a connection leaves the queue |
 
 use sqlx::{Executor, PgConnection, Row, postgres::PgPoolOptions};
 

@@ -1,24 +1,41 @@
 //! An adaptive concurrency limit: how many attempts may run at a time.
 //!
-//! As in TCP Vegas, the signal is the *queueing delay*: how much longer a probe takes than the fastest one,
-//! the *baseline*. A distant server responds late however many attempts run, so it has no queueing delay, and
-//! the limit grows. If the responses slow down as more attempts run, the limit settles where the delay is
-//! about a tenth of a second.
+//! The *baseline* is the duration of a probe at the lowest limit. Sending less could not remove that delay, so
+//! it counts as distance. Each later probe is compared with the baseline:
+//!
+//! | probes | conclusion | limit |
+//! | --- | --- | --- |
+//! | one is near the baseline | the servers have no queue | grows |
+//! | one is slower or faster | the delay may only vary | stays |
+//! | all of a window are slower | the servers are overloaded | falls |
+//! | all of a window are faster | the limit has grown on a wrong baseline | falls, and so does the baseline |
 //!
 //! The duration of attempts would be no such signal, because a takeover also waits for the last holder's
 //! transactions.
 
 use std::time::Duration;
 
+use super::probe::{PROBE_PAUSE, Sample};
+
 /// The queueing delay to aim at. A quarter of the baseline is added, because slow responses vary more.
 const TARGET_DELAY: Duration = Duration::from_millis(100);
 
-/// A slower response counts as overload, whoever has caused it. Otherwise two processes could take each
-/// other's load for distance, and raise their limits in turn.
-const MAX_BASELINE: Duration = Duration::from_millis(1500);
+/// How long a deviation must last. Two baselines are added, so that a window has several probes.
+const WINDOW: Duration = Duration::from_secs(1);
 
 /// Above this baseline, a server counts as distant.
 const NEAR: Duration = Duration::from_millis(100);
+
+/// A longer delay may well be the queue of other processes. If each took that for distance at once, they would
+/// raise their limits in turn.
+const FAR: Duration = Duration::from_secs(1);
+
+/// So many probes at the lowest limit confirm a baseline that has risen above [`FAR`].
+const PROBES_TO_CONFIRM: u32 = 5;
+
+/// Bounds the queue that many processes can build together. At a longer delay, an attempt of several round
+/// trips would hardly finish in time anyway.
+const MAX_BASELINE: Duration = Duration::from_millis(2500);
 
 /// The factors by which one probe can change the limit.
 const MIN_FACTOR: f64 = 0.5;
@@ -33,68 +50,131 @@ pub(super) struct Load {
     pub(super) waiting: usize,
 }
 
-/// The limit during one crowd. The next one measures its own baseline, because the server may have moved.
+/// The limit during one crowd.
 #[derive(Debug)]
 pub(super) struct ConcurrencyLimit {
     min: usize,
     limit: usize,
     baseline: Option<Duration>,
+    /// The longest baseline that needs no confirmation.
+    trusted_baseline: Duration,
+    /// The probes in a row that were above `trusted_baseline` at the lowest limit.
+    confirmations: u32,
+    window: Window,
     last_factor: f64,
-    has_exceeded_target: bool,
+    was_overloaded: bool,
+}
+
+/// The latest probes, as far as all deviate from the baseline in the same direction.
+#[derive(Debug, Default)]
+struct Window {
+    is_slower: bool,
+    length: Duration,
+    slowest: Duration,
 }
 
 impl ConcurrencyLimit {
-    pub(super) fn new(min: usize, limit: usize) -> Self {
+    pub(super) fn new(min: usize) -> Self {
         Self {
             min,
-            limit,
+            limit: min,
             baseline: None,
+            trusted_baseline: MAX_BASELINE,
+            confirmations: 0,
+            window: Window::default(),
             last_factor: MAX_FACTOR_IF_NEAR,
-            has_exceeded_target: false,
+            was_overloaded: false,
         }
     }
 
-    /// Takes the duration of a probe under this load, and returns the new limit.
-    pub(super) fn update(&mut self, probe: Duration, load: Load) -> usize {
-        let expected = match self.baseline {
-            Some(baseline) if load.running > self.min => baseline,
-            // A delay that remains with so few attempts is not theirs. The server may have become slow.
-            _ => probe.min(MAX_BASELINE),
-        };
-        let baseline = expected.min(probe);
-        self.baseline = Some(baseline);
-        // A much faster probe lowers the limit, too: the limit has grown on a baseline that was only a stall.
-        let deviation = probe.abs_diff(expected);
-        let target = TARGET_DELAY + baseline / 4;
-        let factor = target.div_duration_f64(deviation);
-        self.last_factor = factor.clamp(MIN_FACTOR, self.max_factor(baseline));
-        if self.last_factor < 1.0 {
-            self.has_exceeded_target |= probe > expected;
-            self.limit = scale(self.limit.min(load.running), self.last_factor).max(self.min);
-        } else if load.waiting > 0 {
-            self.limit = scale(self.limit, self.last_factor);
-        }
+    pub(super) fn get(&self) -> usize {
         self.limit
     }
 
-    /// Returns the limit with which the next crowd begins. A near server gets back to this limit within a
-    /// moment, and may have less capacity by then.
-    pub(super) fn for_next_crowd(&self) -> usize {
-        match self.baseline {
-            Some(baseline) if baseline <= NEAR => self.min,
-            _ => self.limit,
+    /// Adjusts the limit to a probe under this load.
+    pub(super) fn update(&mut self, sample: Sample, load: Load) {
+        let baseline = match self.baseline {
+            Some(baseline) if load.running > self.min => baseline,
+            _ => self.measure_baseline(sample.response_time.min(MAX_BASELINE)),
+        };
+        let target = TARGET_DELAY + baseline / 4;
+        let factor = target.div_duration_f64(sample.duration.abs_diff(baseline));
+        self.last_factor = factor.clamp(MIN_FACTOR, self.max_factor(baseline));
+        if factor >= 1.0 {
+            self.window = Window::default();
+            if load.waiting > 0 {
+                // A limit far above the demand would be untested when a larger crowd comes.
+                self.limit = scale(self.limit, self.last_factor).min(2 * (self.limit + load.waiting));
+            }
+            return;
         }
+        self.window.add(sample, baseline);
+        if self.window.length < WINDOW + 2 * baseline {
+            return;
+        }
+        self.limit = scale(self.limit.min(load.running), self.last_factor).max(self.min);
+        if self.window.is_slower {
+            self.was_overloaded = true;
+            // The delay depends on the load, so a very long one was no distance.
+            self.set_baseline(baseline.min(FAR));
+        } else {
+            self.set_baseline(self.window.slowest);
+            self.window = Window::default();
+        }
+    }
+
+    /// Prepares for the next crowd, which measures its own baseline. Only a distant server keeps its limit. A
+    /// near one gets back to it within a moment, and may have less capacity by then.
+    pub(super) fn end_crowd(&mut self) {
+        let last = std::mem::replace(self, Self::new(self.min));
+        if last.limit > last.min && last.baseline.is_none_or(|baseline| baseline > NEAR) {
+            self.limit = last.limit;
+            self.trusted_baseline = last.trusted_baseline;
+        }
+    }
+
+    fn measure_baseline(&mut self, response_time: Duration) -> Duration {
+        let needs_confirmation =
+            response_time > self.trusted_baseline && self.confirmations < PROBES_TO_CONFIRM;
+        let baseline = if needs_confirmation {
+            self.confirmations += 1;
+            self.trusted_baseline
+        } else {
+            self.confirmations = 0;
+            response_time
+        };
+        self.set_baseline(baseline);
+        baseline
+    }
+
+    fn set_baseline(&mut self, baseline: Duration) {
+        self.baseline = Some(baseline);
+        self.trusted_baseline = baseline.max(FAR);
     }
 
     /// Each step costs a round trip, so the steps are larger for a distant server. They get there gradually,
     /// because a small step that has caused no delay proves little.
     fn max_factor(&self, baseline: Duration) -> f64 {
-        if self.has_exceeded_target {
+        if self.was_overloaded {
             return CAUTIOUS_FACTOR;
         }
         let distance = baseline.div_duration_f64(NEAR).max(1.0);
         let gradual = self.last_factor.powi(2).clamp(CAUTIOUS_FACTOR, MAX_FACTOR);
         gradual.min(MAX_FACTOR_IF_NEAR * distance)
+    }
+}
+
+impl Window {
+    fn add(&mut self, sample: Sample, baseline: Duration) {
+        let is_slower = sample.duration > baseline;
+        if is_slower != self.is_slower {
+            *self = Self {
+                is_slower,
+                ..Self::default()
+            };
+        }
+        self.length += sample.duration + PROBE_PAUSE;
+        self.slowest = self.slowest.max(sample.duration);
     }
 }
 

@@ -11,32 +11,33 @@
 //! The number of turns follows the servers: see [`ConcurrencyLimit`].
 
 mod concurrency_limit;
+mod probe;
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep, timeout},
 };
 
-use self::concurrency_limit::{ConcurrencyLimit, Load};
+use self::{
+    concurrency_limit::{ConcurrencyLimit, Load},
+    probe::{PROBE_PAUSE, Probe, Sample},
+};
 use super::slow_servers::request_timeout;
-use crate::{clock::Moment, database::DatabaseError, error::Error};
+use crate::{
+    clock::Moment,
+    database::{DatabaseError, with_queue_deadline},
+    error::Error,
+};
 
 /// So many attempts may always run at a time, and need no probes.
 pub(crate) const MIN_LIMIT: usize = 8;
 
-/// The pause between two probes. It lets the attempts that were just admitted reach the servers first.
-const PROBE_PAUSE: Duration = Duration::from_millis(50);
-
 /// The detail of [`Error::LockServiceUnavailable`] for an acquisition that got no turn.
 pub(crate) const OVERLOADED: &str = "this request waited too long behind other acquisitions, so the lock \
     service or the database may be overloaded. No lease was granted: try again later";
-
-/// Sends a cheap request along the path of an acquisition. Only its duration counts.
-pub(crate) type Probe = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The queue of all acquisitions of one [`Locks`](crate::Locks).
 pub(crate) struct Admission {
@@ -50,7 +51,7 @@ pub(crate) struct Admission {
 }
 
 struct State {
-    limit: usize,
+    limit: ConcurrencyLimit,
     /// The turns that exist. They exceed a limit that has just fallen, until enough attempts have ended.
     turns: usize,
     /// The acquisitions that have a turn, or wait for one.
@@ -64,6 +65,8 @@ struct State {
 /// An acquisition, as the task that runs it knows it.
 struct Acquisition {
     admission: Arc<Admission>,
+    /// When it stops waiting for a holder.
+    wait_end: Moment,
     /// When it stops waiting for a turn.
     deadline: Moment,
     turn: Mutex<Option<Turn>>,
@@ -111,7 +114,7 @@ impl Admission {
             probe,
             free: Semaphore::new(min_limit),
             state: Mutex::new(State {
-                limit: min_limit,
+                limit: ConcurrencyLimit::new(min_limit),
                 turns: min_limit,
                 demand: 0,
                 is_regulated: false,
@@ -131,12 +134,13 @@ impl Admission {
         let context = ACQUISITION.try_with(Arc::clone).unwrap_or_else(|_| {
             Arc::new(Acquisition {
                 admission: self.clone(),
+                wait_end: Moment::now() + wait,
                 // In a gateway, this leaves the attempt a ninth of `lease_timeout`.
                 deadline: Moment::now() + wait + request_timeout() * 4 / 3,
                 turn: Mutex::default(),
             })
         });
-        ACQUISITION.scope(context, acquisition)
+        with_queue_deadline(context.wait_end, ACQUISITION.scope(context, acquisition))
     }
 
     /// Returns the number of acquisitions that wait for a turn.
@@ -165,31 +169,31 @@ impl Admission {
 
     /// Probes the servers and adjusts the limit, for as long as the demand exceeds the lowest limit.
     async fn regulate(&self) {
-        let (mut limit, is_warm) = {
-            let state = self.state.lock();
-            (ConcurrencyLimit::new(self.min_limit, state.limit), state.is_warm)
-        };
+        let is_warm = self.state.lock().is_warm;
         // The time for connecting and logging in would make a near server look like a distant one.
         if !is_warm {
             (self.probe)().await;
         }
         while self.state.lock().demand > self.min_limit {
             let running = self.load().running;
-            let sent = Instant::now();
-            (self.probe)().await;
-            let probe = sent.elapsed();
+            let sample = Sample::take(&self.probe).await;
             let waiting = self.load().waiting;
-            let turns = limit.update(probe, Load { running, waiting });
-            tracing::debug!(?probe, running, waiting, turns, "limit of acquisitions adjusted");
-            self.set_limit(turns);
+            tracing::debug!(
+                ?sample,
+                running,
+                waiting,
+                "servers probed for the limit of acquisitions"
+            );
+            self.change_limit(|limit| limit.update(sample, Load { running, waiting }));
             sleep(PROBE_PAUSE).await;
         }
-        self.set_limit(limit.for_next_crowd());
+        self.change_limit(ConcurrencyLimit::end_crowd);
     }
 
-    fn set_limit(&self, limit: usize) {
+    fn change_limit(&self, change: impl FnOnce(&mut ConcurrencyLimit)) {
         let mut state = self.state.lock();
-        state.limit = limit;
+        change(&mut state.limit);
+        let limit = state.limit.get();
         if limit > state.turns {
             self.free.add_permits(limit - state.turns);
             state.turns = limit;
@@ -258,7 +262,7 @@ impl Drop for Turn {
         state.demand -= 1;
         if self.has_begun {
             state.is_warm = true;
-            if state.turns > state.limit {
+            if state.turns > state.limit.get() {
                 state.turns -= 1;
             } else {
                 self.admission.free.add_permits(1);

@@ -4,7 +4,7 @@ use futures::{
     FutureExt,
     future::{join, join_all},
 };
-use tokio::time::sleep_until;
+use tokio::{task::JoinSet, time::sleep_until};
 
 use super::*;
 
@@ -41,25 +41,27 @@ impl Server {
         sleep_until(done).await;
     }
 
+    /// Returns the queue of a new process.
+    fn admission(self: &Arc<Self>) -> Arc<Admission> {
+        let server = self.clone();
+        let probe = move || server.clone().request().map(|()| true).boxed();
+        Admission::new(None, MIN_LIMIT, Box::new(probe))
+    }
+
     /// Sends acquisitions of two requests each from a new process. Returns how long they took.
     async fn crowd(self: &Arc<Self>, size: usize) -> Duration {
-        let server = self.clone();
-        let admission = Admission::new(
-            None,
-            MIN_LIMIT,
-            Box::new(move || server.clone().request().boxed()),
-        );
-        self.crowd_through(&admission, size).await
+        self.crowd_through(&self.admission(), size).await
     }
 
     async fn crowd_through(self: &Arc<Self>, admission: &Arc<Admission>, size: usize) -> Duration {
         let started = Instant::now();
-        let acquire = || async {
+        let acquire = |server: Arc<Self>| async move {
             take_turn().await.unwrap();
-            self.clone().request().await;
-            self.clone().request().await;
+            server.clone().request().await;
+            server.request().await;
         };
-        join_all((0..size).map(|_| admission.run(HOUR, acquire()))).await;
+        let crowd = (0..size).map(|_| admission.run(HOUR, acquire(self.clone())));
+        JoinSet::from_iter(crowd).join_all().await;
         started.elapsed()
     }
 }
@@ -92,7 +94,7 @@ async fn stall_is_not_taken_for_distance() {
     let stalls = Mutex::new(vec![SECOND * 3 / 2; 2]);
     let probe = move || {
         let stall = sleep(stalls.lock().pop().unwrap_or_default());
-        join(stall, probed.clone().request()).map(drop).boxed()
+        join(stall, probed.clone().request()).map(|_| true).boxed()
     };
     server
         .crowd_through(&Admission::new(None, MIN_LIMIT, Box::new(probe)), 2000)
@@ -104,12 +106,7 @@ async fn stall_is_not_taken_for_distance() {
 #[tokio::test(start_paused = true)]
 async fn distant_server_gets_a_whole_crowd_at_a_time() {
     let server = Server::new(100_000, SECOND);
-    let probed = server.clone();
-    let admission = Admission::new(
-        None,
-        MIN_LIMIT,
-        Box::new(move || probed.clone().request().boxed()),
-    );
+    let admission = server.admission();
     let first = server.crowd_through(&admission, 2000).await;
     assert!(first < 8 * SECOND, "{first:?}");
     sleep(HOUR).await;
@@ -127,6 +124,104 @@ async fn server_that_becomes_slow_during_a_crowd_is_not_left_at_the_lowest_limit
     let (elapsed, ()) = tokio::join!(server.crowd(3000), slow_down);
     // Eight at a time would take ten minutes.
     assert!(elapsed < 40 * SECOND, "{elapsed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn fast_server_gets_a_crowd_within_a_moment() {
+    let elapsed = Server::new(100_000, 5 * MILLISECOND).crowd(2000).await;
+    assert!(elapsed < SECOND / 2, "{elapsed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn very_slow_server_that_is_idle_gets_a_whole_crowd_at_a_time() {
+    let server = Server::new(100_000, 2 * SECOND);
+    let admission = server.admission();
+    let first = server.crowd_through(&admission, 30).await;
+    assert!(first < 9 * SECOND, "{first:?}");
+    sleep(HOUR).await;
+    let second = server.crowd_through(&admission, 30).await;
+    assert!(second < 5 * SECOND, "{second:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_delay_that_remains_at_the_lowest_limit_is_accepted() {
+    let server = Server::new(1000, MILLISECOND);
+    let slow_down = async {
+        sleep(SECOND).await;
+        *server.round_trip.lock() = 2 * SECOND;
+    };
+    let (elapsed, ()) = tokio::join!(server.crowd(3000), slow_down);
+    // Eight at a time would take twenty minutes.
+    assert!(elapsed < 90 * SECOND, "{elapsed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn delay_that_varies_is_not_taken_for_a_queue() {
+    for seed in 1..=10_u32 {
+        let server = Server::new(100_000, MILLISECOND);
+        let vary = async {
+            let mut random = seed;
+            loop {
+                random = random.wrapping_mul(747_796_405).wrapping_add(2_891_336_453);
+                *server.round_trip.lock() = MILLISECOND * (50 + (random >> 16) % 650);
+                sleep(SECOND / 4).await;
+            }
+        };
+        let elapsed = tokio::select! {
+            biased;
+            never = vary => never,
+            elapsed = server.crowd(2000) => elapsed,
+        };
+        // Eight at a time would take two and a half minutes.
+        assert!(elapsed < 25 * SECOND, "seed {seed}: {elapsed:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_processes_keep_the_queue_short_for_a_long_time() {
+    let server = Server::new(50, MILLISECOND);
+    let later = async {
+        sleep(10 * SECOND).await;
+        server.crowd(10_000).await
+    };
+    join(server.crowd(10_000), later).await;
+    let longest = *server.longest_queue.lock();
+    assert!(longest < 2 * SECOND, "{longest:?}");
+}
+
+/// Each newcomer takes the queue that it finds for distance.
+#[tokio::test(start_paused = true)]
+async fn queue_of_many_processes_that_come_one_by_one_is_bounded() {
+    let server = Server::new(100, MILLISECOND);
+    let process = async |number| {
+        sleep(7 * SECOND * number).await;
+        server.crowd(3000).await
+    };
+    join_all((0..8).map(process)).await;
+    let longest = *server.longest_queue.lock();
+    assert!(longest < 5 * SECOND, "{longest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalls_of_this_process_do_not_raise_the_limit() {
+    let server = Server::new(100, MILLISECOND);
+    let stalls = async {
+        for _ in 0..30 {
+            sleep(MILLISECOND).await;
+            tokio::time::advance(SECOND).await;
+        }
+    };
+    join(server.crowd(2000), stalls).await;
+    let longest = *server.longest_queue.lock();
+    assert!(longest < SECOND / 2, "{longest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_that_time_out_do_not_raise_the_limit() {
+    let probe = || sleep(5 * SECOND).map(|()| false).boxed();
+    let admission = Admission::new(None, MIN_LIMIT, Box::new(probe));
+    let crowd = join_all((0..=MIN_LIMIT).map(|_| Turn::wait(&admission)));
+    assert!(timeout(100 * SECOND, crowd).await.is_err());
 }
 
 /// Returns a queue whose limit stays the lowest, and acquisitions that occupy all its turns.

@@ -24,7 +24,6 @@ use super::{
     connection::EtcdConnection,
     errors::{copy_transient, describe, is_transient},
     member::EtcdMember,
-    reads::QueuedRead,
     url::{EtcdUrl, url_error},
 };
 use crate::{
@@ -33,7 +32,8 @@ use crate::{
     error::Error,
     lock::{
         HEALTH_CHECK_FENCE,
-        certificates::Certificates,
+        certificates::{Certificates, with_certificate_problem},
+        last_failure::LastFailure,
         slow_servers::{HEDGE_DELAY, in_time, request_timeout},
     },
     name::FenceName,
@@ -63,7 +63,8 @@ pub(super) struct EtcdClient {
     preferred: AtomicUsize,
     next_hedge: Mutex<Moment>,
     writes: Batches<Txn, Result<Written, EtcdError>>,
-    pub(super) reads: Batches<QueuedRead, ()>,
+    certificates: Option<Arc<Certificates>>,
+    pub(super) last_failure: LastFailure,
 }
 
 /// The answer to a transaction, and the revision that it made.
@@ -84,7 +85,8 @@ impl EtcdClient {
         let mut members = Vec::new();
         for member in &address.members {
             let member = EtcdMember::new(member, &address, source.clone(), certificates.clone()).await;
-            members.push(member.map_err(|error| url_error(describe(&error)))?);
+            let explain = |error| with_certificate_problem(describe(&error), certificates.as_deref());
+            members.push(member.map_err(explain).map_err(url_error)?);
         }
         // A random one, so that processes spread over the members.
         let random = getrandom::u32().unwrap_or_default();
@@ -94,7 +96,8 @@ impl EtcdClient {
             preferred: AtomicUsize::new(random as usize),
             next_hedge: Mutex::new(Moment::now()),
             writes: Batches::new(PARALLEL_BATCHES),
-            reads: Batches::new(1),
+            certificates,
+            last_failure: LastFailure::default(),
         })
     }
 
@@ -259,7 +262,10 @@ impl EtcdClient {
     {
         let preferred = self.preferred.load(Ordering::Relaxed);
         let answer = self.members[index % self.members.len()].send(request).await;
-        if answer.as_ref().is_err_and(is_transient) {
+        if let Err(error) = &answer
+            && is_transient(error)
+        {
+            self.last_failure.record(self.explain(error));
             self.switch_member(index, index.wrapping_add(1));
         } else {
             self.switch_member(preferred, index);
@@ -277,8 +283,12 @@ impl EtcdClient {
     pub(super) fn error(&self, error: &EtcdError) -> Error {
         Error::LockServiceUnavailable {
             service: format!("{self:?}"),
-            detail: describe(error),
+            detail: self.explain(error),
         }
+    }
+
+    fn explain(&self, error: &EtcdError) -> String {
+        with_certificate_problem(describe(error), self.certificates.as_deref())
     }
 }
 

@@ -39,6 +39,11 @@ fn is_overloaded(error: &EtcdError) -> bool {
     matches!(error, EtcdError::GRpcStatus(status) if status.message().contains("too many requests"))
 }
 
+/// Returns `true` if the member knows no leader: there is an election, or it is cut off from the others.
+pub(super) fn is_without_leader(error: &EtcdError) -> bool {
+    matches!(error, EtcdError::GRpcStatus(status) if status.message().contains("no leader"))
+}
+
 /// Returns `true` if an etcd lease has ended.
 pub(super) fn is_lease_not_found(error: &EtcdError) -> bool {
     match error {
@@ -54,6 +59,8 @@ pub(super) fn is_login_missing(error: &EtcdError) -> bool {
         "invalid auth token",
         "user name is empty",
         "revision of auth store is old",
+        // The same cause in older versions, such as 3.4.16.
+        "revision in header is old",
     ];
     let has_message = |text: &str| messages.iter().any(|message| text.contains(message));
     match error {
@@ -101,6 +108,7 @@ mod tests {
                 "InvalidArgument desc = etcdserver: revision of auth store is old",
                 true,
             ),
+            ("Unknown desc = auth: revision in header is old", true),
             ("InvalidArgument desc = etcdserver: user name is empty", true),
             ("PermissionDenied desc = etcdserver: permission denied", true),
             ("Unavailable desc = etcdserver: no leader", false),

@@ -1,20 +1,23 @@
-//! Keep-alive streams that all leases share. A new stream costs etcd several times as much as a message.
+//! Renewals that happen together share a keep-alive stream. A stream costs etcd several times as much as a
+//! message. The client library binds a stream to one lease, so this file makes the gRPC call itself.
 //!
-//! The client library binds a stream to one lease, so this file makes the gRPC call itself.
-//!
-//! A stream carries one request at a time. etcd handles the messages of a stream one after the other, and a
-//! follower forwards each to the leader, so renewals that happen together would wait for each other.
+//! No stream stays open after its responses. etcd's gRPC proxy goes on renewing the leases of an open stream,
+//! also for a dead holder, and responds to a second request only with its own next renewal.
+
+use std::{collections::HashMap, time::Duration};
 
 use etcd_client::{Channel, Error as EtcdError};
-use futures::channel::mpsc::{UnboundedSender, unbounded};
+use futures::channel::mpsc::{UnboundedReceiver, unbounded};
 use parking_lot::Mutex;
+use tokio::{sync::oneshot, task::yield_now, time::timeout};
 use tonic::{Request, Streaming, client::Grpc, codegen::http::uri::PathAndQuery, metadata::MetadataValue};
 use tonic_prost::ProstCodec;
 
 const METHOD: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// Further streams are closed after their response.
-const MAX_IDLE_STREAMS: usize = 32;
+/// How long a stream stays open after its first response. etcd handles its messages one after the other, and a
+/// follower forwards each to the leader. If that is slow, the remaining leases get streams of their own.
+const MAX_SHARED_TIME: Duration = Duration::from_millis(100);
 
 #[derive(prost::Message)]
 struct KeepAliveRequest {
@@ -34,67 +37,92 @@ struct KeepAliveResponse {
 /// The keep-alive streams of one connection.
 pub(super) struct KeepAliveStreams {
     channel: Channel,
-    idle: Mutex<Vec<KeepAliveStream>>,
-}
-
-struct KeepAliveStream {
-    requests: UnboundedSender<KeepAliveRequest>,
-    responses: Streaming<KeepAliveResponse>,
+    /// The callers that wait for the next stream, by their lease.
+    queued: Mutex<HashMap<i64, Vec<oneshot::Sender<bool>>>>,
 }
 
 impl KeepAliveStreams {
     pub(super) fn new(channel: Channel) -> Self {
         Self {
             channel,
-            idle: Mutex::default(),
+            queued: Mutex::default(),
         }
     }
 
     /// Renews a lease. Returns `false` if it has ended.
     ///
     /// # Cancel safety
-    /// Yes: the stream is closed, so a late response cannot be taken for that of a later request.
+    /// Yes: the other callers of a shared stream then send their own requests.
     pub(super) async fn renew(&self, lease: i64) -> Result<bool, EtcdError> {
-        let idle = self.idle.lock().pop();
-        // An idle stream may have ended, for example with its login. That says nothing about the member.
-        if let Some(stream) = idle
-            && stream.requests.unbounded_send(KeepAliveRequest { lease }).is_ok()
-            && let Ok(is_alive) = self.receive(stream, lease).await
-        {
-            return Ok(is_alive);
+        let (caller, result) = oneshot::channel();
+        self.queued.lock().entry(lease).or_default().push(caller);
+        // Lets the other tasks that are ready add their leases.
+        yield_now().await;
+        self.send_queued(lease).await?;
+        match result.await {
+            Ok(is_alive) => Ok(is_alive),
+            Err(_) => Ok(self.send(&[lease]).await?[0].ttl > 0),
         }
-        self.receive(self.open(lease).await?, lease).await
     }
 
-    /// Opens a stream with its first request. etcd sends the headers only with its first response.
-    async fn open(&self, lease: i64) -> Result<KeepAliveStream, EtcdError> {
-        let (requests, queued) = unbounded();
-        let first = requests.unbounded_send(KeepAliveRequest { lease });
-        first.expect("the receiver exists");
-        let mut request = Request::new(queued);
+    /// Renews all queued leases, unless another caller has taken `own` from the queue.
+    async fn send_queued(&self, own: i64) -> Result<(), EtcdError> {
+        let mut batch = {
+            let mut queued = self.queued.lock();
+            if !queued.contains_key(&own) {
+                return Ok(());
+            }
+            std::mem::take(&mut *queued)
+        };
+        batch.retain(|_, callers| !callers.iter().all(oneshot::Sender::is_closed));
+        // This caller gets the error of the first request, so that must be its own.
+        let mut leases = vec![own];
+        leases.extend(batch.keys().filter(|lease| **lease != own));
+        for response in self.send(&leases).await? {
+            for caller in batch.remove(&response.lease).unwrap_or_default() {
+                let _ = caller.send(response.ttl > 0);
+            }
+        }
+        Ok(())
+    }
+
+    /// Renews leases on one stream. Returns the first response, and those that follow it in time.
+    async fn send(&self, leases: &[i64]) -> Result<Vec<KeepAliveResponse>, EtcdError> {
+        // The sender lives until the end: the proxy drops the responses of a half-closed stream.
+        let (sender, requests) = unbounded();
+        for &lease in leases {
+            let sent = sender.unbounded_send(KeepAliveRequest { lease });
+            sent.expect("the receiver exists");
+        }
+        let mut stream = self.open(requests).await?;
+        let missing = || EtcdError::LeaseKeepAliveError("the stream has no response for the lease".into());
+        let mut responses = vec![stream.message().await?.ok_or_else(missing)?];
+        let others = async {
+            while responses.len() < leases.len()
+                && let Ok(Some(response)) = stream.message().await
+            {
+                responses.push(response);
+            }
+        };
+        let _ = timeout(MAX_SHARED_TIME, others).await;
+        Ok(responses)
+    }
+
+    /// Opens a stream. etcd sends the headers only with its first response.
+    async fn open(
+        &self,
+        requests: UnboundedReceiver<KeepAliveRequest>,
+    ) -> Result<Streaming<KeepAliveResponse>, EtcdError> {
+        let mut request = Request::new(requests);
         // A member without a leader then ends the stream.
         let requires_leader = MetadataValue::from_static("true");
         request.metadata_mut().insert("hasleader", requires_leader);
         let mut grpc = Grpc::new(self.channel.clone());
         grpc.ready().await.map_err(tonic::Status::from_error)?;
         let method = PathAndQuery::from_static(METHOD);
-        let responses = grpc.streaming(request, method, ProstCodec::default()).await?;
-        Ok(KeepAliveStream {
-            requests,
-            responses: responses.into_inner(),
-        })
-    }
-
-    /// Waits for the response, and keeps the stream for the next request.
-    async fn receive(&self, mut stream: KeepAliveStream, lease: i64) -> Result<bool, EtcdError> {
-        let response = stream.responses.message().await?;
-        let response = response.filter(|response| response.lease == lease);
-        let missing = || EtcdError::LeaseKeepAliveError("the stream has no response for the lease".into());
-        let is_alive = response.ok_or_else(missing)?.ttl > 0;
-        let mut idle = self.idle.lock();
-        if idle.len() < MAX_IDLE_STREAMS {
-            idle.push(stream);
-        }
-        Ok(is_alive)
+        Ok(grpc
+            .streaming(request, method, ProstCodec::default())
+            .await?
+            .into_inner())
     }
 }

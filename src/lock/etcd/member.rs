@@ -7,7 +7,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::{
     connection::EtcdConnection,
-    errors::{is_authentication_off, is_connection_failure, is_denied, is_login_missing},
+    errors::{is_authentication_off, is_connection_failure, is_denied, is_login_missing, is_without_leader},
     url::EtcdUrl,
 };
 use crate::{
@@ -28,6 +28,9 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Ends the watches on a dead connection. Requests move to another connection much sooner.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a connection is replaced while its member has no leader. Each new one may cost a login.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct EtcdMember {
     connection: SharedConnection<MemberConnector>,
@@ -81,7 +84,12 @@ impl EtcdMember {
     {
         let open = self.connection.open().await?;
         let response = Box::pin(self.send_with_login(&open.client, request));
-        self.connection.wait_for(&open, response, probe).await
+        let response = self.connection.wait_for(&open, response, probe).await;
+        // The address may be that of a load balancer, which leads new connections to a healthy member.
+        if response.as_ref().is_err_and(is_without_leader) {
+            open.retire_if_older_than(RECONNECT_INTERVAL);
+        }
+        response
     }
 
     /// Sends a request. If the member demands a login, logs in and sends the request again.

@@ -7,7 +7,7 @@
 //! - Each key is attached to an etcd lease. If the client dies, the lease expires, and etcd deletes the key.
 //! - An etcd lease, a session, serves one lock at a time. After a release it is spare and serves the next lock, which
 //!   saves a consensus round.
-//! - Writes that are sent at the same time share a transaction, and so do reads. Leases share keep-alive streams.
+//! - Writes that are sent at the same time share a transaction, and so do reads. Renewals share a stream.
 //! - A request that puts a key is sent once. If its answer is lost, etcd may still execute it later. So its lease is
 //!   revoked, which also deletes the key, and serves no other lock.
 //! - If the owner of a lock requests it again, the lock's key is attached to a new lease. So undoing
@@ -38,6 +38,7 @@ use self::{
     errors::is_lease_not_found,
     held::{HeldKey, HeldKeys},
     queue::{QueueKey, sorted},
+    reads::BatchedReads,
     session::{EtcdSession, SpareSessions},
 };
 use super::{
@@ -62,6 +63,7 @@ const MIN_ATTEMPTS: u32 = 4;
 #[derive(Debug, Clone)]
 pub struct EtcdLocks {
     client: Arc<EtcdClient>,
+    reads: BatchedReads,
     sessions: SpareSessions,
     held: Arc<Mutex<HeldKeys>>,
 }
@@ -224,6 +226,10 @@ impl LockServiceAdmin for EtcdLocks {
             .await
     }
 
+    fn last_failure(&self, start: Moment) -> Option<String> {
+        self.client.last_failure.since(start)
+    }
+
     async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error> {
         let Some(key) = self.first_key(fence).await?.0 else {
             return Ok(());
@@ -264,6 +270,7 @@ impl EtcdLocks {
     pub async fn connect(url: impl Into<UrlSource>) -> Result<Self, Error> {
         let client = Arc::new(EtcdClient::new(url.into()).await?);
         Ok(Self {
+            reads: BatchedReads::new(client.clone()),
             sessions: SpareSessions::new(client.clone()),
             client,
             held: Arc::default(),
@@ -302,7 +309,7 @@ impl EtcdLocks {
     /// Returns the key that holds the lock of a fence, and the number of all its keys.
     async fn first_key(&self, fence: &FenceName) -> Result<(Option<QueueKey>, u64), Error> {
         let first = (self.queue(fence).into_bytes(), Some(sorted(SortOrder::Ascend)));
-        let [mut answer] = self.client.read([first], Priority::Holder).await?;
+        let [mut answer] = self.reads.read([first], Priority::Holder).await?;
         Ok((
             answer.take_kvs().pop().map(QueueKey::from),
             answer.count().unsigned_abs(),

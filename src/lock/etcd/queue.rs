@@ -192,7 +192,7 @@ impl EtcdLocks {
             (key.key.clone(), Some(GetOptions::new().with_keys_only())),
             (self.queue(fence).into_bytes(), Some(earlier)),
         ];
-        let [own, mut earlier] = self.client.read(gets, Priority::Acquisition).await?;
+        let [own, mut earlier] = self.reads.read(gets, Priority::Acquisition).await?;
         let exists = own
             .kvs()
             .iter()

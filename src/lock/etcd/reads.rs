@@ -3,7 +3,7 @@
 //! The transaction lists the gets of all reads side by side. etcd would take one with nested transactions
 //! for a write, and store it in its log.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{fmt, io, sync::Arc, time::Duration};
 
 use etcd_client::{Error as EtcdError, GetOptions, GetResponse, Txn, TxnOp, TxnOpResponse};
 use futures::future::join_all;
@@ -14,7 +14,10 @@ use super::{
     connection::EtcdConnection,
     errors::{copy_transient, is_transient},
 };
-use crate::{batches::Priority, error::Error};
+use crate::{
+    batches::{Batches, Priority},
+    error::Error,
+};
 
 /// How long a batch holds up the next one. A slow member therefore delays a read by only one round trip.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
@@ -25,44 +28,59 @@ pub(super) type Get = (Vec<u8>, Option<GetOptions>);
 type ReadResult = Result<Vec<GetResponse>, EtcdError>;
 
 /// A read that waits for its batch.
-pub(super) struct QueuedRead {
+struct QueuedRead {
     gets: Vec<Get>,
     result: oneshot::Sender<ReadResult>,
 }
 
-impl EtcdClient {
+/// Sends the reads of one client. Clones share their batches.
+#[derive(Clone)]
+pub(super) struct BatchedReads {
+    client: Arc<EtcdClient>,
+    batches: Batches<QueuedRead, ()>,
+}
+
+impl BatchedReads {
+    pub(super) fn new(client: Arc<EtcdClient>) -> Self {
+        Self {
+            client,
+            batches: Batches::new(1),
+        }
+    }
+
     /// Sends one or two gets, which see the same revision. The read is linearizable.
     pub(super) async fn read<const N: usize>(
-        self: &Arc<Self>,
+        &self,
         gets: [Get; N],
         priority: Priority,
     ) -> Result<[GetResponse; N], Error> {
-        self.repeat(|| async {
-            let responses = self.read_once(gets.to_vec(), priority).await?;
-            let incomplete = |_| io::Error::other("a read got an incomplete response").into();
-            responses.try_into().map_err(incomplete)
-        })
-        .await
+        self.client
+            .repeat(|| async {
+                let responses = self.read_once(gets.to_vec(), priority).await?;
+                let incomplete = |_| io::Error::other("a read got an incomplete response").into();
+                responses.try_into().map_err(incomplete)
+            })
+            .await
     }
 
-    async fn read_once(self: &Arc<Self>, gets: Vec<Get>, priority: Priority) -> ReadResult {
+    async fn read_once(&self, gets: Vec<Get>, priority: Priority) -> ReadResult {
         let (result, received) = oneshot::channel();
-        let client = self.clone();
+        let sender = self.clone();
         let start_batch = move |reads: Vec<QueuedRead>| {
             let started = vec![(); reads.len()];
-            let batch = tokio::spawn(client.clone().deliver(reads));
+            let batch = tokio::spawn(sender.clone().deliver(reads));
             async move {
                 let _ = timeout(MAX_BATCH_DELAY, batch).await;
                 started
             }
         };
         let read = QueuedRead { gets, result };
-        self.reads.send(None, priority, read, start_batch).await;
+        self.batches.send(None, priority, read, start_batch).await;
         received.await.map_err(io::Error::other)?
     }
 
     /// Sends a batch, and waits for as long as any of its callers does.
-    async fn deliver(self: Arc<Self>, batch: Vec<QueuedRead>) {
+    async fn deliver(self, batch: Vec<QueuedRead>) {
         let (reads, mut callers): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|read| (read.gets, read.result)).unzip();
         let results = tokio::select! {
@@ -110,6 +128,12 @@ impl EtcdClient {
             });
             Ok(responses.collect())
         };
-        self.send_once(&read).await
+        self.client.send_once(&read).await
+    }
+}
+
+impl fmt::Debug for BatchedReads {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BatchedReads").finish_non_exhaustive()
     }
 }

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::{
     lock::{
-        certificates::Certificates,
+        certificates::{Certificates, with_certificate_problem},
+        last_failure::LastFailure,
         shared_connection::{Connect, OpenConnection, SharedConnection},
         slow_servers::in_time,
     },
@@ -25,6 +26,7 @@ pub(super) struct RedisConnection {
     pub(super) source: UrlSource,
     pub(super) certificates: Option<Arc<Certificates>>,
     pub(super) waiters: ReleaseWaiters,
+    pub(super) last_failure: LastFailure,
     shared: SharedConnection<Connector>,
 }
 
@@ -45,6 +47,7 @@ impl RedisConnection {
             source,
             certificates,
             waiters,
+            last_failure: LastFailure::default(),
             shared: SharedConnection::new(connector),
         }
     }
@@ -105,6 +108,15 @@ impl RedisConnection {
         self.shared
             .wait_for(open, script.invoke_async(&mut redis), probe)
             .await
+    }
+
+    /// Returns whether the keys are spread over several masters.
+    pub(super) fn is_sharded(&self) -> bool {
+        self.shared.connector.is_redirected()
+    }
+
+    pub(super) fn explain(&self, error: &RedisError) -> String {
+        with_certificate_problem(error, self.certificates.as_deref())
     }
 
     /// Returns whether a request that failed with this error may succeed soon, perhaps on another server.

@@ -87,6 +87,11 @@ impl Connector {
         self.is_redirected.store(true, Ordering::Relaxed);
     }
 
+    /// Returns whether requests go to several servers of a cluster.
+    pub(super) fn is_redirected(&self) -> bool {
+        self.is_redirected.load(Ordering::Relaxed)
+    }
+
     /// Reads the login and the certificates, and connects.
     pub(super) async fn find_and_connect(&self) -> RedisResult<ServerConnection> {
         self.server.lock().reload_login(&self.source);
@@ -105,7 +110,7 @@ impl Connector {
             }
         };
         *self.cluster.lock() = found.cluster;
-        if !self.is_redirected.load(Ordering::Relaxed) {
+        if !self.is_redirected() {
             return Ok(ServerConnection::Single(found.connection));
         }
         let mut cluster = ClusterClient::builder([found.server.clone()])

@@ -40,7 +40,8 @@ use self::{
 };
 use super::{
     Lock, LockHolder, LockRequest, LockService, LockServiceAdmin, LockStatus, Server, Term, admission,
-    certificates::Certificates,
+    certificates::{Certificates, with_certificate_problem},
+    first_success::first_success,
     keep_lock_of_other_database,
     slow_servers::{HEDGE_DELAY, in_time},
 };
@@ -116,6 +117,7 @@ impl RedisLocks {
         let certificates = certificates.transpose().map_err(url_error)?.map(Arc::new);
         if let Some(certificates) = &certificates {
             connector::check_certificates(certificates)
+                .map_err(|error| with_certificate_problem(error, Some(certificates)))
                 .map_err(|error| url_error(format!("its certificates cannot be used: {error}")))?;
         }
         let locks = url.servers.into_iter().map(|server| Self {
@@ -152,6 +154,11 @@ impl RedisLocks {
             };
             if !is_temporary || !pause.is_zero() && give_up.has_passed() {
                 return answer.map_err(|error| self.unavailable(&error));
+            }
+            if let Err(error) = &answer {
+                self.connection
+                    .last_failure
+                    .record(self.connection.explain(error));
             }
             tokio::time::sleep(pause).await;
             pause = pauses.next_pause();
@@ -279,14 +286,14 @@ impl RedisLocks {
     }
 
     fn unavailable(&self, error: &RedisError) -> Error {
-        unavailable(self.address(), error)
+        unavailable(&self.connection, error)
     }
 }
 
-fn unavailable(address: &str, error: &RedisError) -> Error {
+fn unavailable(connection: &RedisConnection, error: &RedisError) -> Error {
     Error::LockServiceUnavailable {
-        service: format!("redis at {address}"),
-        detail: error.to_string(),
+        service: format!("redis at {}", connection.server.address),
+        detail: connection.explain(error),
     }
 }
 
@@ -373,6 +380,15 @@ impl LockService for RedisLocks {
         Ok(released == Some(true))
     }
 
+    /// In a cluster, the fastest master counts, so that a silent one does not hold up the locks of the others.
+    async fn probe(&self, fence: &FenceName) -> bool {
+        // Keys that differ only in these last digits fall into different quarters of the hash slots.
+        let digits = if self.connection.is_sharded() { 0..4 } else { 0..1 };
+        let probes =
+            digits.map(|digit| async move { self.status(&format!("{fence}{digit}").parse()?).await });
+        first_success(probes.collect(), Duration::ZERO).await.is_ok()
+    }
+
     async fn abandon(&self, request: &LockRequest) -> Result<(), Error> {
         self.run("release", &request.fence, &request_prefix(request))
             .await
@@ -392,9 +408,13 @@ impl LockServiceAdmin for RedisLocks {
             let address = &connection.server.address;
             let facts = in_time(facts::read(&connection)).await;
             let facts = facts.unwrap_or_else(|timeout| Err(timeout.into()));
-            Server::new(address, facts.map_err(|error| unavailable(address, &error)))
+            Server::new(address, facts.map_err(|error| unavailable(&connection, &error)))
         }))
         .await
+    }
+
+    fn last_failure(&self, start: Moment) -> Option<String> {
+        self.connection.last_failure.since(start)
     }
 
     async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error> {

@@ -1,6 +1,6 @@
 //! Connecting to a ZooKeeper ensemble, with the present login and certificates.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use futures::{
     FutureExt,
@@ -12,7 +12,7 @@ use super::{
     tls::ZookeeperTls,
     url::{ZookeeperUrl, url_error},
 };
-use crate::{error::Error, server_url::UrlSource};
+use crate::{error::Error, lock::certificates::with_certificate_problem, server_url::UrlSource};
 
 /// How long a server may be silent before even the shortest session leaves it.
 const MIN_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,6 +38,10 @@ impl SessionConnector {
             address,
             source,
         })
+    }
+
+    pub(super) fn explain(&self, error: impl fmt::Display) -> String {
+        with_certificate_problem(error, self.tls.as_ref().map(ZookeeperTls::certificates))
     }
 
     /// Returns the login that the URL's file has now.

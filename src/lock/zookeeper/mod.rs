@@ -439,10 +439,11 @@ impl LockService for ZookeeperLocks {
     }
 
     /// Each session has its own queue, so a request in only one of them could miss the crowd.
-    async fn probe(&self, _: &FenceName) {
+    async fn probe(&self, _: &FenceName) -> bool {
         let sessions = self.sessions.all().await;
         let sync = |via: Session| async move { via.sync().await };
-        join_all(sessions.iter().map(|session| session.with_failover(sync))).await;
+        let results = join_all(sessions.iter().map(|session| session.with_failover(sync))).await;
+        results.is_empty() || results.iter().any(Result::is_ok)
     }
 
     async fn is_external_lock(&self, fence: &FenceName, number: i64) -> Result<bool, Error> {
@@ -460,7 +461,7 @@ impl LockServiceAdmin for ZookeeperLocks {
                 .flatten();
             let unavailable = |error: io::Error| Error::LockServiceUnavailable {
                 service: format!("zookeeper at {address}"),
-                detail: error.to_string(),
+                detail: self.connector.explain(error),
             };
             let mut facts = status
                 .map(|status| parse_server_status(&status))
@@ -474,6 +475,10 @@ impl LockServiceAdmin for ZookeeperLocks {
             Server::new(address, facts)
         }))
         .await
+    }
+
+    fn last_failure(&self, start: Moment) -> Option<String> {
+        self.sessions.last_failure.since(start)
     }
 
     async fn force_release(&self, fence: &FenceName, database: &DatabaseId) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use tokio::net::TcpStream;
 use zookeeper_client::{Client, Connector, Error as ZkError};
 
-use crate::lock::certificates::CertificateFiles;
+use crate::lock::certificates::{CertificateFiles, Certificates};
 
 #[derive(Debug)]
 pub(super) enum ZookeeperTls {}
@@ -14,6 +14,10 @@ pub(super) enum ZookeeperTls {}
 impl ZookeeperTls {
     pub(super) fn load(_: &CertificateFiles) -> Result<Self, String> {
         Err("this build of fencegate has no TLS for ZooKeeper: build it with --features zookeeper-tls".into())
+    }
+
+    pub(super) fn certificates(&self) -> &Certificates {
+        match *self {}
     }
 
     pub(super) async fn connect_client(

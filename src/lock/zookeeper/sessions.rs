@@ -21,7 +21,10 @@ use super::{connector::SessionConnector, session::Session};
 use crate::{
     clock::Moment,
     error::Error,
-    lock::slow_servers::{HEDGE_DELAY, caller_timeout, no_answer, request_timeout},
+    lock::{
+        last_failure::LastFailure,
+        slow_servers::{HEDGE_DELAY, caller_timeout, no_answer, request_timeout},
+    },
     retry::{Backoff, hedge},
 };
 
@@ -59,6 +62,7 @@ pub(super) struct Sessions {
     slots: Arc<SessionSlots>,
     /// The longest session that the server allows, once it has shortened one.
     limit: Mutex<Option<SessionLimit>>,
+    pub(super) last_failure: LastFailure,
 }
 
 type SessionSlots = Mutex<HashMap<Duration, SessionSlot>>;
@@ -82,6 +86,7 @@ impl Sessions {
             connector,
             slots: Arc::default(),
             limit: Mutex::default(),
+            last_failure: LastFailure::default(),
         })
     }
 
@@ -159,6 +164,7 @@ impl Sessions {
         let attempts = Backoff::new(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE).retry(
             || hedge(HEDGE_DELAY, connect, is_transient),
             |error, pause| {
+                self.last_failure.record(self.explain(error));
                 let give_up = give_up.get_or_insert_with(|| Moment::now() + RETRY_PERIOD);
                 (is_transient(error) && pause < give_up.remaining()).then_some(pause)
             },
@@ -218,7 +224,15 @@ impl Sessions {
     }
 
     pub(super) fn error(&self, error: ZkError) -> Error {
+        self.unavailable(self.explain(&error))
+    }
+
+    fn explain(&self, error: &ZkError) -> String {
         let detail = match error {
+            // The client library does not tell the two apart.
+            ZkError::NoHosts if self.connector.tls.is_some() => {
+                "no server accepts a connection, or a certificate was rejected: `fencegate doctor` tells which".to_owned()
+            }
             ZkError::NoHosts => "no server accepts a connection".to_owned(),
             ZkError::Timeout => no_answer(request_timeout()).to_string(),
             ZkError::NoAuth => {
@@ -235,7 +249,7 @@ impl Sessions {
             }
             error => error.to_string(),
         };
-        self.unavailable(detail)
+        self.connector.explain(detail)
     }
 
     fn unavailable(&self, detail: impl ToString) -> Error {

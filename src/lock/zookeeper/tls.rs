@@ -14,7 +14,7 @@ use zookeeper_client::{
     TlsIdentity, TlsOptions,
 };
 
-use crate::lock::certificates::{CertificateFiles, Certificates};
+use crate::lock::certificates::{CertificateFiles, Certificates, with_certificate_problem};
 
 /// How often the certificates are read while a session reconnects.
 const READ_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,13 +39,22 @@ impl ZookeeperTls {
         if TlsCa::from_pem(&certificates.read().ca.unwrap_or_default()).is_err() {
             return Err(format!("{} contains no certificate", ca.display()));
         }
-        let unusable = |error: &dyn fmt::Display| format!("its certificates cannot be used: {error}");
+        let unusable = |error: &dyn fmt::Display| {
+            with_certificate_problem(
+                format!("its certificates cannot be used: {error}"),
+                Some(&certificates),
+            )
+        };
         // This one also finds a key that belongs to another certificate.
         status_connector(&certificates).map_err(|error| unusable(&error))?;
         Ok(Self {
             current: TlsDynamicCerts::new(session_certs(&certificates).map_err(|error| unusable(&error))?),
             certificates: Arc::new(certificates),
         })
+    }
+
+    pub(super) fn certificates(&self) -> &Certificates {
+        &self.certificates
     }
 
     /// Begins a session. Also returns a task without end, which reads the certificates when the session

@@ -10,6 +10,7 @@ mod local_queue;
 pub mod lock_to_token;
 mod notifications;
 mod repeated_requests;
+mod small_pools;
 mod sql_leases;
 mod waiters;
 

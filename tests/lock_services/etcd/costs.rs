@@ -25,14 +25,22 @@ async fn acquire_many(locks: &EtcdLocks, count: usize) -> Vec<LockRequest> {
 }
 
 #[tokio::test]
-async fn renewals_of_different_locks_share_a_stream() {
+async fn renewals_that_happen_together_share_a_stream() {
     let server = Etcd::start().await;
     let locks = connect(server.endpoint()).await;
-    for request in acquire_many(&locks, 20).await {
-        locks.renew(&request.fence, &request.owner).await.unwrap();
-    }
-    // A stall of the machine adds a hedged request.
-    assert!(calls(&server, "LeaseKeepAlive").await < 5);
+    let requests = acquire_many(&locks, 20).await;
+    // After a stall of the machine, the remaining renewals get streams of their own.
+    eventually(CONDITION_TIMEOUT, async || {
+        let before = calls(&server, "LeaseKeepAlive").await;
+        let renewals = requests
+            .iter()
+            .map(|request| locks.renew(&request.fence, &request.owner));
+        for renewal in join_all(renewals).await {
+            renewal.unwrap();
+        }
+        calls(&server, "LeaseKeepAlive").await - before < 5
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -82,4 +90,24 @@ async fn renewals_that_share_a_read_work_in_a_full_cluster() {
     for renewal in join_all(renewals).await {
         renewal.unwrap();
     }
+}
+
+/// etcd's gRPC proxy would go on renewing the lease of an open stream.
+#[tokio::test]
+async fn no_stream_stays_open_after_a_renewal() {
+    let server = Etcd::start().await;
+    let locks = connect(server.endpoint()).await;
+    for request in acquire_many(&locks, 3).await {
+        locks.renew(&request.fence, &request.owner).await.unwrap();
+    }
+    eventually(CONDITION_TIMEOUT, async || {
+        let metrics = server.metrics().await;
+        let ended: u64 = metrics
+            .lines()
+            .filter(|line| line.starts_with("grpc_server_handled_total") && line.contains("LeaseKeepAlive"))
+            .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+            .sum();
+        ended == calls(&server, "LeaseKeepAlive").await
+    })
+    .await;
 }

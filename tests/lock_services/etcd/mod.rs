@@ -6,6 +6,7 @@ mod costs;
 mod hanging_member;
 mod learner;
 mod leases;
+mod load_balancer;
 mod overload;
 mod queue;
 mod stopping_member;

@@ -172,3 +172,17 @@ async fn several_hosts_have_to_be_a_cluster() {
     let error = locks.acquire(&request("a")).await.unwrap_err().to_string();
     assert!(error.contains("redlock://host,host,host"), "{error}");
 }
+
+#[tokio::test]
+async fn probe_succeeds_whichever_master_is_silent() {
+    let cluster = Cluster::start(0, || Redis::builder().set("cluster-node-timeout", 600_000)).await;
+    let locks = locks(&cluster.servers[0].url());
+    for i in 0..16 {
+        locks.acquire(&request(&format!("f{i}"))).await.unwrap();
+    }
+    for master in &cluster.servers {
+        master.stop();
+        assert!(locks.probe(&"fencegate:health".parse().unwrap()).await);
+        master.cont();
+    }
+}

@@ -1,22 +1,24 @@
 //! TLS with client certificates, and logins that change.
 
-use fencegate::{
-    Error,
-    internal::{
-        lock::{LockRequest, LockService, LockServiceAdmin, zookeeper::ZookeeperLocks},
-        token::LockOwner,
-    },
+use fencegate::internal::{
+    lock::{LockRequest, LockService, zookeeper::ZookeeperLocks},
+    token::LockOwner,
 };
 
 use super::*;
-use crate::support::{certificates::write_certificates, folder};
+use crate::support::folder;
 
 fn request() -> LockRequest {
     LockRequest::new("f".parse().unwrap(), LockOwner::from([7; 32]), LONG_TTL)
 }
 
+#[cfg(feature = "zookeeper-tls")]
 #[tokio::test]
 async fn client_and_server_check_their_certificates() {
+    use fencegate::{Error, internal::lock::LockServiceAdmin};
+
+    use crate::support::certificates::write_certificates;
+
     let folder = folder("tls");
     write_certificates(folder.path());
     let server = ZooKeeper::builder().tls(folder.path()).start().await;
