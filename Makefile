@@ -8,7 +8,7 @@ include tools/prerequisites.mk .ci/steps.mk
 .DEFAULT_GOAL := help
 .PHONY: $(shell sed -n 's/^\([a-z][a-z-]*\):.*/\1/p' $(MAKEFILE_LIST))
 
-COMMON := demo quick test test-others test-python test-node test-java test-go fmt lint bench check help-all
+COMMON := demo quick test test-others test-python test-node test-java test-go fmt lint bench test-long check help-all
 # Prints the targets with a comment whose names match the argument of the call.
 list = sed -n 's/^\([a-z-]*\):.*\#\# /\1 /p' $(MAKEFILE_LIST) | grep -E $(1) | \
 	while read -r target text; do printf '  make %-23s %s\n' "$$target" "$$text"; done
@@ -35,8 +35,8 @@ quick: format-check ## Check a change in minutes: lints, unit tests, and the fen
 	@tools/install-dependencies core
 	@tools/generate-schema --check
 	cargo clippy --all-features -- -D warnings
-	cargo test --quiet --all-features --lib --bins
-	@TEST_FEATURES=--all-features tools/test only $(ONLY)
+	cargo test --quiet --lib --bins
+	@tools/test only $(ONLY)
 
 test: ## Run the tests that need Rust and Postgres only, and list the others (installs Postgres if it is missing)
 	@tools/install-dependencies core
@@ -48,7 +48,7 @@ test-others: ## Run the other tests, on real servers (installs those that are mi
 
 test-interop: ## Run the tests with other programs that take the same locks (installs those that are missing)
 	@tools/install-dependencies test
-	cargo test --all-features --test lock_services interop::
+	cargo test $(TEST_FEATURES) --test lock_services interop::
 
 test-failover: program clients ## Fail over a Patroni cluster under load, and measure the outage, in ten minutes (CASES=switchover)
 	@tools/install-dependencies failover
@@ -85,7 +85,7 @@ test-go: ## Run the tests, lints and the table of situations of the client for G
 	@tools/test-go
 
 test-behaviour: program clients ## Run one table of situations with the clients for Rust, Python and Node.js
-	@cargo build --quiet --all-features --example behaviour
+	@cargo build --quiet $(TEST_FEATURES) --example behaviour
 	@clients/servers.py $(PYTHON) clients/behaviour/run.py
 	@clients/servers.py $(PYTHON) clients/behaviour/reports.py
 
@@ -96,7 +96,7 @@ else
 HTTP_CLIENTS := http-python http-node http-rust
 test-http-client: program clients ## Test clients of the HTTP API through a proxy that makes trouble (URL=gateway CLIENT=command)
 	@tools/install-dependencies gateways
-	@cargo build --quiet --all-features --example http_job
+	@cargo build --quiet $(TEST_FEATURES) --example http_job
 	clients/servers.py --locks etcd --production --tables $(MAKE) --no-print-directory -j3 $(HTTP_CLIENTS)
 	clients/servers.py --locks zookeeper --production --tables $(MAKE) --no-print-directory -j3 $(HTTP_CLIENTS)
 endif
@@ -121,14 +121,19 @@ lint: clients examples/two_services/node_modules/.ready ## Check the scripts in 
 deny: ## Check the crates for advisories, licenses and sources
 	tools/with-version cargo-deny cargo deny --all-features check --config .config/deny.toml
 
-check: ## Run continuous integration with all versions and combinations, then the long tests
-	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover EXAMPLES=50 \
-		RELEASES="0.1.2 0.1.3 0.1.4 0.1.5 0.1.6 0.1.7 0.1.8" RELEASED_CLIENTS="python typescript java go" \
-		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
-		.ci/run model each-feature test-semver test-dist-of-tests test-deploy \
-		test-rust-libraries test-service-versions test-kubernetes test-failover test-outages
+test-long: ## Run the checks that continuous integration leaves to the night, with all features, in an hour
+	@PLAN=.ci/long-plan TEST_FEATURES=--all-features .ci/run $(FURTHER_STEPS)
 
-LAST_RELEASE := bb09f72
+check: ## Run continuous integration, test-long with all versions and combinations, and the slowest tests
+	@.ci/run
+	@POSTGRES_VERSIONS="14 15 16 17.6 17 18" NODE_VERSIONS="20 22 24 26" CASES=switchover EXAMPLES=50 \
+		RELEASES="0.1.2 0.1.3 0.1.4 0.1.5 0.1.6 0.1.7 0.1.8 0.1.9" RELEASED_CLIENTS="python typescript java go" \
+		ETCD_CLIENTS="python typescript" ZOOKEEPER_CLIENTS="python typescript" \
+		FURTHER_STEPS="model each-feature test-semver test-dist-of-tests test-deploy \
+		test-rust-libraries test-service-versions test-kubernetes test-failover test-outages" \
+		$(MAKE) --no-print-directory test-long
+
+LAST_RELEASE := 9e9fe0e
 test-semver: ## Compare the public Rust API with that of the last release
 	@tools/install-dependencies semver
 	cargo semver-checks --package fencegate --baseline-rev $(LAST_RELEASE) --release-type minor
@@ -151,7 +156,7 @@ fuzz: ## Make up tokens, names, URLs, headers and patches (SECONDS=30 for each k
 
 chaos: ## Inject faults into running clients and servers, and check their history (MINUTES=, LOCK_SERVICE=, FAULT=, SEED=)
 	@tools/install-dependencies test
-	cargo test --all-features --test chaos -- --nocapture --test-threads 1
+	cargo test $(TEST_FEATURES) --test chaos -- --nocapture --test-threads 1
 
 bench: ## Measure the speed of leases and fenced writes beside peers, in 40 minutes (ROUNDS=1 SECONDS=1 for a trial)
 	@tools/install-dependencies bench

@@ -1,11 +1,36 @@
-# The steps of .ci/plan and `make check` that you rarely run by themselves. The Makefile includes this file.
+# The steps of the plans in .ci and of `make check` that you rarely run by themselves. The Makefile includes this.
 
-# Two parts of test-others: continuous integration runs the first beside other steps.
+# The plans split test-others in two ways. `default()` are the tests that can run beside other steps, and LONG
+# are those of the long plan.
+NEXTEST := NEXTEST_NO_TESTS=pass tools/with-version cargo-nextest tools/test
+LONG := (binary(program) & test(/^applications::/) | binary(core) & test(/^defects::/))
+
 test-others-light:
-	@TEST_FILTERSET='default()' tools/test others
+	@TEST_FILTERSET='default() - $(LONG)' $(NEXTEST) others
 
 test-others-heavy:
-	@TEST_FILTERSET='not default()' tools/test others
+	@TEST_FILTERSET='not default() - $(LONG)' $(NEXTEST) others
+
+test-applications:
+	@TEST_FILTERSET='default() & $(LONG)' $(NEXTEST) others
+
+# The gateway's memory depends on the feature mimalloc.
+test-long-heavy:
+	@TEST_FILTERSET='not default() & ($(LONG) | test(overload::memory::))' $(NEXTEST) others
+
+# The program runs with mimalloc here, and these modules have tests that need otel or zookeeper-tls.
+test-optional-features: export TEST_FEATURES := --all-features
+test-optional-features:
+	@$(NEXTEST) core
+	@TEST_FILTERSET='test(/traces::|tls_and_logins::|certificates::/)' $(NEXTEST) others
+
+test-java-versions: ## Test the Java client with an older Spring Boot and a newer Java, and install it
+	@tools/test-java versions
+	@tools/test-java install
+
+test-go-versions: ## Test the Go client with a newer Go, and install it
+	@tools/test-go newest
+	@tools/test-go install
 
 # 17.6 leaves more rows out of transition tables than the versions around it.
 POSTGRES_VERSIONS ?= 14 17.6 18
@@ -42,7 +67,7 @@ test-rust-libraries: ## Run the recipes for sqlx, tokio-postgres, diesel and Sea
 	@tools/test-rust-libraries
 
 test-counter: program clients ## Let paused workers of all clients increment one counter
-	@cargo build --quiet --all-features --example behaviour
+	@cargo build --quiet $(TEST_FEATURES) --example behaviour
 	@tools/test-java build
 	@tools/test-go build
 	@clients/servers.py $(PYTHON) clients/behaviour/counter.py
@@ -55,10 +80,10 @@ test-gateway-clients: program clients ## Run that table in the production setup,
 	clients/servers.py --locks etcd --production $(PYTHON) clients/behaviour/run.py $(ETCD_CLIENTS)
 	clients/servers.py --locks zookeeper --production $(PYTHON) clients/behaviour/run.py $(ZOOKEEPER_CLIENTS)
 
-# The oldest supported version, and the newest LTS. `test-node` has compiled the tests, and run them with the
-# version that is installed.
+# The oldest supported version, and the newest LTS. `test-node` uses the version that is installed.
 NODE_VERSIONS ?= 20 24
-test-node-versions: ## After test-node: run its table of ways to write on other versions (NODE_VERSIONS=22)
+test-node-versions: node-client ## Run the table of ways to write on other versions of Node.js (NODE_VERSIONS=22)
+	@npm --prefix clients/typescript/test run --silent pretest
 	@failed=0; for version in $(NODE_VERSIONS); do \
 		case $$(node --version) in "v$$version."*) continue ;; esac; \
 		echo "Node.js $$version"; \
@@ -130,8 +155,8 @@ test-release: ## Set the repository's address on a copy, and check the versions 
 
 # With a low priority, because tests with short leases run meanwhile.
 all-tests:
-	nice cargo test --all-features --no-run --lib --bins --test '*'
-	nice cargo build --all-features --example behaviour --example http_job
+	nice cargo test $(TEST_FEATURES) --no-run --lib --bins --test '*'
+	nice cargo build $(TEST_FEATURES) --example behaviour
 
 # Packages of the program that the tests have compiled: a build for users takes minutes more.
 test-dist-of-tests:
@@ -158,8 +183,6 @@ each-feature:
 		cargo clippy --quiet --lib --bins --no-default-features --features "$$feature" -- -D warnings; \
 		RUSTDOCFLAGS=-Dwarnings cargo doc --quiet --lib --no-deps --no-default-features --features "$$feature"; \
 	done
-	@# What `make test` compiles. Continuous integration runs it with all features.
-	cargo check --profile test --lib --bins --test core --test program
 
 doc:
 	RUSTDOCFLAGS=-Dwarnings cargo doc --no-deps --all-features

@@ -1,7 +1,7 @@
 # What the tests need to have built first. The Makefile includes this file.
 
 # Builds the program that tests start. They all have the same features, so that everything is compiled once.
-BUILD := cargo test --quiet --all-features --no-run --test program
+BUILD := cargo test --quiet $(TEST_FEATURES) --no-run --test program
 
 # The Python that runs the linters, the adapter of the behaviour table, the examples and the benchmarks.
 VENV := target/venv

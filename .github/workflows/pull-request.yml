@@ -13,7 +13,7 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  everything:
+  plan:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -40,7 +40,6 @@ jobs:
           restore-keys: packages-
       - run: .ci/run
 
-  # With plain `cargo test`, as on a machine without cargo-nextest.
   core:
     strategy:
       fail-fast: false

@@ -17,8 +17,12 @@ jobs:
       - run: rustup toolchain install stable --profile minimal
       - run: cargo package --locked --all-features
 
-  packages:
+  long:
     needs: check
+    uses: ./.github/workflows/long.yml
+
+  packages:
+    needs: long
     strategy:
       matrix:
         # A program runs with the C library that it was linked with, or a newer one. The container keeps that

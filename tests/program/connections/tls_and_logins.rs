@@ -2,7 +2,7 @@
 
 use crate::{
     commands::demo::play,
-    support::{Etcd, ZooKeeper, certificates::write_certificates, folder},
+    support::{Etcd, certificates::write_certificates, folder},
     terminal::Terminal,
 };
 
@@ -11,10 +11,12 @@ async fn doctor_and_demo_log_in_over_tls() {
     let folder = folder("tls");
     write_certificates(folder.path());
     let files = folder.path().display();
-    let (etcd, zookeeper) = tokio::join!(
-        Etcd::builder().tls(folder.path()).start(),
-        ZooKeeper::builder().tls(folder.path()).start()
-    );
+    let etcd = Etcd::builder().tls(folder.path()).start().await;
+    #[cfg(feature = "zookeeper-tls")]
+    let zookeeper = crate::support::ZooKeeper::builder()
+        .tls(folder.path())
+        .start()
+        .await;
     let terminal = Terminal::new();
     let etcdctl = format!(
         "etcdctl --endpoints=https://{} --cacert={files}/ca.pem --cert={files}/client.pem --key={files}/client.key",
@@ -26,6 +28,7 @@ async fn doctor_and_demo_log_in_over_tls() {
     let certificates = format!("?ca={files}/ca.pem&cert={files}/client.pem&key={files}/client.key");
     for server in [
         format!("etcds://root:hunter2@{}", etcd.endpoint()),
+        #[cfg(feature = "zookeeper-tls")]
         format!("zookeepers://root:hunter2@{}", zookeeper.secure_endpoint()),
     ] {
         let doctor = |url: &str| format!("fencegate doctor --store sqlite:store.db --locks '{url}'");
