@@ -64,6 +64,7 @@ test('a loss does not hide a commit that no guard has seen', async (t) => {
   proxy.failResponse('COMMIT', () => steal(name))
   const paying = new Client(own).lock(name, (lease) => sql.begin((transaction) => lease.enter(transaction)))
   await assert.rejects(paying, OutcomeUnknown)
+  await assert.rejects(paying, /acquire a new lease and read the data under it/)
   await Promise.all([own.end(), sql.end({ timeout: 0 })])
 })
 

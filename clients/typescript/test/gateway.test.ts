@@ -162,6 +162,22 @@ for (const service of ['etcd', 'zookeeper']) {
       assert.equal((await pool.query('select from written where n = 7')).rowCount, 0)
     })
 
+    test('a release reports an open write that only enter guards, and nothing else', async () => {
+      await pool.query('create table entered (id int)')
+      const run = async (text: string) => {
+        const client = new pg.Client({ connectionString: servers.DATABASE_URL })
+        await client.connect()
+        await client.query('begin')
+        const work = locks.lock(fence(), (lease) => lease.enter(client).then(() => client.query(text)))
+        await work.finally(() => client.end())
+      }
+      await run('insert into entered values (1); commit')
+      await run('insert into entered values (2); rollback')
+      await run('table entered')
+      await assert.rejects(run('insert into entered values (3)'), /a transaction was still open/)
+      assert.deepEqual((await pool.query('table entered')).rows, [{ id: 1 }])
+    })
+
     test('a release after the deadline reports a write that was rolled back', async (t) => {
       const [writer, own] = [await pool.connect(), new Client(pool, options(servers.GATEWAY_URL))]
       const disconnected = new Promise((resolve) => writer.on('error', resolve))

@@ -1,7 +1,7 @@
 /** The libraries that fencegate guards, on one pool. */
 import { PrismaPg } from '@prisma/adapter-pg'
 import { drizzle } from 'drizzle-orm/node-postgres'
-import { Client } from 'fencegate'
+import { Client, type ClientOptions } from 'fencegate'
 import createKnex from 'knex'
 import { Kysely, PostgresDialect } from 'kysely'
 import pg from 'pg'
@@ -12,16 +12,20 @@ import { PrismaClient } from './prisma/client.js'
 export type Table = 'invoice' | 'billed'
 export type Libraries = Awaited<ReturnType<typeof connect>>
 
-export async function connect(url: string, settings: pg.PoolConfig & { max: number }) {
+export async function connect(
+  url: string,
+  settings: pg.PoolConfig & { max: number },
+  options?: ClientOptions,
+) {
   const pool = new pg.Pool({ connectionString: url, ...settings })
   const typeorm = await new DataSource({ type: 'postgres', url, poolSize: settings.max }).initialize()
   const sequelize = new Sequelize(url, { logging: false, pool: { max: settings.max } })
   const knex = createKnex({ client: 'pg', connectionPool: pool, log: { warn: () => undefined } } as never)
   const prisma = new PrismaClient({ adapter: new PrismaPg(pool) })
   const clients = {
-    pool: new Client(pool),
-    TypeORM: new Client((typeorm.driver as unknown as { master: pg.Pool }).master),
-    Sequelize: new Client(sequelize),
+    pool: new Client(pool, options),
+    TypeORM: new Client((typeorm.driver as unknown as { master: pg.Pool }).master, options),
+    Sequelize: new Client(sequelize, options),
   }
   return {
     pool,

@@ -36,6 +36,33 @@ test('take gives the token the number of the other lock, and refuses an older on
   await assert.rejects(locks.take(name, {}), /renew or number/)
 })
 
+test('take gives no token if renew returns false, or has not run', async () => {
+  await other.query('update invoice set paid = false')
+  const name = fence()
+  for (const result of [undefined, null, 0, true])
+    await locks.take(name, { renew: () => result }, () => pay(1))
+  await using successor = await locks.take(name, { renew: () => true })
+  for (const renew of [() => false, () => Promise.resolve(false)])
+    await assert.rejects(
+      locks.take(name, { renew }, () => pay(2)),
+      LeaseLost,
+    )
+  await assert.rejects(
+    locks.take(name, { *renew() {} }, () => pay(2)),
+    TypeError,
+  )
+  await successor.wrap(pay)(3)
+  assert.deepEqual(await paid(), [1, 3])
+})
+
+test('a taken lease is lost if renew returns false later', async () => {
+  const results = [true, false]
+  await using lease = await locks.take(fence(), { renew: () => results.shift() })
+  // A broken connection makes the client call `renew`.
+  await assert.rejects(lease.wrap(() => pool.query('select pg_terminate_backend(pg_backend_pid())'))())
+  assert.ok(lease.signal.reason instanceof LeaseLost)
+})
+
 test('adopt guards with the token of several locks, and releases none', async () => {
   await other.query('update invoice set paid = false')
   const [a, b] = [`a${fence()}`, `b${fence()}`]

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { pipeline } from 'node:stream/promises'
 import { after, beforeEach, test } from 'node:test'
-import { Client, LeaseLost } from 'fencegate'
+import { Client, LeaseLost, OutcomeUnknown } from 'fencegate'
 import pg from 'pg'
 import { from as copyFrom } from 'pg-copy-streams'
 import { startProxy } from './proxy.js'
@@ -10,6 +10,7 @@ import {
   fence,
   isHeld,
   isPaid,
+  one,
   other,
   outcomes,
   startProgram,
@@ -75,7 +76,7 @@ test('one that has written is rolled back, and the lock throws', async () => {
   const [name, client] = [fence(), await begin()]
   await assert.rejects(
     locks.lock(name, () => client.query(PAY)),
-    /a transaction was still open/,
+    (error) => /a transaction was still open/.test(String(error)) && !(error instanceof OutcomeUnknown),
   )
   await assert.rejects(client.query('commit')).finally(() => client.release(true))
   assert.deepEqual([await isPaid(1), await isHeld(name)], [false, false])
@@ -233,4 +234,27 @@ test('one that Postgres cannot check gets a warning, unless it was seen to write
   await run(reader, 'select 1')
   await until(() => warnings.join().includes('could not check'))
   await assert.rejects(run(writer, PAY), /a transaction was still open/)
+})
+
+test('one whose connection breaks in a slow commit has an unknown outcome', async (t) => {
+  await other.query(`create table slow (id int);
+    create function stall() returns trigger language plpgsql as 'begin perform pg_sleep(3600); end';
+    create constraint trigger stall after insert on slow initially deferred
+      for each row execute function stall()`)
+  t.after(() => other.query('drop table slow; drop function stall'))
+  const work = async () => {
+    const client = await begin()
+    const { rows } = await client.query<{ pid: number }>(
+      'insert into slow values (1) returning pg_backend_pid() pid',
+    )
+    const commit = assert.rejects(client.query('commit'))
+    await until(() =>
+      one("select wait_event = 'PgSleep' from pg_stat_activity where pid = $1", [rows[0]?.pid]),
+    )
+    client.connection.stream.destroy()
+    await commit.finally(() => client.release(true))
+  }
+  const isBoth = (error: unknown) => error instanceof TypeError && error instanceof OutcomeUnknown
+  await assert.rejects(locks.lock(fence(), work), isBoth)
+  await assert.rejects(locks.onceFor(fence(), 0, work), isBoth)
 })

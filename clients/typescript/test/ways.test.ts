@@ -1,8 +1,12 @@
-/** Runs each way to write without a lock, while it is held, and after it was lost. The rows decide. */
+/**
+ * Runs each way to write without a lock, while it is held, after it was lost, and with `requireLease`. The
+ * rows decide.
+ */
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { after, before, describe, test } from 'node:test'
-import { LeaseLost } from 'fencegate'
+import { inspect } from 'node:util'
+import { LeaseLost, NoLease } from 'fencegate'
 import type pg from 'pg'
 import { connect, type Libraries, type Table } from './libraries.js'
 import { fence, isPaid, one, other, steal, url } from './setup.js'
@@ -39,15 +43,29 @@ const paid = (table: Table) => one(`select array(select id from ${table} where p
 for (const { name, url, pool, ways } of settings) {
   describe(name, () => {
     let libraries: Libraries
+    let requiring: Libraries
     before(async () => {
       await other.query(FIXTURES)
       libraries = await connect(url, pool)
+      requiring = await connect(url, pool, { requireLease: true })
     })
-    after(() => libraries.end())
+    after(() => Promise.all([libraries.end(), requiring.end()]))
 
     for (const [way, write] of Object.entries(ways)) {
+      const library = (['TypeORM', 'Sequelize'] as const).find((library) => way.startsWith(library))
+
+      test(`${way}, with requireLease`, async (t) => {
+        const { mock: warnings } = t.mock.method(process, 'emitWarning', () => undefined)
+        const pay = async (id: number) => write(rowOf(requiring, 'invoice', id))
+        await other.query('update invoice set paid = false')
+        // A library may wrap the error.
+        await assert.rejects(pay(1), (error) => inspect(error).includes('this code has no lease'))
+        assert.match(warnings.calls.map((call) => String(call.arguments[0])).join(), /has no lease/)
+        await requiring.clients[library ?? 'pool'].lock(fence(), () => pay(2))
+        assert.deepEqual(await paid('invoice'), [2])
+      })
+
       test(way, async () => {
-        const library = (['TypeORM', 'Sequelize'] as const).find((library) => way.startsWith(library))
         const locks = libraries.clients[library ?? 'pool']
         const pay = (table: Table, id: number) => write(rowOf(libraries, table, id))
         /** Has the pool's only connection used by code without a lock, so that the write waits for it. */
@@ -83,6 +101,14 @@ for (const { name, url, pool, ways } of settings) {
     }
 
     for (const [way, text] of Object.entries(OTHER_WRITES.ways)) {
+      test(`${way}, with requireLease`, async () => {
+        await other.query(OTHER_WRITES.undo)
+        await assert.rejects(requiring.pool.query(text), NoLease)
+        assert.equal(await one(OTHER_WRITES.made), 0)
+        await requiring.clients.pool.lock(fence(), () => requiring.pool.query(text))
+        assert.equal(await one(OTHER_WRITES.made), 1)
+      })
+
       test(way, async () => {
         for (const mode of ['free', 'held', 'lost']) {
           await other.query(OTHER_WRITES.undo)
@@ -98,6 +124,22 @@ for (const { name, url, pool, ways } of settings) {
     }
 
     for (const [ending, texts] of Object.entries(ENDINGS)) {
+      test(`a write without the lease after ${ending}, with requireLease`, async (t) => {
+        await other.query('update invoice set paid = false')
+        await using lease = await requiring.clients.pool.lock(fence())
+        const connection = await requiring.pool.connect()
+        t.after(() => connection.release())
+        const send = lease.wrap((text: string) => connection.query(text))
+        for (const text of ['begin', 'savepoint first', 'select 1', ...texts])
+          await send(text).catch(({ code }: pg.DatabaseError) => assert.equal(code, '23505'))
+        const writing = connection.query('update invoice set paid = true where id = 1')
+        await assert.rejects(
+          writing.then(() => connection.query('commit')),
+          NoLease,
+        )
+        assert.equal(await isPaid(1), false)
+      })
+
       test(`a write after ${ending}`, async () => {
         for (const isLost of [false, true]) {
           await other.query('update invoice set paid = false')

@@ -198,9 +198,9 @@ export const WAYS: Record<string, Way> = {
         if (!client) return reject(error ?? new Error())
         client.query('begin', () => {
           client.query(update, (failure) => {
-            client.query(failure ? 'rollback' : 'commit', () => {
+            client.query(failure ? 'rollback' : 'commit', (lastError) => {
               done()
-              if (failure) reject(failure)
+              if (failure ?? lastError) reject(failure ?? lastError)
               else resolve(undefined)
             })
           })

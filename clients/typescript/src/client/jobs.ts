@@ -1,5 +1,7 @@
 /** Runs work under a lease: once with `hold`, and again after every loss with `lead`. */
 import { setTimeout as sleep } from 'node:timers/promises'
+import { types } from 'node:util'
+import { bindLeases } from '../lease/context.ts'
 import {
   AlreadyCompleted,
   ignore,
@@ -10,6 +12,7 @@ import {
 } from '../lease/errors.ts'
 import { beginTerm, resign } from '../lease/leaders.ts'
 import type { Lease } from '../lease/lease.ts'
+import { bindGenerator, warnOfReturnedWork } from '../lease/work.ts'
 import { failAtExit } from '../service/renewer.ts'
 import type { LeadOptions } from './options.ts'
 
@@ -29,12 +32,22 @@ export interface Election {
 
 /** Runs `work` with guarded writes, then releases the lease. */
 export async function hold<T>(lease: Lease, work: Work<T>): Promise<T> {
-  return release(lease, await settle(lease, work))
+  const value = await release(lease, await settle(lease, work))
+  warnOfReturnedWork(value)
+  return value
+}
+
+/** The same for `adopt`, whose token outlives the call. */
+export async function holdAdopted<T>(lease: Lease, work: Work<T>): Promise<T> {
+  const value = await release(lease, await settle(lease, work))
+  if (!types.isGeneratorObject(value)) warnOfReturnedWork(value)
+  return bindGenerator(value, work, [lease])
 }
 
 /** The same for `once` and `onceFor`. If the work returns, the database's verdict decides. */
 export async function holdRun<T>(lease: Lease, work: Work<T>): Promise<T> {
   const outcome = await settle(lease, work)
+  if (outcome.status === 'fulfilled') warnOfReturnedWork(outcome.value)
   lease.transactions.countAborted()
   if (outcome.status === 'rejected' || !lease.isRun) return release(lease, outcome)
   await lease.endRun()
@@ -42,12 +55,8 @@ export async function holdRun<T>(lease: Lease, work: Work<T>): Promise<T> {
 }
 
 async function settle<T>(lease: Lease, work: Work<T>): Promise<PromiseSettledResult<T>> {
-  const [outcome] = await Promise.allSettled([
-    failAtExit(
-      lease,
-      lease.wrap(async () => work(lease)),
-    ),
-  ])
+  const run = bindLeases(async () => work(lease), lease.withEnclosing())
+  const [outcome] = await Promise.allSettled([failAtExit(lease, run)])
   return outcome
 }
 
@@ -106,6 +115,7 @@ async function serve<T>(
       if (signal?.aborted) return undefined
       try {
         const value = await work(lease)
+        warnOfReturnedWork(value)
         if (lease.wasToldToStop) return undefined
         // Past its deadline, the release would not check for a write that is left open.
         if (lease.state === 'held' && lease.mayBeLost && !(await lease.renew())) return undefined

@@ -7,6 +7,8 @@ import { warnOnce } from '../lease/errors.ts'
 export interface ClientOptions extends GatewayOptions {
   /** Reads every fraction from a gateway as a `Decimal`, also inside a column's object or array. */
   alwaysDecimal?: boolean | undefined
+  /** The pool commits no write without a token, and throws NoLease. Other writes need a second pool. */
+  requireLease?: boolean | undefined
 }
 
 export interface OnceOptions {
@@ -56,7 +58,7 @@ export interface LockOptions extends OnceOptions {
 }
 
 export interface TakeOptions {
-  /** Renews the other lock, or throws an error if it is lost. Optional with `number`. */
+  /** Renews the other lock. If that is lost, it returns false or throws an error. Optional with `number`. */
   renew?: () => unknown
   /** The rising number of the other lock, such as ZooKeeper's czxid. It becomes the number of the token. */
   number?: number | bigint | string
@@ -67,7 +69,7 @@ export interface TakeOptions {
 type Call = 'Client' | 'lock' | 'once' | 'onceFor' | 'lead' | 'take'
 
 const KNOWN_OPTIONS: Record<Call, string[]> = {
-  Client: ['gateway', 'apiKey', 'apiKeyFile', 'tls', 'alwaysDecimal'],
+  Client: ['gateway', 'apiKey', 'apiKeyFile', 'tls', 'alwaysDecimal', 'requireLease'],
   lock: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'once', 'limit'],
   once: ['ttl', 'label', 'signal', 'maxHold'],
   onceFor: ['ttl', 'label', 'signal', 'maxHold', 'wait', 'backfill', 'exactlyOnce'],
@@ -120,6 +122,13 @@ export function checkLockOptions(
   }
   if (names.length > 1 || once !== undefined)
     throw new TypeError('limit cannot be combined with several names or with `once`')
+}
+
+export function checkFlags(flags: Record<string, unknown>): void {
+  for (const [flag, value] of Object.entries(flags)) {
+    if (typeof value !== 'boolean')
+      throw new TypeError(`${flag} must be true or false, not "${String(value)}"`)
+  }
 }
 
 export function checkPeriod(name: string, time: number | undefined): void {

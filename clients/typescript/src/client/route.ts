@@ -1,6 +1,7 @@
 /** The answers of a route that needs a fencing token. They are those of the gateway. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
-import { LeaseLost, OutcomeUnknown, sqlstate } from '../lease/errors.ts'
+import { LeaseLost, OutcomeUnknown, sqlstate, warn } from '../lease/errors.ts'
+import type { Lease } from '../lease/lease.ts'
 import { refusalReason, STALE, type RefusalReason } from '../lease/refusal-reasons.ts'
 import { isTokenList } from '../lease/token.ts'
 
@@ -25,13 +26,12 @@ const NAME_MALFORMED: Problem = {
   detail: 'the name of a fence must have 1 to 200 bytes, without slashes and control characters',
 }
 
-/** Runs `handle` with the request's token. Answers by itself if the token is missing or was refused. */
-export async function withToken(
+/** Returns the request's token. If that is missing or malformed, it answers and returns undefined. */
+export function tokenOf(
   fence: string,
   request: IncomingMessage,
   response: ServerResponse,
-  handle: (token: string) => Promise<unknown>,
-): Promise<void> {
+): string | undefined {
   // Node.js joins repeated headers with commas.
   const headers = [request.headers['fencing-token'] ?? [], request.headers['x-fencing-token'] ?? []].flat()
   const [token, different] = new Set(
@@ -40,15 +40,28 @@ export async function withToken(
   if (token === undefined) return answer(response, TOKEN_REQUIRED, fence)
   if (different !== undefined || !isTokenList(token)) return answer(response, TOKEN_MALFORMED, fence)
   if (fence.includes('\0')) return answer(response, NAME_MALFORMED, fence)
-  try {
-    await handle(token)
-  } catch (error) {
-    const problem = problemOf(error)
-    // The handler may have answered a refusal by itself.
-    if (problem && response.writableEnded) return
-    if (!problem || response.headersSent) throw error
-    answer(response, problem, fence)
-  }
+  return token
+}
+
+/** Answers if the error is a refusal of the request's lease. Throws it if it is no refusal. */
+export async function answerRefusal(
+  error: unknown,
+  lease: Lease,
+  response: ServerResponse,
+  next: ((error: unknown) => void) | undefined,
+): Promise<void> {
+  const problem = problemOf(error)
+  if (!problem) throw error
+  // The handler may have lost a lock of its own. This finds out whether the request's token is stale, too.
+  if (problem === STALE.problem) await lease.renew()
+  // The handler may have answered a refusal by itself.
+  if (response.writableEnded) return
+  if (response.headersSent) throw error
+  if (problem !== STALE.problem || lease.state === 'lost') return answer(response, problem, lease.name)
+  if (next) return next(error)
+  // `node:http` has no error handler, and a lost lock must not end the process.
+  warn(`a route has responded with 500, because its handler has failed: ${String(error)}`)
+  response.writeHead(500).end()
 }
 
 function problemOf(error: unknown): Problem | undefined {
@@ -58,7 +71,7 @@ function problemOf(error: unknown): Problem | undefined {
   return sqlstate(error) === 'ZF004' ? NAME_MALFORMED : refusalReason(error)?.problem
 }
 
-function answer(response: ServerResponse, { name, ...problem }: Problem, fence: string): void {
+function answer(response: ServerResponse, { name, ...problem }: Problem, fence: string): undefined {
   const retryable = problem.status === 409
   const body = JSON.stringify({
     type: `urn:fencegate:problem:${name}`,

@@ -8,13 +8,16 @@
  *
  * A transaction on a standby enters no fence. It cannot write, not even after the standby's promotion.
  * On a replica that cannot check tokens, the guard makes each transaction read-only instead.
+ *
+ * With `requireLease`, a statement without a lease commits only after the check in require-lease.ts.
  */
 import { DATABASE_IDENTITY } from '../lease/database-identity.ts'
-import { sqlstate, warn } from '../lease/errors.ts'
+import { NoLease, sqlstate, warn } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
 import type { Fence } from '../lease/token.ts'
 import type { OpenTransaction } from '../lease/transactions.ts'
 import { refusalReason } from '../lease/refusal-reasons.ts'
+import { asNoLease, REJECT_SCRIPT, REQUIRE_FENCE } from './require-lease.ts'
 import { SeenWrites } from './seen-writes.ts'
 import type { Submission } from './submission.ts'
 import { endsTransaction, type Answer, type Call, type Wire } from './wire.ts'
@@ -134,10 +137,13 @@ export class Guard {
   }
 
   /** Runs the statement, and gives the driver its results or its error. */
-  async run(statement: Submission, leases: readonly Lease[]): Promise<void> {
+  async run(statement: Submission, leases: readonly Lease[], requiresLease: boolean): Promise<void> {
     this.#failure = undefined
     if (this.#wire.status === undefined) await this.#wire.send([])
-    const outcome = await this.#guard(statement, leases, this.#wire.status ?? 'I')
+    const status = this.#wire.status ?? 'I'
+    const outcome = await (requiresLease && leases.length === 0
+      ? this.#withoutLease(statement, status)
+      : this.#guard(statement, leases, status))
     if (this.#isInSession && this.#wire.status === 'I') await this.#leaveSession()
     if (this.#wire.status !== 'I') {
       this.#writes.note(outcome.tags, statement.commands)
@@ -179,6 +185,33 @@ export class Guard {
       if (outcome.tags.slice(0, -1).some(endsTransaction)) warnOfCommit(leases, this.#sessionKind)
       return outcome
     })
+  }
+
+  async #withoutLease(statement: Submission, status: string): Promise<Outcome> {
+    if (statement.mayCommitInScript) {
+      const answer = await this.#wire.send([REJECT_SCRIPT])
+      return { ...answer, error: new NoLease('cannot run a script that may begin or end transactions') }
+    }
+    if (status === 'I' && !statement.isControl(status)) return this.#inCheckedTransaction(statement)
+    if (status !== 'T' || !statement.isCommit || this.#entered.size > 0) return this.#send([], statement)
+    const outcome = await this.#send([REQUIRE_FENCE], statement, asNoLease)
+    // A commit that fails ends its transaction.
+    return outcome.error ? this.#endTransaction(outcome, 'rollback') : outcome
+  }
+
+  async #inCheckedTransaction(statement: Submission): Promise<Outcome> {
+    // A cursor or an export takes no error after its last row, so its write has to fail at once.
+    const begin = statement.isStream ? 'begin read only' : 'begin'
+    const states = statement.isStream ? [...NEEDS_OWN_TRANSACTIONS, READ_ONLY] : NEEDS_OWN_TRANSACTIONS
+    const outcome = await this.#send([{ text: begin }], statement, (error) => asNoLease(error, states))
+    if (outcome.error) return this.#endTransaction(outcome, 'rollback')
+    const { error } = await this.#wire.send([REQUIRE_FENCE, { text: 'commit' }])
+    if (!error) return outcome
+    // A read-only transaction can write temporary tables and, before Postgres 16, large objects.
+    const takesError = !statement.isStream || outcome.tags.at(-1)?.startsWith('COPY FROM')
+    if (takesError) outcome.error = asNoLease(error)
+    else warn(asNoLease(error).message)
+    return this.#endTransaction(outcome, 'rollback')
   }
 
   #readOnly(statement: Submission): Promise<Outcome> {
@@ -328,13 +361,25 @@ export class Guard {
     return error && !outcome.error ? { ...outcome, error } : outcome
   }
 
-  /** Sends the calls and, unless one of them fails, the statement. */
-  async #send(before: readonly FenceCall[], statement?: Submission): Promise<Outcome> {
-    const outcomeOf = (answer: Answer): Outcome => ({ ...answer, refused: refusedLease(before, answer) })
+  /**
+   * Sends the calls and, unless one of them fails, the statement.
+   *
+   * @param translate Replaces the server's error. A cursor gets its error before this method returns.
+   */
+  async #send(
+    before: readonly FenceCall[],
+    statement?: Submission,
+    translate?: (error: Error) => Error,
+  ): Promise<Outcome> {
+    const outcomeOf = (answer: Answer): Outcome => ({
+      ...answer,
+      ...(answer.error && translate && { error: translate(answer.error) }),
+      refused: refusedLease(before, answer),
+    })
     if (!statement) return outcomeOf(await this.#wire.send(before))
     const values: Answer['values'] = []
     if (before.length > 0 && !statement.isPipelined) {
-      const outcome = await this.#send(before)
+      const outcome = await this.#send(before, undefined, translate)
       if (outcome.error) return outcome
       values.push(...outcome.values)
     }
@@ -360,6 +405,8 @@ export class Guard {
   }
 
   #fail({ error, refused }: Outcome): Promise<void> {
+    // The error may end in a promise or a cursor that the program never reads.
+    if (error instanceof NoLease && !this.#failure) warn(error.message)
     const fail = async () => this.#wire.fail(refused ? await this.#explain(error, refused) : error)
     return (this.#failure ??= fail())
   }

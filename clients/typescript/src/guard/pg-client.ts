@@ -7,6 +7,7 @@ import type { Lease } from '../lease/lease.ts'
 import { isLoginOutage } from '../lease/logins.ts'
 import { Guard } from './guard.ts'
 import { warnOfOtherPool } from './other-pools.ts'
+import { requiresLease } from './require-lease.ts'
 import { classify } from './statement.ts'
 import { Submission, type Submittable } from './submission.ts'
 import { Wire } from './wire.ts'
@@ -117,19 +118,15 @@ class GuardedConnection {
   watch(query: Submittable): Submittable {
     const context = currentContext()
     const leases = this.#own(currentLeases())
-    if (!context && leases.length === 0) noteStatementWithoutLease(this.#database, () => isWrite(query))
+    const isGuarded = leases.length > 0 || requiresLease(this.#database)
+    if (!context && !isGuarded) noteStatementWithoutLease(this.#database, () => isWrite(query))
     warnOfOtherPool(this.#database, query.text, leases)
     if (typeof query.callback === 'function') query.callback = bindLeases(query.callback as Callback)
     if (leases.length > 0) this.#explainBreak(query, leases)
     const submit = query.submit.bind(query)
     query.submit = (connection) => {
       query.submit = submit
-      if (
-        leases.length > 0 ||
-        this.#isRunning ||
-        this.#waiting.length > 0 ||
-        this.#guard.followsTransaction
-      ) {
+      if (isGuarded || this.#isRunning || this.#waiting.length > 0 || this.#guard.followsTransaction) {
         this.#waiting.push({ query, context, leases })
         if (this.#client.pipeline) queueMicrotask(() => this.#runNext())
         else this.#runNext()
@@ -158,7 +155,8 @@ class GuardedConnection {
     this.#isRunning = true
     this.#context = next.context
     void withLeases(next.context, async () => {
-      await this.#guard.run(new Submission(next.query, this.#connection), next.leases)
+      const statement = new Submission(next.query, this.#connection)
+      await this.#guard.run(statement, next.leases, requiresLease(this.#database))
       this.#isRunning = false
       this.#context = undefined
       this.#wire.finish()

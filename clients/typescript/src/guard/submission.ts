@@ -49,7 +49,7 @@ export class Submission {
   isControl(status: string): boolean {
     const { kind, only } = this.#statement
     // The text of a cursor or a stream may not be all that it sends.
-    if (!this.#query.requiresPreparation) return false
+    if (this.isStream) return false
     // After a failure, the server refuses every command but one that ends the transaction or the savepoint.
     if (status === 'E' && only !== undefined) return true
     // An open transaction may have written before the lock.
@@ -89,6 +89,16 @@ export class Submission {
 
   get isSpanning(): boolean {
     return this.#statement.kind === 'spanning'
+  }
+
+  /** Whether it may commit after another of its commands, where no check can precede the commit. */
+  get mayCommitInScript(): boolean {
+    return this.isSpanning || (this.isCommit && this.#statement.only === undefined)
+  }
+
+  /** Whether it is a cursor or a stream, and not the driver's own `Query`. */
+  get isStream(): boolean {
+    return this.#query.requiresPreparation === undefined
   }
 
   /** The guard sends these before `enter`, which takes the snapshot. The script then repeats them. */

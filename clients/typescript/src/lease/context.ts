@@ -26,6 +26,11 @@ export function withLeases<T>(context: Context, work: () => T): T {
   return storage.run(context, work)
 }
 
+/** Runs `work` under these leases and the current ones. */
+export function withAddedLeases<T>(leases: readonly Lease[], work: () => T): T {
+  return leases.length === 0 ? work() : withLeases([...new Set([...currentLeases(), ...leases])], work)
+}
+
 /** Returns a function that calls `callback` in `context`, whichever code calls it. */
 export function bindLeases<This, Arguments extends unknown[], Result>(
   callback: (this: This, ...values: Arguments) => Result,
@@ -41,8 +46,11 @@ export type Started<T> = T extends PromiseLike<infer Value> ? Promise<Value> : T
 
 /** Knex, Drizzle and Prisma send a query only when it is awaited, which may happen under other leases. */
 export function start<T>(result: T): Started<T> {
-  const isThenable = typeof (result as Partial<PromiseLike<unknown>> | null)?.then === 'function'
-  return (isThenable ? Promise.resolve(result) : result) as Started<T>
+  return (isThenable(result) ? Promise.resolve(result) : result) as Started<T>
+}
+
+export function isThenable(value: unknown): boolean {
+  return typeof (value as Partial<PromiseLike<unknown>> | null)?.then === 'function'
 }
 
 /** Before 1.4, Bun drops the context when it resolves an async function's promise with a query builder. */

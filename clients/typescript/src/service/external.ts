@@ -1,5 +1,6 @@
 /** Tokens for external locks: those that the program itself holds in another service, such as Redis. */
 import { randomUUID } from 'node:crypto'
+import { types } from 'node:util'
 import { REQUEST_TIMEOUT, type Connections, type Values } from '../connection/pool.ts'
 import { within } from '../lease/clock.ts'
 import { LeaseLost } from '../lease/errors.ts'
@@ -33,8 +34,7 @@ export class ExternalLocks {
         if (!request.renew) {
           throw new Error('without `renew`, the client cannot tell whether the lock is still held')
         }
-        await renewExternalLock(request)
-        return grant.renew(timeout)
+        return (await renewExternalLock(request)) ? grant.renew(timeout) : undefined
       },
     }
   }
@@ -44,7 +44,9 @@ export class ExternalLocks {
     for (;;) {
       const [current = '0', ...state] = await this.#query(FENCE_STATE, [name])
       // The lock was held after the state was read. So `take` comes in time if the state is still the same.
-      await renewExternalLock(request)
+      if (!(await renewExternalLock(request))) {
+        throw new LeaseLost(`the lock "${name}" was lost: \`renew\` returned false`)
+      }
       if (number !== undefined && BigInt(number) <= BigInt(current ?? 0)) {
         throw new LeaseLost(
           `the number ${number} of the lock "${name}" is not above that of its last token, ` +
@@ -61,11 +63,15 @@ export class ExternalLocks {
   }
 }
 
-/** Has a time limit, because clients of Redis wait for a silent server without end. */
-async function renewExternalLock({ name, renew }: TakeRequest): Promise<void> {
-  await within(REQUEST_TIMEOUT, Promise.resolve(renew?.()), () => {
+/** Returns false if the lock is lost. Has a time limit: clients of Redis wait for a silent server forever. */
+async function renewExternalLock({ name, renew, number }: TakeRequest): Promise<boolean> {
+  const result = await within(REQUEST_TIMEOUT, Promise.resolve(renew?.()), () => {
     throw new Error(
       `\`renew\` of the lock "${name}" did not return within ${REQUEST_TIMEOUT} ms: check its lock service`,
     )
   })
+  if (types.isGeneratorObject(result) && number === undefined) {
+    throw new TypeError('`renew` has returned a generator, so the lock is unconfirmed: use an async function')
+  }
+  return result !== false
 }

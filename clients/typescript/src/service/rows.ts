@@ -10,7 +10,7 @@ import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { GatewayError, type Gateways, type Request } from '../connection/http.ts'
 import { now } from '../lease/clock.ts'
-import { AlreadyCompleted, LeaseLost, OutcomeUnknown } from '../lease/errors.ts'
+import { AlreadyCompleted, LeaseLost, OutcomeUnknown, SETTLE_WRITE } from '../lease/errors.ts'
 import type { Lease } from '../lease/lease.ts'
 import type { RowRequest, RowResponse } from '../lease/row-request.ts'
 import { parseJson } from '../lease/values.ts'
@@ -97,8 +97,8 @@ export class RowExchange {
     lost?.stop(loss)
     if (this.#doubts.length === 0) return loss ?? last
     const mayStillCommit = this.#doubts.some(({ details }) => details['may_still_commit'] !== false)
-    const remedy = mayStillCommit ? 'acquire the lock again, then read the data' : 'read the data'
-    const message = `a write under ${lock} may have happened: ${remedy} to find out (${last.message})`
+    const remedy = mayStillCommit ? SETTLE_WRITE : 'read the data to find out'
+    const message = `a write under ${lock} may have happened: ${remedy} (${last.message})`
     return new OutcomeUnknown(message, last, mayStillCommit)
   }
 }

@@ -1,0 +1,29 @@
+/** If a body arrives after its handler has begun, the socket emits it outside the handler's context. */
+import type { IncomingMessage, ServerResponse } from 'node:http'
+import { currentLeases, withAddedLeases } from '../lease/context.ts'
+import type { Lease } from '../lease/lease.ts'
+
+const BODY_EVENTS = ['data', 'end', 'readable']
+
+/** Emits the body's events under the lease, once code under that lease listens for one of them. */
+export function guardBodyEvents(request: IncomingMessage, response: ServerResponse, lease: Lease): void {
+  // A unit test may pass plain objects.
+  if (!request.readable || !('prependOnceListener' in response)) return
+  let isListening = false
+  const noteListener = (event: string) => {
+    isListening ||= BODY_EVENTS.includes(event) && currentLeases().includes(lease)
+  }
+  request.on('newListener', noteListener)
+  // The server then adds a listener of its own, to discard an unread body.
+  response.prependOnceListener('finish', () => request.off('newListener', noteListener))
+  // A listener that acquires a lock of its own keeps the request's token.
+  lease.isServingRequest = () => isListening && !response.writableEnded
+
+  const emit = request.emit.bind(request)
+  request.emit = (event: string, ...values: unknown[]) => {
+    // `stream.finished` reports the end of the body only at this event.
+    const endsBody = event === 'close' && request.readableEnded && !response.writableEnded
+    const isGuarded = isListening && (endsBody || BODY_EVENTS.includes(event))
+    return withAddedLeases(isGuarded ? [lease] : [], () => emit(event, ...values))
+  }
+}

@@ -1,0 +1,71 @@
+/**
+ * Work that a function returns instead of doing it. A generator runs in the context of the code that iterates
+ * it, and so without the lease of the function that has returned it.
+ *
+ * - If the lease outlives the call, as with `wrap` and `adopt`, a returned generator runs under that lease.
+ * - Otherwise a generator function is an error, because none of its body would run under the lock.
+ * - Other unfinished work gets one warning, because it may be meant to follow the lock.
+ */
+import { Readable } from 'node:stream'
+import { types } from 'node:util'
+import { isThenable, withAddedLeases } from './context.ts'
+import { warnOnce } from './errors.ts'
+import type { Lease } from './lease.ts'
+
+/** Plain JavaScript can pass anything, for example `work()` instead of `work`. */
+export function requireFunction(work: unknown): void {
+  if (typeof work === 'function') return
+  throw new TypeError(
+    'the work must be a function, and follow the options: pass `() => work()`, not `work()`',
+  )
+}
+
+/** Throws unless the work can run within its call. Check this before anything is acquired or reserved. */
+export function requireWork(work: unknown): void {
+  requireFunction(work)
+  if (!isGeneratorFunction(work)) return
+  throw new TypeError('a generator would run without the lock: pass the function that iterates it')
+}
+
+/** Returns a description of the value if it is work that may not have ended. */
+export function unfinishedWork(value: unknown): string | undefined {
+  if (typeof value !== 'object' || value === null) return undefined
+  if (isThenable(value)) return 'a promise'
+  if (types.isGeneratorObject(value)) return 'a generator'
+  if (Array.isArray(value)) return isThenable(value[0]) ? 'an array of promises or queries' : undefined
+  if (value instanceof Readable && !value.readable) return undefined
+  if (Symbol.asyncIterator in value) return 'a stream'
+  return 'subscribe' in value && 'pipe' in value ? 'an observable' : undefined
+}
+
+export function warnOfReturnedWork(result: unknown): void {
+  const kind = unfinishedWork(result)
+  if (!kind) return
+  warnOnce(
+    `the work has returned ${kind}, and the lock does not cover what has yet to run: ` +
+      'if it needs the lock, iterate or await it inside the work',
+  )
+}
+
+/** Returns the result of `work`. If that is a generator, its steps run under `leases` from now on. */
+export function bindGenerator<T>(result: T, work: unknown, leases: readonly Lease[]): T {
+  if (!types.isGeneratorObject(result)) return result
+  // A function that has done its work may return a generator that is meant to follow the lock.
+  const applies = (lease: Lease) => isGeneratorFunction(work) || lease.state !== 'released' || !lease.isOver
+  for (const method of ['next', 'return', 'throw'] as const) {
+    const resume = result[method].bind(result) as (value: unknown) => unknown
+    const step = (value: unknown) => {
+      if (!leases.every(applies)) warnOfReturnedWork(result)
+      return withAddedLeases(leases.filter(applies), () => resume(value))
+    }
+    Reflect.defineProperty(result, method, { value: step, configurable: true, writable: true })
+  }
+  return result
+}
+
+function isGeneratorFunction(work: unknown): boolean {
+  // The tag alone proves nothing: a decorator that iterates the generator may have copied its prototype.
+  const { name, [Symbol.toStringTag]: tag } = work as { name: unknown; [Symbol.toStringTag]?: unknown }
+  const isBound = String(name).startsWith('bound ') && String(tag).endsWith('GeneratorFunction')
+  return isBound || types.isGeneratorFunction(work)
+}
