@@ -19,7 +19,8 @@ var (
 	// job has succeeded. Roll the present transaction back, and do not retry it.
 	ErrAlreadyCompleted = lease.ErrAlreadyCompleted
 	// ErrOutcomeUnknown means that a statement or a transaction may have been committed or not, or that
-	// [Client.OnceFor] got no verdict on its run.
+	// [Client.OnceFor] got no verdict on its run. The commit may still be running, so a read proves nothing
+	// until you have a new lease. Test for this error before [ErrLeaseLost].
 	ErrOutcomeUnknown = lease.ErrOutcomeUnknown
 	// ErrNoAnswer means that the database did not answer a request of the client itself.
 	ErrNoAnswer = lease.ErrNoAnswer

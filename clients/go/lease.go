@@ -26,7 +26,8 @@ func FromContext(ctx context.Context) *Lease {
 }
 
 // Unguarded returns a context without leases, whose statements a guarded pool sends as they are. It still
-// ends with its parent: add [context.WithoutCancel] for work that outlives the lock.
+// ends with its parent: add [context.WithoutCancel] for work that outlives the lock, and to record a
+// failure, because a lost lease cancels the context of the work.
 func Unguarded(ctx context.Context) context.Context { return lease.Unguarded(ctx) }
 
 // Name returns the name of the lock or of its slot. Commas separate several names.

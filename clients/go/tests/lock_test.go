@@ -105,7 +105,7 @@ type countingConnector struct {
 }
 
 func (c *countingConnector) Connect(ctx context.Context) (driver.Conn, error) {
-	c.count.Add(1)
+	defer c.count.Add(1)
 	return c.Connector.Connect(ctx)
 }
 
@@ -217,7 +217,7 @@ func TestReleaseDoesNotWaitForAcquisitions(t *testing.T) {
 		}
 		eventually(t, "the acquisitions wait for their rows", func() bool {
 			before = strings.Split(ask[string](blocked), ",")
-			return len(before) >= 2
+			return len(before) >= 3
 		})
 		return nil
 	}), nil)
@@ -230,4 +230,17 @@ func TestReleaseDoesNotWaitForAcquisitions(t *testing.T) {
 	for range crowd {
 		expect(t, <-arrivals, nil)
 	}
+}
+
+func TestFailureIsRecordedAfterALoss(t *testing.T) {
+	f := parallel(t)
+	expect(t, f.locks.Do(t.Context(), f.name, func(ctx context.Context) error {
+		f.lose()
+		equal(t, f.write(ctx) != nil, true)
+		err := untilDone(ctx)
+		expect(t, f.write(fencegate.Unguarded(ctx)), context.Canceled)
+		expect(t, f.write(fencegate.Unguarded(context.WithoutCancel(ctx))), nil)
+		return err
+	}, fencegate.TTL(time.Hour)), fencegate.ErrLeaseLost)
+	equal(t, f.written(), 1)
 }

@@ -26,14 +26,16 @@ const (
 // unnoticed, and would wait for a driver that ignores its deadline, as lib/pq does on a silent connection.
 type Pool struct {
 	*connections
-	// Only a lane has these. A request takes a turn, and then a slot.
-	turns chan struct{}
+	isForAcquisitions bool
 }
 
-// connections is what a pool shares with its lanes.
+// connections is what a pool shares with its view for acquisitions.
 type connections struct {
 	connector driver.Connector
-	slots     chan struct{}
+	// Each running request has a slot. One more is taken for as long as the extra connection is not open.
+	slots chan struct{}
+	// An acquisition takes a turn before its slot, so other requests never wait behind a crowd of them.
+	turns chan struct{}
 
 	mu       sync.Mutex
 	idle     []*Conn
@@ -41,6 +43,9 @@ type connections struct {
 	// When a request was last sent, and got no response.
 	unanswered time.Time
 	isClosed   bool
+	extra      extraState
+	// How many requests other than acquisitions wait for a slot.
+	waiting int
 }
 
 // Conn runs each request at read committed, whatever the default of the role is.
@@ -52,12 +57,14 @@ type Conn struct {
 
 // NewPool returns a pool that connects on demand.
 func NewPool(connector driver.Connector, size int) *Pool {
-	return &Pool{connections: &connections{connector: connector, slots: make(chan struct{}, size)}}
+	slots := make(chan struct{}, size+1)
+	slots <- struct{}{}
+	return &Pool{connections: &connections{connector: connector, slots: slots, turns: make(chan struct{}, size)}}
 }
 
-// Lane returns a view of the pool whose requests use only this many of its connections at a time.
-func (p *Pool) Lane(size int) *Pool {
-	return &Pool{connections: p.connections, turns: make(chan struct{}, size)}
+// ForAcquisitions returns a view of the pool whose requests let those of holders go first.
+func (p *Pool) ForAcquisitions() *Pool {
+	return &Pool{connections: p.connections, isForAcquisitions: true}
 }
 
 // Query is QueryOnce, repeated if the connection broke: the server may have closed it long ago.
@@ -100,16 +107,16 @@ type requestFunc func(c *Conn, ctx context.Context, sql string, args []string) (
 func (p *Pool) send(
 	ctx context.Context, timeout time.Duration, request requestFunc, sql string, args []string,
 ) (_ []string, sent time.Time, _ error) {
-	if p.turns != nil {
+	if p.isForAcquisitions {
 		if err := p.await(ctx, p.turns, timeout); err != nil {
 			return nil, sent, err
 		}
 		defer func() { <-p.turns }()
 	}
-	if err := p.await(ctx, p.slots, timeout); err != nil {
+	if err := p.awaitSlot(ctx, timeout); err != nil {
 		return nil, sent, err
 	}
-	defer func() { <-p.slots }()
+	defer p.freeSlot()
 	conn, err := p.take(ctx, timeout)
 	if err != nil {
 		return nil, sent, err

@@ -14,11 +14,12 @@ import (
 var (
 	ErrLockHeld = errors.New("fencegate: the lock is held")
 	ErrLost     = errors.New("fencegate: the lease was lost")
-	ErrNoLease  = errors.New(
-		"fencegate: the statement's context has no lease: pass the context of the work, or Unguarded(ctx)")
-	ErrUnguardable      = errors.New("fencegate: the statement cannot be guarded")
-	ErrUncommitted      = errors.New("fencegate: a transaction was not committed")
-	ErrOutcomeUnknown   = errors.New("fencegate: a commit got no answer, so its outcome is unknown")
+	ErrNoLease  = errors.New("fencegate: the statement's context has no lease: pass the context of the work, " +
+		"or Unguarded(ctx) if the statement needs no lock")
+	ErrUnguardable    = errors.New("fencegate: the statement cannot be guarded")
+	ErrUncommitted    = errors.New("fencegate: a transaction was not committed")
+	ErrOutcomeUnknown = errors.New("fencegate: a commit got no answer, so its outcome is unknown " +
+		"(before you repeat a write, acquire a new lease, and then read whether it is stored)")
 	ErrAlreadyCompleted = errors.New("fencegate: the run has succeeded")
 	ErrNoAnswer         = errors.New("fencegate: no answer from the database")
 	ErrMalformedToken   = errors.New("fencegate: this is not a token: pass the result of Lease.Token as it is")

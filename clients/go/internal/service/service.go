@@ -39,7 +39,7 @@ type Service struct {
 	refusals  *refusals
 	queues    localQueues
 	identity  atomic.Pointer[identity]
-	// The lane of the pool for acquisitions. It leaves one connection free for the releases of holders.
+	// The same pool, for requests that must not hold up the releases of holders.
 	acquisitions *connection.Pool
 	// How many requests wait to be undone after an outage.
 	undos atomic.Int32
@@ -55,7 +55,7 @@ type Service struct {
 // New returns a service that connects at its first request.
 func New(connector driver.Connector, logger func() *slog.Logger) *Service {
 	s := &Service{connector: connector, logger: logger, pool: connection.NewPool(connector, maxRequests)}
-	s.acquisitions = s.pool.Lane(maxRequests - 1)
+	s.acquisitions = s.pool.ForAcquisitions()
 	s.open, s.markClosed = context.WithCancel(context.Background())
 	s.renewer, s.releaser = newRenewer(s), newReleaser(s)
 	s.wakeups, s.refusals = newWakeups(s), newRefusals(s)
