@@ -34,6 +34,17 @@ pub fn quote(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
+/// Quotes a word for a shell, if it has to be quoted. Use it for each value in a command that a message
+/// suggests.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "-_./=:@%+,".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
 /// Names the first character that does not belong to a value, but often gets there by copying, by a `.env` file or by an editor.
 pub fn stray_character(text: &str) -> Option<&'static str> {
     text.chars().find_map(|c| match c {

@@ -413,7 +413,7 @@ async fn advice_and_status_keep_the_prefix_of_a_fence_column() {
     terminal.set("DATABASE_URL", &server.url());
     let mut session = Session::open(&server.url()).await;
     session.must("create table invoice (tenant_id int)").await;
-    let protect = "fencegate protect public.invoice --fence-prefix 'tenant:' --fence-column 'tenant_id'";
+    let protect = "fencegate protect public.invoice --fence-prefix tenant: --fence-column tenant_id";
     let status = terminal.run(&format!("fencegate migrate && {protect} && fencegate status"));
     assert!(status.contains("tenant:(in column tenant_id)"), "{status}");
     for (change, status) in [
@@ -425,6 +425,73 @@ async fn advice_and_status_keep_the_prefix_of_a_fence_column() {
         let report = terminal.fail(status, "fencegate doctor >&2");
         assert!(report.contains(protect), "{report}");
     }
+}
+
+#[tokio::test]
+async fn remedy_for_a_lost_protection_works_as_printed() {
+    let server = Postgres::builder().durable().start().await;
+    let mut terminal = Terminal::new();
+    terminal.set_database(&server.url());
+    terminal.run("fencegate migrate");
+    let mut session = Session::open(&server.url()).await;
+    let setup = r#"create schema "acme.com"; create table session (id int);
+        create table "Session" (); create table "sales$order" ("Owner's" text); create table "acme.com".t ();
+        select fencegate.protect('"Session"', 'it''s $a\b'), fencegate.protect('"acme.com".t', 'f'),
+               fencegate.protect('"sales$order"', fence_column => 'Owner''s', operations => 'update');
+        create role app login; grant usage on schema fencegate to app"#;
+    session.must(setup).await;
+    let protections =
+        "select string_agg(p::text, ' ' order by p::text) from fencegate.present_protections() p";
+    let before = session.text(protections).await;
+    for role in ["postgres@", "app@"] {
+        for table in [r#""Session""#, r#""sales$order""#, r#""acme.com".t"#] {
+            session
+                .must(&format!("alter table {table} disable trigger user"))
+                .await;
+        }
+        let store = format!("--store '{}'", server.url().replace("postgres@", role));
+        let findings = check(&terminal, &store, UNSAFE_STATUS, []);
+        for finding in findings.iter().filter(|finding| finding["severity"] == "unsafe") {
+            let remedy = finding["remedy"].as_str().unwrap();
+            let (protect, unprotect) = remedy.split_once("; or, if that is intended, ").unwrap();
+            assert!(
+                terminal.run(unprotect).contains("is no longer protected"),
+                "{remedy}"
+            );
+            if let Some(statement) = protect.strip_prefix("as the table's owner: ") {
+                session.must(statement).await;
+            } else {
+                terminal.run(protect);
+            }
+        }
+        assert_eq!(session.text(protections).await, before);
+        assert_eq!(
+            session
+                .text("select count(*) from fencegate.lost_protections()")
+                .await,
+            "0"
+        );
+    }
+}
+
+#[tokio::test]
+async fn role_that_can_become_the_owner_is_told_so() {
+    let server = Postgres::builder().durable().start().await;
+    let mut terminal = Terminal::new();
+    terminal.set_database(&server.url());
+    terminal.run("fencegate migrate");
+    let mut session = Session::open(&server.url()).await;
+    let roles = "create role staff; create role app login noinherit in role staff;
+        grant usage on schema fencegate to app";
+    session.must(roles).await;
+    terminal.set_database(&server.url().replace("postgres@", "app@"));
+    check(&terminal, "", HEALTHY_STATUS, [("note", "but nothing else")]);
+    session.must("grant postgres to staff").await;
+    check(&terminal, "", HEALTHY_STATUS, [("note", "`set role postgres`")]);
+    let remedy = "alter role app set role = postgres";
+    assert!(terminal.run("fencegate doctor").contains(remedy));
+    session.must(remedy).await;
+    assert!(!terminal.run("fencegate doctor").contains("for a gateway"));
 }
 
 #[tokio::test]
@@ -449,7 +516,7 @@ async fn broken_protections_are_found() {
         .must("create table copy (like invoice); drop table invoice; alter table copy rename to invoice")
         .await;
     session.must("alter table account disable trigger user").await;
-    let remedy = "do   fencegate protect public.account --fence 'f'; or";
+    let remedy = "do   fencegate protect public.account --fence f; or";
     let report = terminal.run("fencegate doctor || true");
     assert!(report.contains(remedy), "{report}");
     let broken = [

@@ -6,7 +6,10 @@ use anyhow::bail;
 use clap::{Args, ValueEnum};
 use fencegate::{
     DatabaseError, FenceName,
-    internal::database::{SqlState, postgres},
+    internal::{
+        database::{SqlState, postgres},
+        text::shell_word,
+    },
 };
 use serde_json::json;
 use sqlx::{
@@ -191,7 +194,7 @@ const TABLE_QUERY: &str = r#"
 
 /// Lists tables of this name in all schemas.
 const SAME_NAME_QUERY: &str = r#"
-    select string_agg(c.oid::regclass::text, ' or ')
+    select c.oid::regclass::text
       from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where c.relkind in ('r', 'p') and c.relname in ($1, lower($1), trim('"' from $1)) and n.nspname !~ '^pg_'"#;
 
@@ -248,10 +251,15 @@ pub async fn find_table(connection: &mut PgConnection, name: &str) -> anyhow::Re
         return Ok(row);
     }
     let query = sqlx::query_scalar(SAME_NAME_QUERY).bind(name);
-    match query.fetch_one(connection).await.map_err(explain)? {
-        Some::<String>(tables) => bail!("there is no table {name} in the search path. Do you mean {tables}?"),
-        None => bail!("there is no table {name} in this database"),
+    let tables: Vec<String> = query.fetch_all(connection).await.map_err(explain)?;
+    if tables.is_empty() {
+        bail!("there is no table {name} in this database");
     }
+    let tables: Vec<_> = tables.iter().map(|table| shell_word(table)).collect();
+    bail!(
+        "there is no table {name} in the search path. Do you mean {}?",
+        tables.join(" or ")
+    )
 }
 
 /// Returns the message of a database error together with its hint.

@@ -7,7 +7,10 @@ use clap::Args;
 use fencegate::{
     FenceName, Nonce, RecordKey,
     client::WriteOptions,
-    internal::store::{Change, Condition, MergePatch, Value, Version},
+    internal::{
+        store::{Change, Condition, MergePatch, Value, Version},
+        text::shell_word,
+    },
 };
 use serde_json::json;
 
@@ -84,9 +87,9 @@ impl WriteCommand {
             true => Failure::error(
                 ExitStatus::OutcomeUnknown,
                 format!(
-                    "{}; the write may or may not have happened: retry it with --idempotency-key \
-                        {idempotency_key}",
-                    describe(&error)
+                    "{}; the write may or may not have happened: retry it with --idempotency-key {}",
+                    describe(&error),
+                    shell_word(&idempotency_key)
                 ),
             ),
             false => error,

@@ -138,7 +138,7 @@ impl Settings {
             let value = if may_have_password(&value) {
                 "URL".into()
             } else {
-                value
+                text::shell_word(&value)
             };
             format!("{command} {} {value}", setting.source)
         })

@@ -78,6 +78,19 @@ async fn table_lock_loses_nothing() {
 }
 
 #[tokio::test]
+async fn line_of_a_function_may_end_with_a_quoted_name() {
+    let (server, terminal) = open().await;
+    let function = r#"create function deposit() returns void language plpgsql as $$ begin
+        perform from account;
+        update "account"
+           set balance = balance + 10 where id = 1;
+    end $$"#;
+    Session::open(&server.url()).await.must(function).await;
+    let output = terminal.run("fencegate prove -- psql -Xqc 'select deposit()' $DATABASE_URL");
+    assert!(output.contains("PASSED"), "{output}");
+}
+
+#[tokio::test]
 async fn protected_table_loses_nothing() {
     let (_server, terminal) = open().await;
     terminal.run("fencegate migrate && fencegate protect account --fence account");

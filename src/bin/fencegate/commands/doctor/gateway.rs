@@ -90,7 +90,7 @@ async fn check_protections(report: &mut Report, client: &Client, health: &Gatewa
         Some(_) => match client.overview("/", 1).await {
             Ok(overview) => {
                 for lost in overview.unwrap_or_default().lost_protections {
-                    let protect = format!("as the table's owner: {}", lost.remedy.trim_end_matches(';'));
+                    let protect = lost_protections::protect_statement(&lost.remedy);
                     lost_protections::report(report, &lost.table, &lost.problem, &protect);
                 }
                 return;

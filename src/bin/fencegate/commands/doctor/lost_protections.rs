@@ -1,5 +1,7 @@
 //! The finding for a table that has lost its protection, whether the database or a gateway reports it.
 
+use fencegate::internal::text::shell_word;
+
 use super::report::{
     Report,
     Severity::{Down, Unsafe},
@@ -7,10 +9,16 @@ use super::report::{
 
 /// Returns the command that protects a table again. A view that has taken its name cannot be protected.
 #[cfg(feature = "postgres")]
-pub fn protect_command(table: &str, problem: Option<&str>, arguments: &str) -> String {
+pub fn protect_command(table: &str, problem: Option<&str>, arguments: &[String]) -> String {
     let is_view = problem.is_some_and(|problem| problem.starts_with("a view"));
     let target = if is_view { "TABLE_UNDER_THE_VIEW" } else { table };
-    format!("fencegate protect {target} {arguments}")
+    let arguments: Vec<_> = arguments.iter().map(|word| shell_word(word)).collect();
+    format!("fencegate protect {} {}", shell_word(target), arguments.join(" "))
+}
+
+/// Returns the advice for a `remedy` of `fencegate.lost_protections`.
+pub fn protect_statement(remedy: &str) -> String {
+    format!("as the table's owner: {}", remedy.trim_end_matches(';'))
 }
 
 /// `problem` is the text of `fencegate.broken_protections`, and `protect` protects the table again.
@@ -33,6 +41,7 @@ pub fn report(report: &mut Report, table: &str, problem: &str, protect: &str) {
             "{effect}. If a migration has caused that, see docs/migrations.md"
         ))
         .remedy(format!(
-            "{protect}; or, if that is intended, fencegate unprotect {table}"
+            "{protect}; or, if that is intended, fencegate unprotect {}",
+            shell_word(table)
         ));
 }

@@ -9,15 +9,18 @@ use super::report::{
 
 pub async fn check(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let mut transaction = begin_to_read(pool).await?;
-    let role = sqlx::query_scalar("select quote_ident(current_user) where current_schema = 'fencegate'");
-    if let Some::<String>(role) = role.fetch_optional(&mut *transaction).await? {
+    // Postgres applies only the settings of the role that logs in.
+    let role = sqlx::query_as(
+        "select quote_ident(current_user), quote_ident(session_user) where current_schema = 'fencegate'",
+    );
+    if let Some::<(String, String)>((role, login)) = role.fetch_optional(&mut *transaction).await? {
         report
             .add(
                 Note,
                 format!("the role {role} creates its tables in the schema fencegate"),
             )
             .why("that schema is first in its search_path, and is meant for fencegate's objects only")
-            .remedy(format!("alter role {role} set search_path = public"));
+            .remedy(format!("alter role {login} set search_path = public"));
     }
     let may_list =
         sqlx::query_scalar("select has_function_privilege('fencegate.schema_objects()', 'execute')");

@@ -57,11 +57,12 @@ const PROTECTIONS_QUERY: &str = "
            case when not renamed.is_watched then b.problem end,
            case when renamed.is_watched or c.oid is not null and not fencegate.is_fence_column(c.oid, p.fence_column)
                 then p.fence_column end::text as lost_column,
-           concat_ws(' ', case when p.fence_column is null then '--fence ' else '--fence-prefix ' end
-                          || quote_literal(rtrim(p.fence, '/')),
-                     '--fence-column ' || quote_literal(p.fence_column),
-                     case p.mode when 'report' then '--mode report' end,
-                     case when cardinality(p.operations) < 3 then '--operations ' || array_to_string(p.operations, ',') end) as arguments
+           case when p.fence_column is null then array['--fence', p.fence]
+                when p.fence is not null then array['--fence-prefix', rtrim(p.fence, '/')] end
+           || case when p.fence_column is not null then array['--fence-column', p.fence_column::text] end
+           || case p.mode when 'report' then array['--mode', 'report'] end
+           || case when cardinality(p.operations) < 3
+                   then array['--operations', array_to_string(p.operations, ',')] end as arguments
       from fencegate.protections() p
       left join fencegate.broken_protections() b on b.protected_table = format('%I.%I', p.schema_name, p.table_name)
            and b.problem not like '%renew_protections%'
@@ -77,7 +78,7 @@ const PROTECTIONS_QUERY: &str = "
                     where not exists (select from fencegate.own_triggers(part.relid)))
     union all
     -- Detached partitions, whose arguments are not stored.
-    select b.protected_table, b.problem, null, '...' from fencegate.broken_protections() b
+    select b.protected_table, b.problem, null, array['...'] from fencegate.broken_protections() b
      where b.problem not like '%renew_protections%' and b.protected_table not in (
          select format('%I.%I', p.schema_name, p.table_name) from fencegate.protections() p)";
 
@@ -316,12 +317,15 @@ async fn check_protections_as_reader(
 /// Finds broken protections with the public function, for a role without the owner's privileges.
 async fn check_protections_as_application(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let broken = sqlx::query_as(
-        "select protected_table, problem from fencegate.broken_protections()
-          where problem not like '%renew_protections%'",
+        "select protected_table, b.problem, l.remedy
+           from fencegate.broken_protections() b
+           left join fencegate.lost_protections() l using (protected_table)
+          where b.problem not like '%renew_protections%'",
     );
-    let broken: Vec<(String, String)> = broken.fetch_all(&mut *begin_to_read(pool).await?).await?;
-    for (table, problem) in broken {
-        let protect = lost_protections::protect_command(&table, Some(&problem), "--fence ...");
+    let broken: Vec<(String, String, Option<String>)> =
+        broken.fetch_all(&mut *begin_to_read(pool).await?).await?;
+    for (table, problem, remedy) in broken {
+        let protect = lost_protections::protect_statement(remedy.as_deref().unwrap_or("protect it again"));
         lost_protections::report(report, &table, &problem, &protect);
     }
     Ok(())
@@ -421,8 +425,8 @@ async fn check_settings(report: &mut Report, pool: &PrimaryPool) -> anyhow::Resu
 
 async fn check_protections(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
     let mut transaction = begin_to_read(pool).await?;
-    let protections: Vec<(String, Option<String>, Option<String>, String)> =
-        sqlx::query_as(PROTECTIONS_QUERY)
+    let protections =
+        sqlx::query_as::<_, (String, Option<String>, Option<String>, Vec<String>)>(PROTECTIONS_QUERY)
             .fetch_all(&mut *transaction)
             .await?;
     for (table, problem, lost_column, arguments) in protections {

@@ -22,22 +22,37 @@ const PUBLIC_FUNCTIONS_QUERY: &str = "
      where p.pronamespace = to_regnamespace('fencegate') and p.proname = any ($1)
        and has_function_privilege('public', p.oid, 'execute')";
 
-/// This role, the owner of the schema, whether this role may use the schema, and what it may do there that an
-/// application may not. Only a security definer lets a role do more than its own privileges allow.
+/// This role, the statement that gives it the privileges of the schema's owner, whether it may use the
+/// schema, and what it may do there that an application may not. Only a security definer lets a role do more
+/// than its own privileges allow. `set role` depends on the role that has logged in.
 const ROLES_QUERY: &str = "
-    select quote_ident(current_user), n.nspowner::regrole::text, has_schema_privilege(n.oid, 'usage'), array(
-               select 'call ' || p.proname from pg_proc p
-                where p.pronamespace = n.oid and p.prosecdef and has_function_privilege(p.oid, 'execute')
-                  and (p.proname = any ($1) or not has_function_privilege('public', p.oid, 'execute'))
-                union
-               select access.verb || ' the table ' || c.relname
-                 from pg_class c,
-                      (values ('read', 'select'), ('change', 'insert, update, delete, truncate'))
-                          access (verb, privileges)
-                where c.relnamespace = n.oid and c.relkind = 'r'
-                  and has_table_privilege(c.oid, access.privileges)
-                  and not has_table_privilege('public', c.oid, access.privileges)
-                order by 1)
+    with assumable as (
+        select r.oid, r.rolname = current_user as is_current from pg_roles r
+         where pg_has_role(session_user, r.oid, case when current_setting('server_version_num')::int >= 160000
+                                                     then 'set' else 'member' end)
+    ), ability as (
+        select r.*, 'call ' || p.proname as action from assumable r, pg_proc p
+         where p.pronamespace = to_regnamespace('fencegate') and p.prosecdef
+           and has_function_privilege(r.oid, p.oid, 'execute')
+           and (p.proname = any ($1) or not has_function_privilege('public', p.oid, 'execute'))
+         union
+        select r.*, access.verb || ' the table ' || c.relname
+          from assumable r, pg_class c,
+               (values ('read', 'select'), ('change', 'insert, update, delete, truncate'))
+                   access (verb, privileges)
+         where c.relnamespace = to_regnamespace('fencegate') and c.relkind = 'r'
+           and has_table_privilege(r.oid, c.oid, access.privileges)
+           and not has_table_privilege('public', c.oid, access.privileges))
+    select quote_ident(current_user),
+           case when n.nspowner in (select oid from assumable)
+                then format('alter role %I set role = %s', session_user, n.nspowner::regrole)
+                else format('grant %s to %I', n.nspowner::regrole, current_user) end,
+           has_schema_privilege(n.oid, 'usage'),
+           array(select action from ability where is_current
+                  union
+                 select format('gain further privileges with `set role %s`', a.oid::regrole) from ability a
+                  where a.action not in (select action from ability where is_current)
+                  order by 1)
       from pg_namespace n where n.nspname = 'fencegate'";
 
 /// Whether this role may call the one private function that the checks of an owner need.
@@ -113,9 +128,8 @@ pub async fn check_limited_role(
     is_gateway: bool,
 ) -> anyhow::Result<bool> {
     let query = sqlx::query_as(ROLES_QUERY).bind(OPERATOR_FUNCTIONS);
-    let (role, owner, may_use, others): (String, String, bool, Vec<String>) =
+    let (role, membership, may_use, others): (String, String, bool, Vec<String>) =
         query.fetch_one(&mut *begin_to_read(pool).await?).await?;
-    let membership = format!("grant {owner} to {role}");
     match error {
         Some(error) if is_gateway => report
             .add(Down, format!("the role {role} may not run a gateway: {error}"))

@@ -2,6 +2,8 @@
 
 use std::ffi::OsString;
 
+use fencegate::internal::text::shell_word;
+
 use super::late_writes::{CommittedRow, TriggerOperation, is_timestamp};
 
 /// Suggests an invariant for the table of a row. Only the user knows a column's right value. A query that
@@ -36,13 +38,13 @@ pub fn suggest_check(row: &CommittedRow) -> String {
 Only --check can confirm whether your data is right. It takes a query that returns true, or the wrong rows.
 Restore the data, and add it. In this example, {instruction}:
   --check {}",
-        quote(&query)
+        shell_word(&query)
     )
 }
 
 pub fn suggest_protection(table: &str, command: &[OsString]) -> String {
-    let fence = quote(&table.rsplit('.').next().unwrap_or(table).replace('"', ""));
-    let protect = format!("fencegate protect {} --fence {fence}", quote(table));
+    let fence = shell_word(&table.rsplit('.').next().unwrap_or(table).replace('"', ""));
+    let protect = format!("fencegate protect {} --fence {fence}", shell_word(table));
     format!(
         "\
 Postgres can refuse the late write, whatever happens to the lock. It then also refuses all writers without
@@ -60,17 +62,7 @@ When every writer has run, and that list has no new entries, enforce the protect
 fn quote_command(command: &[OsString]) -> String {
     let words: Vec<_> = command
         .iter()
-        .map(|word| quote(&word.to_string_lossy()))
+        .map(|word| shell_word(&word.to_string_lossy()))
         .collect();
     words.join(" ")
-}
-
-/// Quotes a word for a shell, if it has to be quoted.
-fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "-_./=:@%+,".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }

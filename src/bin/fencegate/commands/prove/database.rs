@@ -6,7 +6,10 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, ensure};
-use fencegate::{DatabaseError, internal::database::postgres};
+use fencegate::{
+    DatabaseError,
+    internal::{database::postgres, text::shell_word},
+};
 use serde::Deserialize;
 use sqlx::{
     AssertSqlSafe, Postgres, Row,
@@ -239,7 +242,8 @@ impl TestDatabase {
             ensure!(
                 started.elapsed() < DISCONNECT_TIMEOUT,
                 "{address} may be a production database: {sign}. The command could lose data there, so it was not \
-                    started. If it is a test database, add --test-database {name}"
+                    started. If it is a test database, add --test-database {}",
+                shell_word(&name)
             );
             sleep(POLL_INTERVAL).await;
         }

@@ -91,7 +91,10 @@ begin
     -- Contains the statement if a function executes it, unless the function is written in SQL.
     get diagnostics context = pg_context;
     if split_part(context, E'\n', 2) not like 'SQL function %' then
-        statement := coalesce(substring(context from 'SQL statement "(.*?)"\n'), current_query());
+        -- Postgres does not escape the statement's own quotes, so only the caller's line marks its end.
+        statement := coalesce(
+            substring(context from 'SQL statement "(.*?)"\n(?:PL/|SQL statement "|SQL function ")'),
+            current_query());
     end if;
     change := jsonb_build_object(
         'table', root,

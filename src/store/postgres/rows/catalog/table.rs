@@ -8,12 +8,15 @@ use super::{
     fragments::{ColumnFragments, TableFragments},
     internal_object,
 };
-use crate::store::{
-    FenceSource, RowError, ServedOutline, Table, TableFence,
-    postgres::rows::{
-        fence_check::{FenceField, FenceType},
-        types::{Shape, TypeOid, Types},
+use crate::{
+    store::{
+        FenceSource, RowError, ServedOutline, Table, TableFence,
+        postgres::rows::{
+            fence_check::{FenceField, FenceType},
+            types::{Shape, TypeOid, Types},
+        },
     },
+    text::shell_word,
 };
 
 /// A relation as `table.sql` describes it.
@@ -132,7 +135,7 @@ impl TableDefinition {
         if relation.is_internal {
             return unusable(&internal_object(&format!("table {}", relation.identifier)));
         }
-        let name = &table.sql_name;
+        let name = shell_word(&table.sql_name);
         let read_only = format!("To serve it for reading, write --table {name}:key=COLUMN:fence=FENCE");
         let key = match (relation.kind, &table.key, relation.key.is_empty()) {
             ('r' | 'p', None, false) => relation.key.clone(),
@@ -255,7 +258,7 @@ fn choose_fence(table: &Table, relation: &RelationDescription) -> Result<TableFe
         (Some(fence), None) => Some(TableFence::Fixed(fence.parse().map_err(invalid)?)),
         (None, None) => None,
     };
-    let name = &table.sql_name;
+    let name = shell_word(&table.sql_name);
     let reason = match (table.fence.clone(), protection) {
         (Some(TableFence::Column(given)), Some(TableFence::Column(protected)))
             if given.name == protected.name && given.prefix.is_empty() =>
