@@ -15,7 +15,7 @@ use super::{
     Gateway,
     auth::{Principal, Right},
     extract::{BodyPermit, FencingToken},
-    problem::{ApiError, types::OUTCOME_UNKNOWN},
+    problem::{ApiError, PENDING_WRITE_ADVICE, types::OUTCOME_UNKNOWN},
 };
 use crate::{
     error::{Error, RefusalReason},
@@ -205,8 +205,12 @@ impl Gateway {
         let task = self
             .tasks
             .spawn(async move { gateway.write_now(request).await }.in_current_span());
-        let advice = "read later, or repeat the request with the same Idempotency-Key";
-        await_task(task, self.config.write_timeout + CANCEL_TIMEOUT, advice).await?
+        await_task(
+            task,
+            self.config.write_timeout + CANCEL_TIMEOUT,
+            PENDING_WRITE_ADVICE,
+        )
+        .await?
     }
 
     /// Executes writes. They may or may not happen if this future is dropped.

@@ -1,7 +1,7 @@
 //! Problems of the library's errors. Text of databases and lock services goes to the log, never to the client.
 //! Only what Postgres says about a client's own row goes to that client, and never to the log.
 
-use super::{ApiError, types::*};
+use super::{ApiError, PENDING_WRITE_ADVICE, types::*};
 use crate::{
     database::DatabaseError,
     error::{Error, Refusal, RefusalReason},
@@ -118,8 +118,8 @@ impl From<StoreError> for ApiError {
             .cause(detail),
             StoreError::Unconfirmed(_) => Self::new(
                 OUTCOME_UNKNOWN,
-                "the database did not confirm the commit. The statement is over, so a read shows the result. Or \
-                 repeat the request with the same Idempotency-Key",
+                "the database did not confirm the commit. The statement is over, so a read shows the result. \
+                 If the request had an Idempotency-Key, you can also repeat it with the same key",
             )
             .over()
             .cause(detail),
@@ -192,11 +192,13 @@ impl From<DatabaseError> for ApiError {
                 "the gateway or the database is overloaded, and nothing was changed: try again later. If \
                  requests wait for connections to Postgres, raise the gateway's --store-connections",
             ),
-            DatabaseError::OutcomeUnknown(_) => (
-                OUTCOME_UNKNOWN,
-                "the database did not confirm the commit, and the write may still happen: read later, or repeat the \
-                 request with the same Idempotency-Key",
-            ),
+            DatabaseError::OutcomeUnknown(_) => {
+                let detail = format!(
+                    "the database did not confirm the commit, and the write may still happen: \
+                     {PENDING_WRITE_ADVICE}"
+                );
+                return Self::new(OUTCOME_UNKNOWN, detail).cause(error);
+            }
             DatabaseError::NotMigrated(_) => (
                 NOT_READY,
                 "the database lacks fencegate's tables, or has old ones: run `fencegate migrate --store URL`, or start the \

@@ -17,6 +17,11 @@ use crate::{
 };
 pub(super) use types::ProblemType;
 
+/// What settles a write that may still commit. A read alone does not, because the commit can follow it.
+pub(super) const PENDING_WRITE_ADVICE: &str = "if the request had an Idempotency-Key, repeat it with the \
+    same key. Otherwise release the lease and acquire a new one, and only then read whether the write \
+    has happened";
+
 /// An error of a request. Boxed, because every handler returns it.
 #[derive(Clone)]
 pub struct ApiError(Box<ErrorParts>);

@@ -250,6 +250,8 @@ async fn success_that_changes_nothing_waits_for_the_standby(triggers: &str) {
         served.sql.until(CANCEL_WAITING_COMMIT).await;
         let problem = response.await.unwrap().problem(503, "outcome-unknown");
         assert_eq!(problem["may_still_commit"], path.starts_with("records"));
+        let needs_new_lease = problem["detail"].as_str().unwrap().contains("acquire a new one");
+        assert_eq!(problem["may_still_commit"], needs_new_lease);
     }
 }
 
