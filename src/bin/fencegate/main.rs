@@ -20,7 +20,7 @@ mod output;
 mod run;
 mod settings;
 
-use std::{process::ExitCode, sync::LazyLock};
+use std::{io::IsTerminal, process::ExitCode, sync::LazyLock};
 
 use clap::{
     Command, CommandFactory, FromArgMatches, Parser,
@@ -142,7 +142,14 @@ async fn main() -> ExitCode {
     }
     let cli = Cli::from_arg_matches(&settings.matches).unwrap_or_else(|error| error.exit());
     let _traces = logging::start(cli.verb.log_filter());
-    for warning in settings.variable_warnings() {
+    let checks_settings = matches!(cli.verb, Verb::Serve(_) | Verb::Doctor(_) | Verb::Config(_));
+    let warnings = if checks_settings || std::io::stderr().is_terminal() {
+        settings.variable_warnings()
+    } else {
+        // A script may have variables of its own, and cron mails all output.
+        settings.missing_server_warnings()
+    };
+    for warning in warnings {
         if matches!(cli.verb, Verb::Serve(_)) {
             tracing::warn!("{warning}");
         } else {

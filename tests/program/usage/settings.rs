@@ -190,6 +190,20 @@ fn variable_that_is_nearly_a_setting_is_named() {
     assert!(warning.contains("did you mean FENCEGATE_STORE?"), "{warning}");
 }
 
+#[test]
+fn job_without_a_terminal_warns_only_of_a_missing_server() {
+    let own = "DATABASE_URL=sqlite:a.db FENCEGATE_LOG_FILE=job.log FENCEGATE_STORE_URL=sqlite:a.db";
+    assert_eq!(warnings(own, "run a -- fencegate status"), "");
+    assert_eq!(warnings(own, "config check").lines().count(), 2);
+    for meant in ["FENCEGATE_LOCKS", "FENCEGATE_GATEWAY"] {
+        let warning = warnings(&format!("{own} {meant}_URL=x"), "run a -- true");
+        assert!(
+            warning.ends_with(&format!("{meant}?\n")) && warning.lines().count() == 1,
+            "{warning}"
+        );
+    }
+}
+
 #[tokio::test]
 async fn gateway_logs_a_misspelt_variable_and_starts() {
     let program = Program::new();

@@ -14,30 +14,54 @@ const OTHER_SETTINGS: [&str; 2] = ["FENCEGATE_API_KEY", "FENCEGATE_LOG"];
 /// Variables that `run` sets for its command.
 const SET_BY_RUN: [&str; 2] = ["FENCEGATE_FENCE", "FENCEGATE_LEASES"];
 
+/// The keys of the settings that say where the locks are.
+const SERVER_KEYS: [&str; 3] = ["store", "locks", "gateway"];
+
 /// Endings that people add to a name, as in `FENCEGATE_CLIENTS_FILE`.
 const ADDED_ENDINGS: [&str; 4] = ["FILE", "PATH", "URL", "LEVEL"];
 
 impl Settings {
-    /// Returns the warnings about the variables of this verb.
+    /// Returns all warnings about the variables of this verb.
     pub fn variable_warnings(&self) -> Vec<String> {
         let (verb, _) = innermost(&self.command, &self.matches);
         if !reads_file(verb) {
             return Vec::new();
         }
         let settings = self.effective();
-        let mut warnings = self.misspelt_names(verb, &settings);
+        let mut warnings = self.misspelt_names(verb, &settings, |_| true);
         warnings.extend(settings.iter().filter_map(check_value));
         warnings
     }
 
-    fn misspelt_names(&self, verb: &Command, settings: &[EffectiveSetting]) -> Vec<String> {
+    /// Returns only the warnings about a name that may be meant for a missing store, lock service or gateway.
+    pub fn missing_server_warnings(&self) -> Vec<String> {
+        let (verb, _) = innermost(&self.command, &self.matches);
+        if !reads_file(verb) {
+            return Vec::new();
+        }
+        let settings = self.effective();
+        let missing: Vec<_> = settings
+            .iter()
+            .filter(|setting| SERVER_KEYS.contains(&setting.key.as_str()) && setting.is_empty())
+            .filter(|setting| setting.key != "store" || self.database_argument().is_none())
+            .map(variable_of)
+            .collect();
+        self.misspelt_names(verb, &settings, |meant| missing.iter().any(|name| name == meant))
+    }
+
+    /// `matters` gets the variable that was probably meant.
+    fn misspelt_names(
+        &self,
+        verb: &Command,
+        settings: &[EffectiveSetting],
+        matters: impl Fn(&str) -> bool,
+    ) -> Vec<String> {
         let flags = || verb.get_arguments().filter(|arg| arg.get_env().is_some());
         let candidates = Vec::from_iter(flags().map(variable).chain(OTHER_SETTINGS.map(String::from)));
         // A script may pass a variable of its own on: `--store "$FENCEGATE_STORE_URL"`.
         let is_given = |meant: &str| {
             let is_flag = |setting: &EffectiveSetting| {
-                setting.source.starts_with("--")
-                    && meant == format!("{PREFIX}_{}", setting.key.to_uppercase())
+                setting.source.starts_with("--") && meant == variable_of(setting)
             };
             read_text_variable(meant).is_some() || settings.iter().any(is_flag)
         };
@@ -50,13 +74,17 @@ impl Settings {
                 || OTHER_SETTINGS.contains(&&*name)
                 || SET_BY_RUN.contains(&&*name);
             let is_mistake = !is_known && !is_given(&meant) && read_text_variable(&name).is_some();
-            is_mistake.then(|| {
+            (is_mistake && matters(&meant)).then(|| {
                 format!("the variable {name:?} is no setting, and is ignored: did you mean {meant}?")
             })
         };
         let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
         names.filter_map(check).collect()
     }
+}
+
+fn variable_of(setting: &EffectiveSetting) -> String {
+    format!("{PREFIX}_{}", setting.key.to_uppercase())
 }
 
 fn is_variable_of(command: &Command, name: &str) -> bool {
