@@ -2532,6 +2532,12 @@ as $$
 begin
     perform fencegate.enter(fence, token);
     perform fencegate.complete_run(fence, fencegate.token_hash(fencegate.token_for(fence, token)));
+    -- The same test as in fencegate.enter. It is no error here, because the job may have nothing to write.
+    if transaction_timestamp() = statement_timestamp()
+       and fencegate.is_lone_enter(replace(lower(current_query() collate "C"), 'complete', 'enter')) then
+        raise warning 'fence "%": complete outside a transaction block stores the success even if your '
+                      'writes fail. Call it between begin and commit, together with them', fence;
+    end if;
     return true;
 end;
 $$;
@@ -2733,9 +2739,18 @@ execute $file$
 create or replace function fencegate.forget_future_runs(fence text) returns void
     language plpgsql volatile set enable_seqscan = off
 as $$
+declare
+    times text;
 begin
-    delete from fencegate.scheduled_run r
-     where r.fence = forget_future_runs.fence collate "C" and fencegate.is_far_ahead(r.scheduled_for);
+    with forgotten as (
+        delete from fencegate.scheduled_run r
+         where r.fence = forget_future_runs.fence collate "C" and fencegate.is_far_ahead(r.scheduled_for)
+        returning r.scheduled_for, r.succeeded_at)
+    select string_agg(fencegate.format_time(f.scheduled_for), ', ' order by f.scheduled_for) into times
+      from forgotten f where f.succeeded_at is not null;
+    if times is not null then
+        raise warning '% had succeeded for these future times, which are due again: %', fence, times;
+    end if;
     update fencegate.schedule s set done_for = null
      where s.fence = forget_future_runs.fence collate "C" and fencegate.is_far_ahead(s.done_for);
 end;
@@ -7150,7 +7165,10 @@ declare
     records bigint;
     lease record;
     give_up timestamptz;
-    is_done boolean;
+    is_blocked boolean := false;
+    -- What has lost its protection: including this transaction, and as of the last commit.
+    unprotected text[];
+    committed text[];
 begin
     select o.name into foreign_object
       from (select 'the schema fencegate' as name, n.nspowner as owner from pg_namespace n where n.nspname = 'fencegate'
@@ -7201,15 +7219,21 @@ begin
     end loop;
 
     -- They would refuse to drop the triggers of their tables.
+    unprotected := array(select format('the schema %I', n.nspname)
+                           from fencegate.protected_schema p join pg_namespace n on n.nspname = p.name);
     perform fencegate.unprotect_schema(n.oid) from fencegate.protected_schema p join pg_namespace n on n.nspname = p.name;
 
     foreach target in array tables || null::regclass loop
         give_up := clock_timestamp() + interval '30 s';
         loop
             begin
+                if is_blocked then
+                    perform pg_sleep(0.1);
+                end if;
                 perform set_config('lock_timeout', '400ms', true);
                 if target is not null then
                     perform fencegate.unprotect(target);
+                    unprotected := unprotected || target::text;
                 else
                     -- Each of fencegate's transactions begins with this table.
                     lock table fencegate.current_token in access exclusive mode;
@@ -7224,17 +7248,25 @@ begin
                     -- Without cascade, so that it fails if an object has been created there since the check.
                     drop schema fencegate;
                 end if;
-                is_done := true;
-            exception when lock_not_available or deadlock_detected then
-                if clock_timestamp() > give_up then
+                is_blocked := false;
+            exception when others or query_canceled then
+                -- lock_not_available and deadlock_detected
+                is_blocked := sqlstate in ('55P03', '40P01');
+                if not is_blocked or clock_timestamp() > give_up then
+                    if cardinality(committed) > 0 then
+                        raise warning 'uninstall has failed after it removed the protection of %. Uninstall '
+                                      'again, or protect them again', array_to_string(committed, ', ');
+                    end if;
+                    if not is_blocked then
+                        raise;
+                    end if;
                     raise exception 'a transaction has used % for half a minute', coalesce('the table ' || target, 'fencegate')
                         using errcode = 'object_in_use', hint = 'Retry when that transaction has ended.';
                 end if;
-                is_done := false;
             end;
             commit;
-            exit when is_done;
-            perform pg_sleep(0.1);
+            committed := unprotected;
+            exit when not is_blocked;
         end loop;
     end loop;
 end;

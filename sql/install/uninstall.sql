@@ -20,7 +20,10 @@ declare
     records bigint;
     lease record;
     give_up timestamptz;
-    is_done boolean;
+    is_blocked boolean := false;
+    -- What has lost its protection: including this transaction, and as of the last commit.
+    unprotected text[];
+    committed text[];
 begin
     select o.name into foreign_object
       from (select 'the schema fencegate' as name, n.nspowner as owner from pg_namespace n where n.nspname = 'fencegate'
@@ -71,15 +74,21 @@ begin
     end loop;
 
     -- They would refuse to drop the triggers of their tables.
+    unprotected := array(select format('the schema %I', n.nspname)
+                           from fencegate.protected_schema p join pg_namespace n on n.nspname = p.name);
     perform fencegate.unprotect_schema(n.oid) from fencegate.protected_schema p join pg_namespace n on n.nspname = p.name;
 
     foreach target in array tables || null::regclass loop
         give_up := clock_timestamp() + interval '30 s';
         loop
             begin
+                if is_blocked then
+                    perform pg_sleep(0.1);
+                end if;
                 perform set_config('lock_timeout', '400ms', true);
                 if target is not null then
                     perform fencegate.unprotect(target);
+                    unprotected := unprotected || target::text;
                 else
                     -- Each of fencegate's transactions begins with this table.
                     lock table fencegate.current_token in access exclusive mode;
@@ -94,17 +103,25 @@ begin
                     -- Without cascade, so that it fails if an object has been created there since the check.
                     drop schema fencegate;
                 end if;
-                is_done := true;
-            exception when lock_not_available or deadlock_detected then
-                if clock_timestamp() > give_up then
+                is_blocked := false;
+            exception when others or query_canceled then
+                -- lock_not_available and deadlock_detected
+                is_blocked := sqlstate in ('55P03', '40P01');
+                if not is_blocked or clock_timestamp() > give_up then
+                    if cardinality(committed) > 0 then
+                        raise warning 'uninstall has failed after it removed the protection of %. Uninstall '
+                                      'again, or protect them again', array_to_string(committed, ', ');
+                    end if;
+                    if not is_blocked then
+                        raise;
+                    end if;
                     raise exception 'a transaction has used % for half a minute', coalesce('the table ' || target, 'fencegate')
                         using errcode = 'object_in_use', hint = 'Retry when that transaction has ended.';
                 end if;
-                is_done := false;
             end;
             commit;
-            exit when is_done;
-            perform pg_sleep(0.1);
+            committed := unprotected;
+            exit when not is_blocked;
         end loop;
     end loop;
 end;

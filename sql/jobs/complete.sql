@@ -12,6 +12,12 @@ as $$
 begin
     perform fencegate.enter(fence, token);
     perform fencegate.complete_run(fence, fencegate.token_hash(fencegate.token_for(fence, token)));
+    -- The same test as in fencegate.enter. It is no error here, because the job may have nothing to write.
+    if transaction_timestamp() = statement_timestamp()
+       and fencegate.is_lone_enter(replace(lower(current_query() collate "C"), 'complete', 'enter')) then
+        raise warning 'fence "%": complete outside a transaction block stores the success even if your '
+                      'writes fail. Call it between begin and commit, together with them', fence;
+    end if;
     return true;
 end;
 $$;

@@ -69,7 +69,9 @@ impl ScheduledTime {
     /// A time that is further in the future may be a mistake: see `sql/jobs/is_far_ahead.sql`.
     pub(crate) const MAX_LEAD: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
 
-    pub(crate) fn is_far_ahead(self) -> bool {
+    /// Returns whether the time is so far in the future that it may be a mistake.
+    #[doc(hidden)]
+    pub fn is_far_ahead(self) -> bool {
         self.0 > OffsetDateTime::now_utc() + Self::MAX_LEAD
     }
 

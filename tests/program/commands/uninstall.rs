@@ -1,7 +1,7 @@
 //! `fencegate uninstall`, while jobs run.
 
 use crate::{
-    support::{Backend, Postgres, Session},
+    support::{Backend, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT},
     terminal::{Terminal, exit_status},
 };
 
@@ -223,4 +223,29 @@ async fn migrate_does_not_replace_an_object_with_one_of_its_names() {
         log.contains("sqlx::query") && !log.contains("create table"),
         "the log has the script"
     );
+}
+
+#[tokio::test]
+async fn failure_names_the_tables_that_have_lost_their_protection() {
+    let (backend, mut session, terminal) = open().await;
+    let mut report = backend.session().await;
+    report.must("begin; select from fencegate.current_token").await;
+    let mut uninstall = terminal.start("fencegate uninstall");
+    // A cancellation that coincides with the lock timeout is reported as that, so repeat it.
+    let cancel = "select pg_cancel_backend(pid) from pg_locks
+        where not granted and relation = 'fencegate.current_token'::regclass";
+    eventually(CONDITION_TIMEOUT, async || {
+        session.must(cancel).await;
+        uninstall.ended().is_some()
+    })
+    .await;
+    assert_ne!(exit_status(&mut uninstall).await, 0);
+    let log = uninstall.log();
+    assert!(
+        log.contains("protection of a, b.") || log.contains("protection of b, a."),
+        "{log}"
+    );
+    session
+        .must("insert into a values (1); insert into b values (1)")
+        .await;
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use fencegate::{
-    AcquireOptions, DEFAULT_TTL, FenceName, Token, client::FenceStatus, internal::lease::LeaseKind,
+    AcquireOptions, DEFAULT_TTL, FenceName, ScheduledTime, Token, client::FenceStatus,
+    internal::lease::LeaseKind,
 };
 use serde_json::{Value, json};
 
@@ -203,6 +204,26 @@ impl AcquireCommand {
     }
 }
 
+/// Returns the times whose success a forced release is going to forget: see `sql/leases/force_release.sql`.
+/// The warning of that function does not pass through a gateway, and SQLite has none.
+async fn times_to_forget(backend: &Backend, fence: &FenceName, has_lease: bool) -> Vec<String> {
+    // A missing right or an older server must not keep an operator from freeing the fence.
+    let latest = backend.history(fence, 1).await.unwrap_or_default().pop();
+    if has_lease && latest.is_some_and(|lease| lease.scheduled_for.is_some()) {
+        return Vec::new();
+    }
+    let times = backend.scheduled_times(fence).await.unwrap_or_default();
+    times
+        .into_iter()
+        .filter(|time| time.outcome == "succeeded")
+        .map(|time| time.scheduled_for)
+        .filter(|time| {
+            time.parse::<ScheduledTime>()
+                .is_ok_and(ScheduledTime::is_far_ahead)
+        })
+        .collect()
+}
+
 impl ReleaseCommand {
     async fn run(self) -> anyhow::Result<()> {
         let fence = &self.fence;
@@ -224,6 +245,10 @@ impl ReleaseCommand {
         let found = found.ok().flatten();
         let holder = found.as_ref().and_then(|found| found.holder.as_ref());
         let mut holder = holder.map(describe_holder);
+        // A lease that has expired is still there.
+        let has_lease = found
+            .as_ref()
+            .is_some_and(|found| found.info.held || found.info.expires_in_ms.is_some());
         let is_of_other_database = found.is_some_and(|found| found.info.held_for_other_database);
         if let Some(holder) = holder.take_if(|_| is_of_other_database) {
             note(&format!(
@@ -231,11 +256,17 @@ impl ReleaseCommand {
             ));
         }
         if self.force {
+            let future_times = times_to_forget(&backend, fence, has_lease).await.join(", ");
             // Its lock may be held all the same, if the holder died before it had a token.
             let other_service = backend.force_release(fence, self.reason.as_deref()).await?;
             if is_unknown {
                 let message = format!("there is no fence {fence}");
                 return Err(Failure::error(ExitStatus::NotFound, message));
+            }
+            if !future_times.is_empty() {
+                note(&format!(
+                    "{fence} had succeeded for these future times, which are due again: {future_times}"
+                ));
             }
             // The lock of another database's client stays.
             let next = backend
