@@ -22,8 +22,8 @@ use crate::{
     fence::{Outcome, ScheduledTime, ScheduledTimeError, Verdict},
     http_api::{LOCK_MAY_REMAIN, LeaseResponse, RUN_REASON, RUN_SUCCEEDED},
     lease::{
-        AcquireOptions, Lease, LeaseGrant, LeaseKind, LeaseProvider, RunOptions, Skip, SkipReason,
-        UNLIMITED_WAIT, context,
+        AcquireOptions, Lease, LeaseGrant, LeaseKind, LeaseProvider, OuterLeases, RunOptions, Skip,
+        SkipReason, UNLIMITED_WAIT, context,
     },
     lock::Term,
     name::{FenceName, NameError, RecordKey},
@@ -188,6 +188,17 @@ impl Client {
                     return Err(ClientError::Request(Error::HeldByCaller(fence).to_string()));
                 }
             }
+        }
+        // Sharing that lease would fail a background process that waits for the end of the run.
+        if !matches!(kind, LeaseKind::Slot(_))
+            && let Some(token) = OuterLeases::from_environment().token(&fence)
+            && self.is_current(&fence, token).await.unwrap_or(false)
+        {
+            tracing::warn!(
+                %fence,
+                "fence is held by the `fencegate run` around this process, and cannot be acquired until that \
+                 has ended: write with the token in FENCING_TOKEN, or start this program without `run`"
+            );
         }
         let grant = self
             .acquire_grant_as(&fence, kind, &options.labelled(), false)
