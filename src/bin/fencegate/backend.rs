@@ -204,12 +204,19 @@ impl Backend {
     /// database was restarted. After an error that is not known.
     pub async fn has_changed(&self, fence: &FenceName, token: &Token) -> bool {
         match self {
-            Self::Gateway(client) => {
-                let is_other =
-                    |found: FenceStatus| found.info.number != token.to_string() || !found.info.held;
-                let found = client.fence(fence).await;
-                found.is_ok_and(|found| found.is_none_or(is_other))
-            }
+            Self::Gateway(client) => match client.fence(fence).await {
+                // The fence does not show a restart, but a check makes the gateway renew the lease after one.
+                // The check comes second, because the gateway stores a failed one as a refused write.
+                Ok(Some(found)) if found.info.number == token.to_string() && found.info.held => {
+                    let checked = client.check(fence, token).await;
+                    checked.is_err_and(|error| error.is_refused() || error.is_lost())
+                }
+                Ok(_) => true,
+                // Without the right to read, only a renewal tells.
+                Err(error) => error
+                    .problem()
+                    .is_some_and(|problem| problem.name() == "forbidden"),
+            },
             // On a server that runs short of connections, the regular renewals have to do.
             _ if self.is_short_of_connections() => false,
             Self::Servers { locks, .. } => {

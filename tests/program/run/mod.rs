@@ -10,6 +10,8 @@ mod unchanged_programs;
 mod clock_jumps;
 #[cfg(target_os = "linux")]
 mod job_control;
+#[cfg(target_os = "linux")]
+mod process_groups;
 
 use std::{io::Write as _, os::unix::process::ExitStatusExt, process::Stdio};
 
@@ -357,4 +359,30 @@ async fn redis_that_is_down_is_not_taken_for_an_open_transaction() {
         errors.contains("redis at") && !errors.contains("transaction"),
         "{errors}"
     );
+}
+
+/// The test runs itself as the command.
+#[tokio::test]
+async fn client_of_a_gateway_warns_that_the_run_around_it_holds_its_fence() {
+    if std::env::var("FENCEGATE_FENCE").is_ok_and(|fence| fence == "around-client") {
+        tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+        let client = fencegate::client::Client::new(&std::env::var("FENCEGATE_GATEWAY").unwrap()).unwrap();
+        let options = fencegate::AcquireOptions {
+            wait: std::time::Duration::ZERO,
+            ..Default::default()
+        };
+        assert!(
+            client
+                .acquire_with("around-client", options)
+                .await
+                .unwrap_err()
+                .is_held()
+        );
+        return;
+    }
+    let terminal = Terminal::with_gateway(&[]).await;
+    let tests = std::env::current_exe().unwrap();
+    let command = format!("'{}' client_of_a_gateway_warns_that_the_run", tests.display());
+    let log = terminal.fail(0, &format!("fencegate run around-client --ttl 10m -- {command}"));
+    assert!(log.contains("held by the `fencegate run` around"), "{log}");
 }

@@ -1,7 +1,10 @@
 //! `fencegate run` around psql, which does not know fencegate, and writes to a protected table.
 
 use crate::{
-    support::{Backend, PgBouncer, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT},
+    support::{
+        Backend, PgBouncer, Postgres, Session, eventually, eventually::CONDITION_TIMEOUT,
+        gateway::ClientsFile,
+    },
     terminal::{Terminal, exit_status},
 };
 
@@ -130,6 +133,35 @@ async fn psql_writes_soon_after_a_restart_of_postgres() {
     backend.postgres.as_mut().unwrap().restart().await;
     std::fs::write(terminal.file("continue"), "").unwrap();
     assert_eq!(exit_status(&mut run).await, 0, "{}", run.log());
+}
+
+#[tokio::test]
+async fn run_through_a_gateway_renews_soon_after_a_restart_of_postgres() {
+    let (mut backend, _, _) = open().await;
+    let rights = serde_json::json!({"billing": ["lease"], "readable": ["lease", "read"]});
+    let clients = ClientsFile::new([("worker", rights)]);
+    let mut terminal =
+        Terminal::with_gateway_on(&backend.url, &["--clients", clients.path().to_str().unwrap()]).await;
+    terminal.set("FENCEGATE_API_KEY", clients.key("worker"));
+    terminal.set_database(&backend.url);
+    let job = r#"touch begun; until test -e continue; do sleep 0.1; done
+        psql -X $DATABASE_URL -c "update invoice set paid_by = 'job'""#;
+    std::fs::write(terminal.file("job.sh"), job).unwrap();
+    let mut run =
+        terminal.start("fencegate run billing --ttl 1h -- fencegate run readable --ttl 1h -- sh job.sh");
+    terminal.until("begun").await;
+    backend.postgres.as_mut().unwrap().restart().await;
+    let mut session = backend.session().await;
+    let are_renewed = "select count(*) = 2 from fencegate.current_token
+        where name in ('billing', 'readable') and server_run = fencegate.server_run()";
+    session.until(are_renewed).await;
+    terminal.run("touch continue");
+    assert_eq!(exit_status(&mut run).await, 0, "{}", run.log());
+    assert_eq!(session.text("select paid_by from invoice").await, "job");
+    assert_eq!(
+        session.text("select count(*) from fencegate.rejections").await,
+        "0"
+    );
 }
 
 #[tokio::test]

@@ -28,6 +28,7 @@ use crate::{
     output::note,
     run::{
         acquisition::{Acquired, RunAcquisition},
+        processes::adopt_orphans,
         signals::{exit_code, signals},
         supervisor::{JobEnd, JobKind, Supervisor},
     },
@@ -135,6 +136,8 @@ impl RunCommand {
             ));
         }
         let backend = self.backend.connect().await?;
+        // Otherwise a step of the job could not be found after its script has exited.
+        adopt_orphans();
         loop {
             match self.acquire_and_run(&backend, &mut supervisor, settings).await? {
                 Some(code) => return Ok(code),
@@ -194,6 +197,12 @@ impl RunCommand {
                 )
             }
             Ok(Acquired::Outer(fence)) => {
+                if self.once.is_some() {
+                    note(&format!(
+                        "--once is ignored, because an outer `fencegate run` holds {fence}: move --once to \
+                         that one"
+                    ));
+                }
                 supervisor
                     .run_in_outer_lease(self.command(&fence, &leases)?)
                     .await?
@@ -216,7 +225,15 @@ impl RunCommand {
                 ));
                 Some(exit_code(ExitStatusExt::from_raw(signal.as_raw())))
             }
-            JobEnd::Interrupted(_) => Some(ExitCode::SUCCESS),
+            JobEnd::Interrupted(_) => {
+                if self.once.is_some() {
+                    note(&format!(
+                        "the command was interrupted, so this run of {fence} counts as failed, and --once \
+                         does not repeat it in this period"
+                    ));
+                }
+                Some(ExitCode::SUCCESS)
+            }
             JobEnd::Exited(status) => Some(exit_code(status)),
             JobEnd::LeaseLost { may_restart: true } if self.lead => None,
             JobEnd::LeaseLost { .. } => Some(ExitStatus::LeaseLost.into()),

@@ -18,9 +18,8 @@ use std::{
 };
 
 use anyhow::Context;
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, kill_process_group, waitid,
-};
+use fencegate::internal::text::shell_word;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_current_process_group, waitid};
 use tokio::{
     process::{Child, Command},
     signal::unix::{self, SignalKind, signal},
@@ -29,7 +28,8 @@ use tokio::{
 };
 
 use super::{
-    processes::{is_any_running, process_tree, reap_orphans, send_to_all},
+    process_tree::ProcessTree,
+    processes::{children, reap_orphans},
     signals::signal_stream,
     terminal::Terminal,
     watchdog::Watchdog,
@@ -56,10 +56,11 @@ pub struct Job {
     terminal: Option<Terminal>,
     child_changed: unix::Signal,
     started: Instant,
-    suspended: Vec<Pid>,
+    processes: ProcessTree,
+    is_suspended: bool,
     interruption: Option<Signal>,
-    /// The processes of the command when it was interrupted. They lose their parent if a wrapper exits first.
-    interrupted: Vec<Pid>,
+    /// Whether all processes have got SIGTERM.
+    is_terminated: bool,
     /// How long the other processes may outlive a command that a signal has ended.
     grace: Duration,
     /// When the command itself has ended.
@@ -89,6 +90,7 @@ impl Job {
             command.process_group(0);
         }
         let child_changed = signal(SignalKind::child())?;
+        let earlier_children = children();
         let mut watchdog = Watchdog::start();
         let child = command.kill_on_drop(true).spawn().map_err(|error| {
             let program = command.as_std().get_program().to_string_lossy().into_owned();
@@ -97,8 +99,9 @@ impl Job {
         let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let pid = pid.context("the command has no process id")?;
         if let Some(watchdog) = &mut watchdog {
-            watchdog.watch(pid);
+            watchdog.watch(&[pid]);
         }
+        let watchdog_pid = watchdog.as_ref().map(Watchdog::pid);
         let mut job = Self {
             child,
             watchdog,
@@ -107,9 +110,10 @@ impl Job {
             terminal: terminal.filter(|_| has_own_group),
             child_changed,
             started: Instant::now(),
-            suspended: Vec::new(),
+            processes: ProcessTree::new(pid, has_own_group, watchdog_pid, earlier_children),
+            is_suspended: false,
             interruption: None,
-            interrupted: Vec::new(),
+            is_terminated: false,
             grace,
             exited: None,
         };
@@ -152,11 +156,8 @@ impl Job {
     }
 
     fn note_signal(&mut self, signal: Signal) {
-        if INTERRUPTIONS.contains(&signal) {
-            self.interrupted = self.processes();
-            if signal != Signal::HUP || self.interruption.is_none() {
-                self.interruption = Some(signal);
-            }
+        if INTERRUPTIONS.contains(&signal) && (signal != Signal::HUP || self.interruption.is_none()) {
+            self.interruption = Some(signal);
         }
     }
 
@@ -168,17 +169,32 @@ impl Job {
         if self.interruption.is_none() && !status.signal().is_some_and(is_interruption) {
             return;
         }
+        if self.exited.is_none() && !self.is_terminated {
+            self.processes.terminate_other_groups();
+        }
         let exited = *self.exited.get_or_insert_with(Instant::now);
-        while is_any_running(&self.interrupted, self.has_own_group.then_some(self.pid)) {
-            if exited.elapsed() >= self.grace {
-                send_to_all(&self.interrupted, Signal::KILL);
-                self.send(Signal::KILL);
-            }
+        while self.poll_shutdown(exited.elapsed() >= self.grace) {
             if let Ok(Some(signal)) = tokio::time::timeout(POLL_INTERVAL, signals.recv()).await {
                 self.send(signal);
             }
         }
+    }
+
+    /// Returns whether a process of the job still runs. Kills those that do if the grace period is over.
+    fn poll_shutdown(&mut self, is_grace_over: bool) -> bool {
+        let mut running = self.processes.running();
+        if running.is_empty() {
+            // The last process may have started another one, and exited, while the list was read.
+            running = self.processes.running();
+        }
         reap_orphans(&self.own_children());
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.watch(&running);
+        }
+        if is_grace_over && !running.is_empty() {
+            self.processes.force(Signal::KILL);
+        }
+        !running.is_empty()
     }
 
     /// Returns the signal with which this process has asked the command to end, if it has passed one on.
@@ -211,18 +227,17 @@ impl Job {
         true
     }
 
-    /// Stops all processes of the command. The outermost is the first: `fencegate run` would end its job if it saw
-    /// it stopped.
+    /// Stops all processes of the command.
     pub fn suspend(&mut self) {
-        self.suspended = self.processes();
-        send_to_all(&self.suspended, Signal::STOP);
-        self.send(Signal::STOP);
+        self.processes.force(Signal::STOP);
+        self.is_suspended = true;
     }
 
-    /// Continues the command, and those of its processes that [`Job::suspend`] has stopped, the innermost first.
+    /// Continues the command, and those of its processes that [`Job::suspend`] has stopped.
     pub fn wake(&mut self) {
-        self.suspended.reverse();
-        send_to_all(&std::mem::take(&mut self.suspended), Signal::CONT);
+        if std::mem::take(&mut self.is_suspended) {
+            self.processes.resume();
+        }
         if let Some(terminal) = &mut self.terminal {
             terminal.hand_over(self.pid);
         }
@@ -231,33 +246,26 @@ impl Job {
 
     /// Ends all processes of the command: SIGTERM, and SIGKILL after the grace period. Returns when none runs.
     pub async fn end(&mut self, grace_period: Duration) -> anyhow::Result<()> {
-        let mut processes = self.processes();
+        let begun = Instant::now();
         // A stopped process acts on SIGTERM when it continues.
         self.send(Signal::TERM);
-        self.send(Signal::CONT);
-        // Those in other groups, too, which an inner `fencegate run` ends.
-        send_to_all(&processes, Signal::CONT);
-        let status = match tokio::time::timeout(grace_period, self.wait_for_all(&processes)).await {
-            Ok(status) => status?,
-            Err(_) => {
-                processes.extend(process_tree(self.pid));
-                send_to_all(&processes, Signal::KILL);
-                self.send(Signal::KILL);
-                self.wait_for_all(&processes).await?
+        self.processes.resume();
+        // Polling reads the list of all processes, which is needless while the command itself runs.
+        let exit = async {
+            while matches!(self.child.try_wait(), Ok(None)) {
+                reap_orphans(&self.own_children());
+                self.child_changed.recv().await;
             }
         };
-        self.return_terminal(status);
-        Ok(())
-    }
-
-    /// Waits for the end of the command, of its group, and of these processes.
-    async fn wait_for_all(&mut self, processes: &[Pid]) -> anyhow::Result<ExitStatus> {
-        let status = self.child.wait().await?;
-        while is_any_running(processes, self.has_own_group.then_some(self.pid)) {
+        if tokio::time::timeout(grace_period, exit).await.is_err() {
+            self.processes.force(Signal::KILL);
+        }
+        while self.poll_shutdown(begun.elapsed() >= grace_period) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        reap_orphans(&self.own_children());
-        Ok(status)
+        let status = self.child.wait().await?;
+        self.return_terminal(status);
+        Ok(())
     }
 
     /// Takes the terminal back from a command that has ended.
@@ -279,19 +287,14 @@ impl Job {
         }
     }
 
-    fn send(&self, signal: Signal) {
-        match self.has_own_group {
-            // An error means that the command has ended.
-            true => drop(kill_process_group(self.pid, signal)),
-            false => send_to_all(&self.processes(), signal),
-        }
-    }
-
-    /// Returns the command and its descendants, the outermost first.
-    fn processes(&self) -> Vec<Pid> {
-        match self.exited {
-            None => process_tree(self.pid),
-            Some(_) => self.interrupted.clone(),
+    /// Only SIGTERM goes to other process groups. A signal that asks the command to reload, for example,
+    /// would kill the workers that it keeps there.
+    fn send(&mut self, signal: Signal) {
+        if signal == Signal::TERM {
+            self.processes.terminate();
+            self.is_terminated = true;
+        } else {
+            self.processes.signal_command(signal);
         }
     }
 }
@@ -300,8 +303,7 @@ impl Job {
 impl Drop for Job {
     fn drop(&mut self) {
         if self.child.id().is_some() {
-            send_to_all(&process_tree(self.pid), Signal::KILL);
-            self.send(Signal::KILL);
+            self.processes.force(Signal::KILL);
         }
     }
 }
@@ -312,7 +314,10 @@ fn start_error(program: &str, error: &std::io::Error) -> anyhow::Error {
     let is_missing = error.kind() == ErrorKind::NotFound && !(exists && program.contains('/'));
     let reason = match error.kind() {
         _ if is_missing && exists => {
-            format!("it is in the current folder, which is not in PATH: write ./{program}")
+            format!(
+                "it is in the current folder, which is not in PATH: write ./{}",
+                shell_word(program)
+            )
         }
         _ if is_missing && program.contains(|c: char| c.is_whitespace() || "|&;<>$".contains(c)) => {
             "there is no program of this name. If it is a command line, let a shell run it: -- sh -c '...'"
@@ -322,7 +327,7 @@ fn start_error(program: &str, error: &std::io::Error) -> anyhow::Error {
         ErrorKind::NotFound => "the interpreter in its first line does not exist".into(),
         ErrorKind::PermissionDenied if Path::new(program).is_dir() => "it is a folder".into(),
         ErrorKind::PermissionDenied if exists && program.contains('/') => {
-            format!("it may not be executed: try chmod +x {program}")
+            format!("it may not be executed: try chmod +x {}", shell_word(program))
         }
         _ if error.raw_os_error() == Some(rustix::io::Errno::NOEXEC.raw_os_error()) => {
             "it is not an executable program: a script needs a first line such as #!/bin/sh".into()

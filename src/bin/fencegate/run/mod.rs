@@ -2,7 +2,8 @@
 
 pub mod acquisition;
 pub mod job;
-mod processes;
+mod process_tree;
+pub mod processes;
 pub mod signals;
 pub mod supervisor;
 mod terminal;

@@ -1,75 +1,115 @@
-//! Processes and their descendants.
+//! The processes of this machine, and the orphans that this process adopts.
 
-use rustix::process::{
-    Pid, Resource, Signal, WaitId, WaitIdOptions, getpid, getrlimit, kill_process, setrlimit,
-    test_kill_process, waitid,
-};
+use nix::unistd::{getpgid, getsid};
+use rustix::process::{Pid, Resource, WaitId, WaitIdOptions, getpid, getrlimit, setrlimit, waitid};
 use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
 
-struct Process {
-    pid: Pid,
-    parent: Option<Pid>,
+#[derive(Clone, Copy)]
+pub struct Process {
+    pub pid: Pid,
+    /// Tells the process from a later one with the same id.
+    start_time: u64,
+    pub parent: Option<Pid>,
+    pub group: Option<Pid>,
+    pub session: Option<Pid>,
+    /// It runs this program.
+    pub is_fencegate: bool,
     /// It has ended, and its parent has not noticed yet.
-    is_zombie: bool,
+    pub is_zombie: bool,
 }
 
-fn all_processes() -> Vec<Process> {
+impl PartialEq for Process {
+    fn eq(&self, other: &Self) -> bool {
+        self.pid == other.pid && self.start_time == other.start_time
+    }
+}
+
+pub fn all_processes() -> Vec<Process> {
     // sysinfo raises the limit of open files, which a command that starts later would inherit.
     let file_limit = getrlimit(Resource::Nofile);
     let (mut system, details) = (System::new(), ProcessRefreshKind::nothing().without_tasks());
     system.refresh_processes_specifics(ProcessesToUpdate::All, true, details);
     let _ = setrlimit(Resource::Nofile, file_limit);
+    let this = system.process(sysinfo::Pid::from_u32(std::process::id()));
+    let own_name = this.map(sysinfo::Process::name);
     let to_pid = |pid: sysinfo::Pid| Pid::from_raw(pid.as_u32().try_into().ok()?);
     let processes = system.processes().values().filter_map(|process| {
+        let pid = to_pid(process.pid())?;
         Some(Process {
-            pid: to_pid(process.pid())?,
+            pid,
+            start_time: process.start_time(),
             parent: process.parent().and_then(to_pid),
+            group: group_of(pid),
+            session: session_of(pid),
+            is_fencegate: process.name() == "fencegate" || Some(process.name()) == own_name,
             is_zombie: process.status() == ProcessStatus::Zombie,
         })
     });
     processes.collect()
 }
 
-pub fn send_to_all(processes: &[Pid], signal: Signal) {
-    for pid in processes {
-        let _ = kill_process(*pid, signal);
-    }
+/// The function of rustix panics for processes without a group, such as the kernel's.
+pub fn group_of(pid: Pid) -> Option<Pid> {
+    let group = getpgid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid())));
+    Pid::from_raw(group.ok()?.as_raw())
 }
 
-/// Lets ended processes go that others have left to this one, as PID 1 of a container gets them. `own_children` are waited for elsewhere.
+fn session_of(pid: Pid) -> Option<Pid> {
+    let session = getsid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid())));
+    Pid::from_raw(session.ok()?.as_raw())
+}
+
+/// Returns the children of this process.
+pub fn children() -> Vec<Process> {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    // This fails if there are none, and is much cheaper than the list of all processes.
+    if waitid(WaitId::All, options).is_err() {
+        return Vec::new();
+    }
+    let mut processes = all_processes();
+    processes.retain(|process| process.parent == Some(getpid()));
+    processes
+}
+
+/// Makes this process the parent of each descendant whose own parent exits. Only Linux can do that.
+pub fn adopt_orphans() {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(Some(getpid()));
+}
+
+#[cfg(target_os = "linux")]
+pub fn adopts_orphans() -> bool {
+    matches!(rustix::process::child_subreaper(), Ok(Some(_)))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn adopts_orphans() -> bool {
+    false
+}
+
+/// Reaps the adopted processes that have ended. `own_children` are waited for elsewhere.
 pub fn reap_orphans(own_children: &[Pid]) {
-    let this = Some(getpid());
-    for Process { pid, parent, .. } in all_processes() {
-        if parent == this && !own_children.contains(&pid) {
-            let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
+    let reap = |pid: Pid| {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
+        !own_children.contains(&pid) && matches!(waitid(WaitId::Pid(pid), options), Ok(Some(_)))
+    };
+    // A script can leave hundreds of orphans a second, so ask the kernel. It only names the first ended
+    // child, which may be one of our own.
+    #[cfg(target_os = "linux")]
+    {
+        use nix::sys::wait::{self, Id, WaitPidFlag};
+
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        while let Ok(status) = wait::waitid(Id::All, flags) {
+            let Some(pid) = status.pid().and_then(|pid| Pid::from_raw(pid.as_raw())) else {
+                return;
+            };
+            if !reap(pid) {
+                break;
+            }
         }
     }
-}
-
-/// Returns whether one of these processes runs, or a member of the group. Those that this process may not
-/// signal do not count: it could never end them.
-pub fn is_any_running(processes: &[Pid], group: Option<Pid>) -> bool {
-    let is_meant = |pid| processes.contains(&pid) || group.is_some_and(|group| is_in_group(pid, group));
-    let mut running = all_processes().into_iter().filter(|process| !process.is_zombie);
-    running.any(|process| is_meant(process.pid) && test_kill_process(process.pid).is_ok())
-}
-
-fn is_in_group(pid: Pid, group: Pid) -> bool {
-    // The function of rustix panics for processes without a group, such as the kernel's.
-    let found = nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(pid.as_raw_pid())));
-    found.is_ok_and(|found| found.as_raw() == group.as_raw_pid())
-}
-
-/// Returns a process and its descendants, which may have process groups of their own: those of an inner
-/// `fencegate run` do.
-pub fn process_tree(root: Pid) -> Vec<Pid> {
-    let processes = all_processes();
-    let mut tree = vec![root];
-    let mut next = 0;
-    while let Some(parent) = tree.get(next).copied() {
-        let children = processes.iter().filter(|process| process.parent == Some(parent));
-        tree.extend(children.map(|process| process.pid));
-        next += 1;
+    for child in children() {
+        reap(child.pid);
     }
-    tree
 }

@@ -65,7 +65,7 @@ pub struct Supervisor {
     pub grace: Duration,
     /// How long the lease is held at most.
     pub max_hold: Option<Duration>,
-    /// Whether the command is started again after a loss. Then none of its processes may be left.
+    /// Whether the command is started again after a loss.
     pub restarts: bool,
     /// What the command runs as, if the database gives a verdict on it.
     pub job: Option<JobKind>,
@@ -153,18 +153,14 @@ impl Supervisor {
                         meanwhile: check the result. Refused writes are in {refusals}",
                 ));
                 if let Some(kind @ JobKind::OnceFor) = self.job {
-                    return report_verdict(
-                        &lease,
-                        kind,
-                        lost,
-                        status,
-                        JobEnd::LeaseLost { may_restart: false },
-                    )
-                    .await;
+                    let end = JobEnd::LeaseLost { may_restart: false };
+                    let end = report_verdict(&lease, kind, lost, status, end).await;
+                    if !matches!(end, Ok(JobEnd::Exited(_))) {
+                        job.end(self.grace).await?;
+                    }
+                    return end;
                 }
-                if self.restarts {
-                    job.end(self.grace).await?;
-                }
+                job.end(self.grace).await?;
             }
             None if lease.is_held_too_long() => {
                 let max_hold = format_duration(self.max_hold.unwrap_or_default());

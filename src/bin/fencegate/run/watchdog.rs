@@ -9,26 +9,29 @@ use std::{
 
 use rustix::process::Pid;
 
-/// Its standard input names the command's process, and ends with this one. What `pgrep` does not find is killed with the command's group.
+/// The last line of its standard input names the job's processes, and the input ends with this process. What
+/// `pgrep` does not find is killed with the groups that these processes and their descendants lead.
 ///
 /// Its argument is the id of this process. `$PPID` would name another one, if this one is killed before the shell has started.
 const SCRIPT: &str = r#"
     trap '' HUP INT TERM
-    end_tree() {
+    stop_tree() {
+        stopped="$1 $stopped"
         kill -s STOP "$1"
-        for child in $(pgrep -P "$1"); do end_tree "$child"; done
-        kill -s KILL "$1"
+        for child in $(pgrep -P "$1"); do stop_tree "$child"; done
     }
-    read command
-    read _
+    while read line; do processes=$line; done
     # While the other process exits, a stopped command would get a SIGHUP, and end before its children are found.
     while pgrep -P "$1" > /dev/null; do :; done
-    end_tree "$command"
-    kill -s KILL -- "-$command"
+    for process in $processes; do stop_tree "$process"; done
+    for process in $stopped; do kill -s KILL -- "$process" "-$process"; done
 "#;
 
 /// Ends when it is dropped, and kills nothing then.
-pub struct Watchdog(Child);
+pub struct Watchdog {
+    shell: Child,
+    watched: Vec<Pid>,
+}
 
 impl Watchdog {
     /// Returns `None` if there is no shell.
@@ -46,26 +49,33 @@ impl Watchdog {
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         // The group of this process may be killed as a whole.
-        shell.process_group(0).spawn().ok().map(Self)
+        Some(Self {
+            shell: shell.process_group(0).spawn().ok()?,
+            watched: Vec::new(),
+        })
     }
 
     pub fn pid(&self) -> Pid {
-        Pid::from_child(&self.0)
+        Pid::from_child(&self.shell)
     }
 
-    /// Watches over the command with this process.
-    pub fn watch(&mut self, pid: Pid) {
-        if let Some(input) = &mut self.0.stdin {
+    /// Replaces the processes to watch over.
+    pub fn watch(&mut self, processes: &[Pid]) {
+        let has_changed =
+            processes.len() != self.watched.len() || processes.iter().any(|pid| !self.watched.contains(pid));
+        if has_changed && let Some(input) = &mut self.shell.stdin {
+            self.watched = processes.to_vec();
+            let words: Vec<_> = processes.iter().map(Pid::to_string).collect();
             // An error means that the shell was killed.
-            let _ = writeln!(input, "{pid}");
+            let _ = writeln!(input, "{}", words.join(" "));
         }
     }
 }
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.shell.kill();
+        let _ = self.shell.wait();
     }
 }
 
@@ -84,8 +94,8 @@ mod tests {
         supervisor.wait().unwrap();
         let mut command = Command::new("sleep").arg("30").spawn().unwrap();
         let mut watchdog = Watchdog::start_for(supervisor.id()).unwrap();
-        watchdog.watch(Pid::from_child(&command));
-        drop(watchdog.0.stdin.take());
+        watchdog.watch(&[Pid::from_child(&command)]);
+        drop(watchdog.shell.stdin.take());
         assert_eq!(command.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
     }
 }

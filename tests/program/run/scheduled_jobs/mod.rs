@@ -2,6 +2,7 @@
 
 mod faults;
 mod signals;
+mod warnings;
 
 use crate::{
     support::{Backend, Etcd, Proxy, backend::etcd_url},
