@@ -19,9 +19,7 @@ import test_sqlalchemy
 from conftest import URL, eventually
 from django.http import HttpResponse
 from django.test import RequestFactory
-from fastapi import FastAPI
 from fastapi.testclient import TestClient
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import sessionmaker
 from support import Sql
 
@@ -56,8 +54,9 @@ JOBS = blocks("docs/scheduled-jobs.md")
 SCHEDULERS_PAGE = "examples/schedulers/README.md"
 SCHEDULERS = blocks(SCHEDULERS_PAGE)
 ROUTES = blocks("docs/passing-a-token.md")
+FASTAPI = blocks("docs/fastapi.md")
+TOKEN_ROUTE = FASTAPI["A route that requires its caller's token"]
 MODELS = {
-    "Python": test_sqlalchemy.Invoice,
     "SQLAlchemy": test_sqlalchemy.Invoice,
     "Django": test_django.Invoice,
     "psycopg, psycopg2 and asyncpg": None,
@@ -213,11 +212,10 @@ def test_leader_that_starts_a_scheduler(sql) -> None:
 def test_routes(sql) -> None:
     locks = fencegate.Client(test_django.connection)
     view = run(ROUTES["Django"], Invoice=test_django.Invoice, HttpResponse=HttpResponse, locks=locks)["pay"]
-    app, names = FastAPI(), {"Invoice": test_sqlalchemy.Invoice, "Session": sessionmaker(ENGINE)}
-    run(ROUTES["FastAPI"], app=app, locks=fencegate.Client(ENGINE), **names)
+    app = run(FASTAPI["FastAPI"] + TOKEN_ROUTE)["app"]
     for post in (
         lambda headers: view(RequestFactory().post("/", headers=headers), number=7),
-        lambda headers: TestClient(app).post("/invoices/7/pay", headers=headers),
+        lambda headers: TestClient(app).post("/invoices/7/settle", headers=headers),
     ):
         sql("update invoice set paid = false")
         lease = locks.lock("invoice:7").acquire()
@@ -227,14 +225,27 @@ def test_routes(sql) -> None:
         assert post(lease.headers).status_code == 412
 
 
-def test_fastapi(sql, steal):
-    sql("update invoice set paid = false")
-    engine = create_async_engine(URL.replace("postgres:", "postgresql+psycopg:"))
-    locks = fencegate.Client(engine)
-    names = run(PAGE["FastAPI"], Invoice=test_sqlalchemy.Invoice, async_engine=engine, AsyncSession=AsyncSession, locks=locks)
+def test_fastapi(sql: Sql, unpaid: None) -> None:
+    names = run(FASTAPI["FastAPI"] + FASTAPI["An async engine"])
+    names["app"].post("/without-lock/{number}")(names["pay"])
     with TestClient(names["app"]) as client:
         assert client.post("/invoices/7/pay").status_code == 200
+        assert sql("select paid from invoice where id = 7")
+        assert client.post("/invoices/7/refund").status_code == 200
+        with pytest.raises(fencegate.NoLease):
+            client.post("/without-lock/7")
+    assert not sql("select paid from invoice where id = 7")
+
+
+def test_first_worker_bills_once_and_only_with_its_lease(fence: str, sql: Sql, unpaid: None) -> None:
+    worker = PAGE["Python"].replace('"billing"', repr(fence))
+    names = run(worker)
     assert sql("select paid from invoice where id = 7")
+    sql("update invoice set paid = false")
+    assert names["locks"].once_for(fence, names["today"], names["bill"]).reason == "done"
+    with pytest.raises(fencegate.NoLease):
+        names["bill"](Mock())
+    assert not sql("select paid from invoice where id = 7")
 
 
 def test_every_name_is_on_the_page():

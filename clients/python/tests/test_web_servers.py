@@ -23,7 +23,7 @@ from fastapi import BackgroundTasks, Depends, FastAPI
 from sqlalchemy import orm, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from support import DRIVERS, Sql, Steal, make_engine, pay, python
-from test_documentation import PAGE, ROUTES, blocks, run
+from test_documentation import FASTAPI, TOKEN_ROUTE, run
 from test_sqlalchemy import Invoice
 
 import fencegate
@@ -101,31 +101,29 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 
 def test_recipe_with_a_token_stores_a_row_for_each_200(sql: Sql, caplog: pytest.LogCaptureFixture) -> None:
-    app, engine = FastAPI(), make_engine()
-    run(ROUTES["FastAPI"], app=app, locks=Client(engine), Invoice=Invoice, Session=orm.sessionmaker(engine))
-    with serving(app, engine) as service:
+    names = run(FASTAPI["FastAPI"] + TOKEN_ROUTE)
+    with serving(names["app"], names["engine"]) as service:
         lease = Client(URL).lock("invoice:1").acquire()
-        assert service.post("/invoices/1/pay", lease.headers, then=lease.release) == 200
-        assert service.post("/invoices/2/pay", lease.headers) == 412
+        assert service.post("/invoices/1/settle", lease.headers, then=lease.release) == 200
+        assert service.post("/invoices/2/settle", lease.headers) == 412
     assert (sql(PAID), service.errors, warnings(caplog)) == ([1], [], [])
 
 
 def test_recipe_with_a_token_refuses_a_stale_commit(sql: Sql, caplog: pytest.LogCaptureFixture) -> None:
     """The endpoint sends no statement, so only the commit can find the loss."""
-    app, engine = FastAPI(), make_engine()
     lease = Client(URL).lock("invoice:1").acquire()
-    recipe = ROUTES["FastAPI"].replace(
+    recipe = TOKEN_ROUTE.replace(
         "session.get(Invoice, number).paid = True", "session.add(Invoice(id=100, paid=lease.release()))"
     )
-    run(recipe, app=app, locks=Client(engine), Invoice=Invoice, Session=orm.sessionmaker(engine), lease=lease)
-    with serving(app, engine) as service:
-        assert service.post("/invoices/1/pay", lease.headers) == 412
+    names = run(FASTAPI["FastAPI"] + recipe, lease=lease)
+    with serving(names["app"], names["engine"]) as service:
+        assert service.post("/invoices/1/settle", lease.headers) == 412
     assert (sql(PAID), service.errors, warnings(caplog)) == ([], [], [])
 
 
 def test_recipe_with_a_lock_stores_a_row_for_each_200(sql: Sql) -> None:
-    app, engine, seen = FastAPI(), make_engine(), []
-    recipe = PAGE["The lock and the session as dependencies"] + "    after_change(number)\n"
+    seen = []
+    recipe = FASTAPI["FastAPI"] + "    after_change(number)\n"
 
     def look() -> None:
         seen.append((sql(PAID), sql(IS_HELD, "invoice:1")))
@@ -134,9 +132,8 @@ def test_recipe_with_a_lock_stores_a_row_for_each_200(sql: Sql) -> None:
         if number == 2:
             sql("select fencegate.force_release('invoice:2')")
 
-    names = {"Invoice": Invoice, "Session": orm.sessionmaker(engine), "after_change": after_change}
-    run(recipe, app=app, locks=Client(engine), **names)
-    with serving(app, engine) as service:
+    names = run(recipe, after_change=after_change)
+    with serving(names["app"], names["engine"]) as service:
         assert service.post("/invoices/1/pay", {}, then=look) == 200
         assert service.post("/invoices/2/pay", {}) == 500
     assert (seen, sql(PAID)) == ([([1], False)], [1])
@@ -289,7 +286,7 @@ def test_route_that_commits_in_time_gets_no_warning(
 
 
 def test_lifespan_recipe_releases_at_sigterm(fence: str, sql: Sql) -> None:
-    recipe = blocks("docs/leader-election.md")["A leader in FastAPI's lifespan"]
+    recipe = FASTAPI["A leader in the lifespan"]
     program = f"""
 import fencegate, uvicorn
 locks = fencegate.Client({URL!r})

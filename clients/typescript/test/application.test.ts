@@ -1,4 +1,4 @@
-/** Runs the recipe of docs/application-tests.md in a small project with an empty database. */
+/** Runs the recipe of docs/application-tests.md, and the worker of docs/node.md, as programs. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { mkdtemp, readFile, rm, writeFile } from 'node:fs/promises'
@@ -36,4 +36,25 @@ test('the recipe for the tests of an application', async (t) => {
   const { status, stdout, stderr } = spawnSync(process.execPath, command, { cwd, env, encoding: 'utf8' })
   assert.equal(status, 0, stdout + stderr)
   assert.match(stdout, /^# pass 1$/m)
+})
+
+test('the first worker of the manual bills once, and only with its lease', async () => {
+  const page = await readFile(new URL('../../../../docs/node.md', import.meta.url), 'utf8')
+  const name = fence()
+  const worker = (/```js\n(.*?)```/s.exec(page)?.[1] ?? assert.fail('the page has no worker'))
+    .replace("'billing'", `'${name}'`)
+    .replace('update invoice', `update "${name}"`)
+    .replace('new Date()', "new Date('2026-12-26')")
+  const cwd = new URL('.', import.meta.url)
+  const env = { ...process.env, DATABASE_URL: url }
+  const run = (input: string) =>
+    spawnSync(process.execPath, ['--input-type=module'], { cwd, env, input, encoding: 'utf8' })
+  await other.query(`create table "${name}" as select 7 as id, false as paid`)
+
+  const first = run(worker)
+  assert.deepEqual([first.status, first.stdout, first.stderr], [0, 'billed\n', ''])
+  const second = run(worker.replace('pool.end()', `pool.query('delete from "${name}"')`))
+  assert.equal(second.stdout, 'skipped: done\n')
+  assert.match(second.stderr, /NO_LEASE/)
+  assert.deepEqual((await other.query(`select paid from "${name}"`)).rows, [{ paid: true }])
 })
