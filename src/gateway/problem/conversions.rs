@@ -108,7 +108,10 @@ impl From<StoreError> for ApiError {
                 error.0.row_index = Some(index);
                 error
             }
-            StoreError::Locked => Self::new(STORE_BUSY, format!("{detail}, and nothing was changed: try again")),
+            StoreError::Locked => Self::new(
+                STORE_BUSY,
+                format!("{detail}, and nothing was changed: try again"),
+            ),
             StoreError::TimedOut => Self::timed_out("--write-timeout"),
             StoreError::Cancelled(_) => Self::new(
                 STATEMENT_CANCELLED,
