@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -13,8 +13,8 @@ from django.db import connections, transaction
 from django.http import FileResponse, HttpResponse, StreamingHttpResponse
 
 from ._client.django import GuardedAlias, guard_alias, guarded_aliases
-from ._lease.context import held, holding
-from ._lease.lease import Lease
+from ._lease.context import held
+from ._lease.errors import warn_once
 from ._lease.returned import is_async, layers
 from ._route import Refusal, Route
 
@@ -48,7 +48,7 @@ def require_token(client: Client, name: str) -> Callable[[View], View]:
     async def respond(request: Any, options: dict[str, Any], work: Callable[[], Awaitable[Any]]) -> Any:
         try:
             async with route.guarding_async(_tokens(request), options):
-                return _guard_stream(await work())
+                return _warn_of_stream(await work())
         except Refusal as refusal:
             return _response(refusal)
 
@@ -61,7 +61,7 @@ def require_token(client: Client, name: str) -> Callable[[View], View]:
         def call(request: Any, *arguments: Any, **options: Any) -> Any:
             try:
                 with route.guarding(_tokens(request), options):
-                    response = _guard_stream(view(request, *arguments, **options))
+                    response = _warn_of_stream(view(request, *arguments, **options))
             except Refusal as refusal:
                 return _awaitable(_response(refusal)) if _is_async_dispatch(view) else _response(refusal)
             return resume(request, options, response) if inspect.iscoroutine(response) else response
@@ -90,32 +90,14 @@ async def _awaitable(response: Any) -> Any:
     return response
 
 
-def _guard_stream(response: Any) -> Any:
-    """Passes the present leases on to a response's generator, which runs after the view has returned."""
+def _warn_of_stream(response: Any) -> Any:
+    """The token cannot cover a stream: a caller may release its lock before it reads an export."""
     if isinstance(response, StreamingHttpResponse) and not isinstance(response, FileResponse):
-        guard = _chunks_async if getattr(response, "is_async", False) else _chunks
-        response.streaming_content = guard(response.streaming_content, held())
+        warn_once(
+            "require_token does not cover the generator of a StreamingHttpResponse: if that writes, use "
+            '`with locks.adopt(name, request.headers["Fencing-Token"])` inside it'
+        )
     return response
-
-
-def _chunks(chunks: Iterator[bytes], leases: tuple[Lease, ...]) -> Iterator[bytes]:
-    while True:
-        with holding(leases):
-            chunk = next(chunks, None)
-            leases = held()  # The generator may yield inside a lock of its own.
-        if chunk is None:
-            return
-        yield chunk
-
-
-async def _chunks_async(chunks: AsyncIterator[bytes], leases: tuple[Lease, ...]) -> AsyncIterator[bytes]:
-    while True:
-        with holding(leases):
-            chunk = await anext(chunks, None)
-            leases = held()
-        if chunk is None:
-            return
-        yield chunk
 
 
 def _tokens(request: Any) -> list[str]:

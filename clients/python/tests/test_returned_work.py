@@ -164,35 +164,24 @@ def test_async_class_based_view_is_guarded(place: str, fence: str, steal: Steal,
     assert sql(PAID) == [1]
 
 
-@pytest.mark.parametrize(
-    "is_async", [False, True] if hasattr(StreamingHttpResponse, "__aiter__") else [False]
-)
-def test_streamed_response_is_guarded(is_async: bool, fence: str, steal: Steal, sql: Sql) -> None:
-    def chunks() -> Iterator[str]:
-        pay(engine, 1)
-        yield "paid"
-        steal(fence)
-        pay(engine, 2)
-
-    async def async_chunks() -> AsyncIterator[str]:
-        for chunk in chunks():
-            yield chunk
-
-    async def read() -> None:
-        async for chunk in response:
-            seen.append((chunk, held()))
+def test_stream_gets_a_warning_whose_remedy_works(fence: str, steal: Steal, sql: Sql, caplog: Log) -> None:
+    def chunks(request: Any) -> Iterator[str]:
+        yield str(len(held()))
+        for number in (1, 2):
+            with locks.adopt(fence, request.headers["Fencing-Token"]):
+                pay(engine, number)
+            steal(fence)
 
     engine, seen = make_engine(), []
     Client(engine)
     locks = Client(django_connection)
     lease = locks.lock(fence).acquire()
-    view = require_token(locks, fence)(
-        lambda _: StreamingHttpResponse(async_chunks() if is_async else chunks())
-    )
-    response = view(RequestFactory().post("/", HTTP_FENCING_TOKEN=lease.token))
+    view = require_token(locks, fence)(lambda request: StreamingHttpResponse(chunks(request)))
+    request = RequestFactory().post("/", HTTP_FENCING_TOKEN=lease.token)
+    view(request)
     with pytest.raises(LeaseLost):
-        asyncio.run(read()) if is_async else seen.extend((chunk, held()) for chunk in response)
-    assert (seen, sql(PAID)) == ([(b"paid", ())], [1])
+        seen.extend(view(request))
+    assert (seen, sql(PAID), caplog.text.count("StreamingHttpResponse")) == ([b"0"], [1], 1)
 
 
 @pytest.mark.parametrize(("way", "warnings"), [("context", 1), ("enter", 0), ("wrap", 0)])
