@@ -74,6 +74,18 @@ test("a middleware's listener has no token if the handler does not read the body
   assert.equal(await postSlowly(t, true, (_request, _onEnd, response) => response.end(), listen), true)
 })
 
+test("a listener's job with a lock of its own goes on after the response", async (t) => {
+  const startJob: Reader = (request, onEnd, response) =>
+    request.resume().on('end', () => void locks.lock(fence(), () => response.end() && onEnd()))
+  assert.equal(await postSlowly(t, true, startJob), true)
+})
+
+test("a middleware's listener on the response gets no token from a late body", async (t) => {
+  const respond: Reader = (request, _onEnd, response) => listen(request, () => response.end(), response)
+  const audit: Reader = (_request, onEnd, response) => response.on('finish', onEnd)
+  assert.equal(await postSlowly(t, true, respond, audit), true)
+})
+
 test("the loss of a handler's own lock is a 412 only if the request's token is stale, too", async (t) => {
   await using lease = await locks.lock(fence())
   const route = locks.route(lease.name, (request) =>

@@ -16,8 +16,20 @@ export function currentContext(): Context {
   return storage.getStore()
 }
 
+/** For each context, the leases that belong to it only while their route has not responded. */
+const requestLeases = new WeakMap<readonly Lease[], readonly Lease[]>()
+
 export function currentLeases(): readonly Lease[] {
-  return currentContext() ?? leasesOfProcess()
+  const leases = currentContext() ?? leasesOfProcess()
+  const answered = requestLeases.get(leases)?.filter((lease) => !lease.isServingRequest?.())
+  return answered ? leases.filter((lease) => !answered.includes(lease)) : leases
+}
+
+/** Returns a context with `leases`, and with the leases of `requests` until their routes have responded. */
+export function untilResponse(requests: readonly Lease[], leases: readonly Lease[]): readonly Lease[] {
+  const context = [...requests, ...leases]
+  if (requests.length > 0) requestLeases.set(context, requests)
+  return context
 }
 
 /** Runs `work` in exactly this context. */
