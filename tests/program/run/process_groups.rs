@@ -63,6 +63,16 @@ async fn worker_gets_one_sigterm_behind_any_wrapper() {
 }
 
 #[tokio::test]
+async fn script_that_handles_sigterm_lets_its_step_finish() {
+    let script = "trap 'touch finish' TERM; setsid -fw sh worker.sh & wait
+        until [ -e finish ] && ! kill -0 $(cat worker); do sleep 0.1; done";
+    let (terminal, mut run) = start("1h", script).await;
+    run.signal(Signal::TERM);
+    assert_eq!(exit_status(&mut run).await, 0);
+    assert!(!terminal.file("terms").exists());
+}
+
+#[tokio::test]
 async fn step_under_timeout_that_starts_during_the_grace_period_is_killed() {
     for status in [76, 143] {
         // Each step becomes an orphan at once, in a new group.

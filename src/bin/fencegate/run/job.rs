@@ -59,7 +59,7 @@ pub struct Job {
     processes: ProcessTree,
     is_suspended: bool,
     interruption: Option<Signal>,
-    /// Whether all processes have got SIGTERM.
+    /// Whether the processes in other groups have got SIGTERM.
     is_terminated: bool,
     /// How long the other processes may outlive a command that a signal has ended.
     grace: Duration,
@@ -169,7 +169,7 @@ impl Job {
         if self.interruption.is_none() && !status.signal().is_some_and(is_interruption) {
             return;
         }
-        if self.exited.is_none() && !self.is_terminated {
+        if !std::mem::replace(&mut self.is_terminated, true) {
             self.processes.terminate_other_groups();
         }
         let exited = *self.exited.get_or_insert_with(Instant::now);
@@ -248,7 +248,7 @@ impl Job {
     pub async fn end(&mut self, grace_period: Duration) -> anyhow::Result<()> {
         let begun = Instant::now();
         // A stopped process acts on SIGTERM when it continues.
-        self.send(Signal::TERM);
+        self.processes.terminate();
         self.processes.resume();
         // Polling reads the list of all processes, which is needless while the command itself runs.
         let exit = async {
@@ -287,15 +287,10 @@ impl Job {
         }
     }
 
-    /// Only SIGTERM goes to other process groups. A signal that asks the command to reload, for example,
-    /// would kill the workers that it keeps there.
+    /// Passes a signal on. The lease is still held, so the command decides when its other process groups stop.
     fn send(&mut self, signal: Signal) {
-        if signal == Signal::TERM {
-            self.processes.terminate();
-            self.is_terminated = true;
-        } else {
-            self.processes.signal_command(signal);
-        }
+        self.processes.signal_command(signal);
+        self.is_terminated |= signal == Signal::TERM && !self.has_own_group;
     }
 }
 
