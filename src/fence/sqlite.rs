@@ -276,9 +276,9 @@ impl Fences for SqliteFences {
         })
     }
 
-    /// A read would not wait for the file's one writer.
-    async fn probe(&self, _: &FenceName) -> bool {
-        self.file.begin().await.is_ok()
+    /// A read alone would not wait for the file's one writer.
+    async fn probe(&self, fence: &FenceName) -> bool {
+        self.state(fence).await.is_ok() && self.file.begin().await.is_ok()
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquisition, Error> {

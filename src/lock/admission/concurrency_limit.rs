@@ -23,8 +23,8 @@ const TARGET_DELAY: Duration = Duration::from_millis(100);
 /// How long a deviation must last. Two baselines are added, so that a window has several probes.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// Above this baseline, a server counts as distant.
-const NEAR: Duration = Duration::from_millis(100);
+/// If no probe is faster than this, a server counts as distant.
+const NEAR: Duration = Duration::from_millis(200);
 
 /// A longer delay may well be the queue of other processes. If each took that for distance at once, they would
 /// raise their limits in turn.
@@ -50,7 +50,7 @@ pub(super) struct Load {
     pub(super) waiting: usize,
 }
 
-/// The limit during one crowd.
+/// The limit, and what the probes have shown.
 #[derive(Debug)]
 pub(super) struct ConcurrencyLimit {
     min: usize,
@@ -60,8 +60,10 @@ pub(super) struct ConcurrencyLimit {
     trusted_baseline: Duration,
     /// The probes in a row that were above `trusted_baseline` at the lowest limit.
     confirmations: u32,
+    fastest: Duration,
     window: Window,
     last_factor: f64,
+    has_deviated: bool,
     was_overloaded: bool,
 }
 
@@ -81,8 +83,10 @@ impl ConcurrencyLimit {
             baseline: None,
             trusted_baseline: MAX_BASELINE,
             confirmations: 0,
+            fastest: Duration::MAX,
             window: Window::default(),
             last_factor: MAX_FACTOR_IF_NEAR,
+            has_deviated: false,
             was_overloaded: false,
         }
     }
@@ -93,21 +97,25 @@ impl ConcurrencyLimit {
 
     /// Adjusts the limit to a probe under this load.
     pub(super) fn update(&mut self, sample: Sample, load: Load) {
+        self.fastest = self.fastest.min(sample.response_time);
         let baseline = match self.baseline {
             Some(baseline) if load.running > self.min => baseline,
             _ => self.measure_baseline(sample.response_time.min(MAX_BASELINE)),
         };
         let target = TARGET_DELAY + baseline / 4;
         let factor = target.div_duration_f64(sample.duration.abs_diff(baseline));
-        self.last_factor = factor.clamp(MIN_FACTOR, self.max_factor(baseline));
+        self.last_factor = factor.clamp(MIN_FACTOR, self.max_factor());
         if factor >= 1.0 {
             self.window = Window::default();
             if load.waiting > 0 {
-                // A limit far above the demand would be untested when a larger crowd comes.
-                self.limit = scale(self.limit, self.last_factor).min(2 * (self.limit + load.waiting));
+                // The probe has tested only the attempts that ran. A limit far above the demand would stay
+                // untested until a larger crowd comes.
+                let grown = scale(load.running, self.last_factor).min(2 * (self.limit + load.waiting));
+                self.limit = self.limit.max(grown);
             }
             return;
         }
+        self.has_deviated = true;
         self.window.add(sample, baseline);
         if self.window.length < WINDOW + 2 * baseline {
             return;
@@ -123,13 +131,13 @@ impl ConcurrencyLimit {
         }
     }
 
-    /// Prepares for the next crowd, which measures its own baseline. Only a distant server keeps its limit. A
-    /// near one gets back to it within a moment, and may have less capacity by then.
+    /// Prepares for the next crowd. Only a distant server whose delay was steady keeps its limit and its
+    /// baseline. A near one gets back to its limit within a moment, and may have less capacity by then.
     pub(super) fn end_crowd(&mut self) {
-        let last = std::mem::replace(self, Self::new(self.min));
-        if last.limit > last.min && last.baseline.is_none_or(|baseline| baseline > NEAR) {
-            self.limit = last.limit;
-            self.trusted_baseline = last.trusted_baseline;
+        if self.limit == self.min || self.fastest <= NEAR || self.has_deviated {
+            *self = Self::new(self.min);
+        } else {
+            self.last_factor = 1.0;
         }
     }
 
@@ -154,11 +162,11 @@ impl ConcurrencyLimit {
 
     /// Each step costs a round trip, so the steps are larger for a distant server. They get there gradually,
     /// because a small step that has caused no delay proves little.
-    fn max_factor(&self, baseline: Duration) -> f64 {
+    fn max_factor(&self) -> f64 {
         if self.was_overloaded {
             return CAUTIOUS_FACTOR;
         }
-        let distance = baseline.div_duration_f64(NEAR).max(1.0);
+        let distance = self.fastest.div_duration_f64(NEAR).max(1.0);
         let gradual = self.last_factor.powi(2).clamp(CAUTIOUS_FACTOR, MAX_FACTOR);
         gradual.min(MAX_FACTOR_IF_NEAR * distance)
     }
