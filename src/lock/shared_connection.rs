@@ -2,6 +2,9 @@
 //!
 //! It is replaced when it has failed, or when it is silent while a new connection responds. That happens
 //! after a failover, or if a load balancer or a NAT has forgotten it.
+//!
+//! A busy connection stays. A new one would be faster only because it has no queue yet, and all requests of the
+//! old one would be sent twice.
 
 use std::{
     io,
@@ -31,6 +34,11 @@ pub(super) trait Connect {
 
     /// Returns whether requests need a new connection after this error.
     fn needs_new_connection(error: &Self::Error) -> bool;
+
+    /// Returns whether a connection leads to several servers, of which one can be silent while others respond.
+    fn is_sharded(&self) -> bool {
+        false
+    }
 }
 
 pub(super) struct SharedConnection<C: Connect> {
@@ -44,6 +52,7 @@ pub(super) struct OpenConnection<T> {
     opened: Moment,
     /// When the first request after the last response was sent, even if its caller has given up.
     silent_since: parking_lot::Mutex<Option<Moment>>,
+    last_response: parking_lot::Mutex<Option<Moment>>,
     has_failed: AtomicBool,
     /// Locked by the request that probes the connection.
     probing: Mutex<()>,
@@ -58,6 +67,7 @@ impl<T> OpenConnection<T> {
             #[cfg(feature = "etcd")]
             opened: Moment::now(),
             silent_since: parking_lot::Mutex::default(),
+            last_response: parking_lot::Mutex::default(),
             has_failed: AtomicBool::new(false),
             probing: Mutex::default(),
             replaced: CancellationToken::new(),
@@ -118,10 +128,18 @@ impl<C: Connect> SharedConnection<C> {
             }
         };
         *open.silent_since.lock() = None;
+        if result.is_ok() {
+            *open.last_response.lock() = Some(Moment::now());
+        }
         if result.as_ref().is_err_and(C::needs_new_connection) {
             open.has_failed.store(true, Ordering::Relaxed);
         }
         result
+    }
+
+    fn is_responding(&self, open: &OpenConnection<C::Client>) -> bool {
+        let is_recent = |response: Moment| response.elapsed() < HEDGE_DELAY;
+        open.last_response.lock().is_some_and(is_recent) && !self.connector.is_sharded()
     }
 
     /// Replaces a connection if a new one responds to the probe first. Returns whether it did.
@@ -130,6 +148,9 @@ impl<C: Connect> SharedConnection<C> {
         open: &OpenConnection<C::Client>,
         probe: &impl Fn(C::Client) -> P,
     ) -> bool {
+        if self.is_responding(open) {
+            return false;
+        }
         let Ok(_probing) = open.probing.try_lock() else {
             return false;
         };
@@ -138,7 +159,7 @@ impl<C: Connect> SharedConnection<C> {
             probe(client.clone()).await.map(|()| client)
         };
         let faster = find_faster_connection(probe(open.client.clone()), PROBE_HEAD_START, connect);
-        let Some(client) = faster.await else {
+        let Some(client) = faster.await.filter(|_| !self.is_responding(open)) else {
             *open.silent_since.lock() = None;
             return false;
         };

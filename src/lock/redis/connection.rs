@@ -112,7 +112,7 @@ impl RedisConnection {
 
     /// Returns whether the keys are spread over several masters.
     pub(super) fn is_sharded(&self) -> bool {
-        self.shared.connector.is_redirected()
+        self.shared.connector.is_sharded()
     }
 
     pub(super) fn explain(&self, error: &RedisError) -> String {
@@ -140,6 +140,10 @@ impl Connect for Connector {
 
     async fn connect(&self) -> RedisResult<ServerConnection> {
         self.find_and_connect().await
+    }
+
+    fn is_sharded(&self) -> bool {
+        self.is_redirected()
     }
 
     fn needs_new_connection(error: &RedisError) -> bool {

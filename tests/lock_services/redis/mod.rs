@@ -1,5 +1,6 @@
 //! The lock service in one Redis server. `tests/conformance` has the tests for every service.
 
+mod busy_connection;
 mod cluster;
 mod expiry;
 mod external_locks;
