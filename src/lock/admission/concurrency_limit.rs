@@ -41,7 +41,7 @@ const MAX_BASELINE: Duration = Duration::from_millis(2500);
 const MIN_FACTOR: f64 = 0.5;
 const CAUTIOUS_FACTOR: f64 = 1.5;
 const MAX_FACTOR_IF_NEAR: f64 = 2.0;
-const MAX_FACTOR: f64 = 8.0;
+const MAX_FACTOR: f64 = 4.0;
 
 /// The attempts that have a turn, and those that wait for one.
 #[derive(Debug, Clone, Copy)]
@@ -99,15 +99,17 @@ impl ConcurrencyLimit {
     pub(super) fn update(&mut self, sample: Sample, load: Load) {
         self.fastest = self.fastest.min(sample.response_time);
         let baseline = match self.baseline {
-            Some(baseline) if load.running > self.min => baseline,
+            Some(baseline) if load.running > self.min => self.refine_baseline(baseline, sample, load),
             _ => self.measure_baseline(sample.response_time.min(MAX_BASELINE)),
         };
         let target = TARGET_DELAY + baseline / 4;
         let factor = target.div_duration_f64(sample.duration.abs_diff(baseline));
         self.last_factor = factor.clamp(MIN_FACTOR, self.max_factor());
         if factor >= 1.0 {
-            self.window = Window::default();
-            if load.waiting > 0 {
+            // Batches make a queue come in waves, so one probe does not prove that an overload is over.
+            let was_slower = std::mem::take(&mut self.window).is_slower;
+            let is_recovering = self.was_overloaded && (was_slower || load.running > self.limit);
+            if load.waiting > 0 && !is_recovering {
                 // The probe has tested only the attempts that ran. A limit far above the demand would stay
                 // untested until a larger crowd comes.
                 let grown = scale(load.running, self.last_factor).min(2 * (self.limit + load.waiting));
@@ -153,6 +155,17 @@ impl ConcurrencyLimit {
         };
         self.set_baseline(baseline);
         baseline
+    }
+
+    /// Just after an overload, the baseline can include the rest of its queue. Faster probes near the lowest
+    /// limit take that out.
+    fn refine_baseline(&mut self, baseline: Duration, sample: Sample, load: Load) -> Duration {
+        if !self.was_overloaded || load.running > 3 * self.min {
+            return baseline;
+        }
+        let refined = baseline.min((baseline + sample.duration) / 2);
+        self.set_baseline(refined);
+        refined
     }
 
     fn set_baseline(&mut self, baseline: Duration) {

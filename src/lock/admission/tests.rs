@@ -186,7 +186,7 @@ async fn two_processes_keep_the_queue_short_for_a_long_time() {
     };
     join(server.crowd(10_000), later).await;
     let longest = *server.longest_queue.lock();
-    assert!(longest < 3 * SECOND, "{longest:?}");
+    assert!(longest < 2 * SECOND, "{longest:?}");
 }
 
 /// Each newcomer takes the queue that it finds for distance.
