@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 70;
+    revision constant int := 71;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1193,7 +1193,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 70$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 71$$;
 
 
 -- sql/fences/clock.sql
@@ -6989,8 +6989,8 @@ $file$;
 
 -- sql/waiters/suspend_waiter.sql
 execute $file$
--- For a waiter that closes its connection, because the server runs short of them. Its place expires, so that it
--- holds up no other waiter, and its next request gets the same position back. Returns the pause until that
+-- For a waiter that closes its connection, because the server runs short of them. Its place expires, so that
+-- it holds up no other waiter, and its next request gets the same position back. Returns the pause until that
 -- request, or null if the waiter has no place.
 --
 -- Each return costs a login. So the waiter returns halfway to its turn, at the pace that the fence has had. A
@@ -7010,7 +7010,8 @@ declare
     pause float8;
 begin
     update fencegate.waiter w set expires_at = now
-     where w.fence in (suspend_waiter.fence collate "C", fencegate.slot_queue(suspend_waiter.fence || '.slot-'))
+     where w.fence in (suspend_waiter.fence collate "C",
+                       fencegate.slot_queue(suspend_waiter.fence || '.slot-'))
        and w.nonce = suspend_waiter.nonce
     returning w.* into place;
     if not found then
@@ -7018,7 +7019,8 @@ begin
     end if;
     select count(*) filter (where w.since <= place.since), count(*) into own_position, queue_length
       from fencegate.waiter w where w.fence = place.fence and w.expires_at > now - interval '1 min';
-    select t.number - place.first_number into handovers from fencegate.current_token t where t.name = place.fence;
+    select t.number - place.first_number into handovers
+      from fencegate.current_token t where t.name = place.fence;
     waited := date_part('epoch', now - place.since);
     -- A short wait says little about the pace, so the pause at most doubles it.
     pause := least(own_position * waited / greatest(handovers, 1) / 2, waited);

@@ -128,7 +128,8 @@ impl Certificates {
     }
 }
 
-/// Adds a problem of the client's certificate to an error. A server that rejects the certificate rarely says why.
+/// Adds a problem of the client's certificate to an error. A server that rejects the certificate rarely says
+/// why.
 pub(super) fn with_certificate_problem(
     error: impl fmt::Display,
     certificates: Option<&Certificates>,

@@ -3,8 +3,8 @@
 //! It is replaced when it has failed, or when it is silent while a new connection responds. That happens
 //! after a failover, or if a load balancer or a NAT has forgotten it.
 //!
-//! A busy connection stays. A new one would be faster only because it has no queue yet, and all requests of the
-//! old one would be sent twice.
+//! A busy connection stays. A new one would be faster only because it has no queue yet, and all requests of
+//! the old one would be sent twice.
 
 use std::{
     io,
@@ -35,7 +35,8 @@ pub(super) trait Connect {
     /// Returns whether requests need a new connection after this error.
     fn needs_new_connection(error: &Self::Error) -> bool;
 
-    /// Returns whether a connection leads to several servers, of which one can be silent while others respond.
+    /// Returns whether a connection leads to several servers, of which one can be silent while others
+    /// respond.
     fn is_sharded(&self) -> bool {
         false
     }

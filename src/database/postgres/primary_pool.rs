@@ -186,8 +186,8 @@ impl PrimaryPool {
         }
     }
 
-    /// Waits until a statement fits into the share of this value: for as long as it would wait for the pool, or
-    /// until the caller's [`queue_deadline`].
+    /// Waits until a statement fits into the share of this value: for as long as it would wait for the pool,
+    /// or until the caller's [`queue_deadline`].
     pub(super) async fn reserve(&self) -> Result<Option<SemaphorePermit<'_>>, DatabaseError> {
         let Some(share) = &self.share else {
             return Ok(None);

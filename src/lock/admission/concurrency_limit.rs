@@ -1,7 +1,7 @@
 //! An adaptive concurrency limit: how many attempts may run at a time.
 //!
-//! The *baseline* is the duration of a probe at the lowest limit. Sending less could not remove that delay, so
-//! it counts as distance. Each later probe is compared with the baseline:
+//! The *baseline* is the duration of a probe at the lowest limit. Sending less could not remove that delay,
+//! so it counts as distance. Each later probe is compared with the baseline:
 //!
 //! | probes | conclusion | limit |
 //! | --- | --- | --- |
@@ -26,8 +26,8 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// If no probe is faster than this, a server counts as distant.
 const NEAR: Duration = Duration::from_millis(200);
 
-/// A longer delay may well be the queue of other processes. If each took that for distance at once, they would
-/// raise their limits in turn.
+/// A longer delay may well be the queue of other processes. If each took that for distance at once, they
+/// would raise their limits in turn.
 const FAR: Duration = Duration::from_secs(1);
 
 /// So many probes at the lowest limit confirm a baseline that has risen above [`FAR`].

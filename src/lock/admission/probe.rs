@@ -18,7 +18,8 @@ pub(crate) type Probe = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sample {
     pub(super) duration: Duration,
-    /// The part of the duration that can be due to distance. Neither a timeout nor a stall of this process is.
+    /// The part of the duration that can be due to distance. Neither a timeout nor a stall of this process
+    /// is.
     pub(super) response_time: Duration,
 }
 

@@ -15,8 +15,8 @@ use tonic_prost::ProstCodec;
 
 const METHOD: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// How long a stream stays open after its first response. etcd handles its messages one after the other, and a
-/// follower forwards each to the leader. If that is slow, the remaining leases get streams of their own.
+/// How long a stream stays open after its first response. etcd handles its messages one after the other, and
+/// a follower forwards each to the leader. If that is slow, the remaining leases get streams of their own.
 const MAX_SHARED_TIME: Duration = Duration::from_millis(100);
 
 #[derive(prost::Message)]

@@ -380,7 +380,8 @@ impl LockService for RedisLocks {
         Ok(released == Some(true))
     }
 
-    /// In a cluster, the fastest master counts, so that a silent one does not hold up the locks of the others.
+    /// In a cluster, the fastest master counts, so that a silent one does not hold up the locks of the
+    /// others.
     async fn probe(&self, fence: &FenceName) -> bool {
         // Keys that differ only in these last digits fall into different quarters of the hash slots.
         let digits = if self.connection.is_sharded() { 0..4 } else { 0..1 };

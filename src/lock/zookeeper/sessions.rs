@@ -231,7 +231,9 @@ impl Sessions {
         let detail = match error {
             // The client library does not tell the two apart.
             ZkError::NoHosts if self.connector.tls.is_some() => {
-                "no server accepts a connection, or a certificate was rejected: `fencegate doctor` tells which".to_owned()
+                "no server accepts a connection, or a certificate was rejected: `fencegate doctor` tells \
+                 which"
+                    .to_owned()
             }
             ZkError::NoHosts => "no server accepts a connection".to_owned(),
             ZkError::Timeout => no_answer(request_timeout()).to_string(),

@@ -287,7 +287,8 @@ impl Job {
         }
     }
 
-    /// Passes a signal on. The lease is still held, so the command decides when its other process groups stop.
+    /// Passes a signal on. The lease is still held, so the command decides when its other process groups
+    /// stop.
     fn send(&mut self, signal: Signal) {
         self.processes.signal_command(signal);
         self.is_terminated |= signal == Signal::TERM && !self.has_own_group;
