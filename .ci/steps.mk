@@ -3,7 +3,7 @@
 # The plans split test-others in two ways. `default()` are the tests that can run beside other steps, and LONG
 # are those of the long plan.
 NEXTEST := NEXTEST_NO_TESTS=pass tools/with-version cargo-nextest tools/test
-LONG := (binary(program) & test(/^applications::/) | binary(core) & test(/^defects::/))
+LONG := (binary(program) | binary(core) & test(/^(defects|database::database_load)::/))
 
 test-others-light:
 	@TEST_FILTERSET='default() - $(LONG)' $(NEXTEST) others
@@ -11,7 +11,7 @@ test-others-light:
 test-others-heavy:
 	@TEST_FILTERSET='not default() - $(LONG)' $(NEXTEST) others
 
-test-applications:
+test-long-light:
 	@TEST_FILTERSET='default() & $(LONG)' $(NEXTEST) others
 
 # The gateway's memory depends on the feature mimalloc.
