@@ -14,13 +14,14 @@ from fastapi import BackgroundTasks, Depends, Request, Response
 from ._client.client import Client
 from ._lease.errors import logger
 from ._lease.lease import Lease
+from ._lease.returned import is_generator
 from ._route import Refusal, Route
 
 _SCALARS = (str, int, float, decimal.Decimal, uuid.UUID, datetime.date)
 
-# The routes whose late writes have been logged, by the endpoint's id, the method and the path. Keeping the
+# The routes that have been logged, by the endpoint's id, the method, the path and the finding. Keeping the
 # route keeps that id from being used again.
-_reported: dict[tuple[int, str, str], object] = {}
+_reported: dict[tuple[int, str, str, str], object] = {}
 
 
 def require_token(client: Client, name: str) -> Any:
@@ -50,6 +51,8 @@ def require_token(client: Client, name: str) -> Any:
                 yield lease
             finally:
                 late_writes.report_refusal()
+            if not lease._may_have_written:
+                _warn_of_outlasting_dependency(request.method, request.scope["route"], adopt)
 
     return Depends(adopt)
 
@@ -74,17 +77,40 @@ class _LateWrites:
 
 
 def _warn_of_late_write(method: str, route: Any) -> None:
-    key = (id(route.endpoint), method, route.path)
+    _warn_once(
+        method,
+        route,
+        "writes or commits after its response, so the write is lost if the caller has released the lock by "
+        "then. Commit in the endpoint, or declare the dependency that commits as "
+        'Depends(..., scope="function"). A background task needs a lock of its own, in fencegate.unguarded()',
+    )
+
+
+def _warn_of_outlasting_dependency(method: str, route: Any, adopt: object) -> None:
+    """After `session.add` alone, a session sends its first statement when its dependency ends."""
+    started = list(_in_order_of_start(route.dependant))
+    # A dependency of an outer router may be missing here. It starts before those of the route.
+    position = next((index for index, each in enumerate(started) if each.call is adopt), 0)
+    if any(map(_ends_after_response, started[:position])):
+        _warn_once(
+            method,
+            route,
+            "has sent no statement under its token, and has a dependency with `yield` that outlasts the "
+            "token. If that dependency commits, the write is unguarded: declare it after require_token, as "
+            'Depends(..., scope="function")',
+        )
+
+
+def _ends_after_response(dependant: Any) -> bool:
+    """FastAPI has scopes since 0.121."""
+    return is_generator(dependant.call) and getattr(dependant, "scope", None) != "function"
+
+
+def _warn_once(method: str, route: Any, finding: str) -> None:
+    key = (id(route.endpoint), method, route.path, finding)
     if key not in _reported:
         _reported[key] = route
-        logger.warning(
-            "the route %s %s writes or commits after its response, so the write is lost if the caller has "
-            "released the lock by then. Commit in the endpoint, or declare the dependency that commits as "
-            'Depends(..., scope="function"). A background task needs a lock of its own, in '
-            "fencegate.unguarded()",
-            method,
-            route.path,
-        )
+        logger.warning("the route %s %s %s", method, route.path, finding)
 
 
 def _path_values(request: Request) -> dict[str, object]:
@@ -101,11 +127,16 @@ def _path_values(request: Request) -> dict[str, object]:
 
 
 def _path_fields(dependant: Any) -> Iterator[Any]:
-    """Those of the endpoint come last, after those of its dependencies."""
+    for each in _in_order_of_start(dependant):
+        # A router does not know the prefix under which it is included, and takes those for the query's.
+        yield from (*each.query_params, *each.path_params)
+
+
+def _in_order_of_start(dependant: Any) -> Iterator[Any]:
+    """The endpoint comes last, after its dependencies."""
     for dependency in dependant.dependencies:
-        yield from _path_fields(dependency)
-    # A router does not know the prefix under which it is included, and takes those for the query's.
-    yield from (*dependant.query_params, *dependant.path_params)
+        yield from _in_order_of_start(dependency)
+    yield dependant
 
 
 async def _respond(_request: Request, refusal: Refusal) -> Response:

@@ -219,6 +219,42 @@ def test_late_commit_is_reported_once_for_each_route(
     assert all(REMEDY in line for line in warnings(caplog))
 
 
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_session_that_outlasts_an_unused_token_is_reported(
+    driver: str, fence: str, sql: Sql, caplog: pytest.LogCaptureFixture
+) -> None:
+    app, engine = FastAPI(), make_engine(driver)
+    token = require_token(Client(engine), fence)
+    early, late = Depends(committing(engine), scope="function"), Depends(committing(engine))
+
+    def authenticate(session: Annotated[Any, late]) -> None:
+        pass
+
+    @app.post("/direct/{number}")
+    def direct(number: int, session: Annotated[Any, late], _: Annotated[Any, token]) -> None:
+        session.add(Invoice(id=number, paid=True))
+
+    @app.post("/nested/{number}", dependencies=[Depends(authenticate), token])
+    def nested(number: int, session: Annotated[Any, late]) -> None:
+        session.add(Invoice(id=number, paid=True))
+
+    @app.post("/idle-early")
+    def idle_early(session: Annotated[Any, early], _: Annotated[Any, token]) -> None:
+        pass
+
+    @app.post("/idle-late", dependencies=[token])
+    def idle_late(session: Annotated[Any, late]) -> None:
+        pass
+
+    with serving(app, engine) as service, Client(URL).lock(fence) as lease:
+        for route in ("idle-early", "idle-late", "direct/100", "direct/101", "nested/102"):
+            assert service.post(f"/{route}", lease.headers) == 200
+    stored = sql("with gone as (delete from invoice where id >= 100 returning id) select count(*) from gone")
+    assert (stored, service.errors) == (3, [])
+    assert [line.split()[3] for line in warnings(caplog)] == ["/direct/{number}", "/nested/{number}"]
+    assert all("outlasts the token" in line and REMEDY in line for line in warnings(caplog))
+
+
 def test_write_of_a_background_task_is_reported(
     fence: str, sql: Sql, caplog: pytest.LogCaptureFixture
 ) -> None:
