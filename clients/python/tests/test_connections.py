@@ -351,6 +351,19 @@ def test_spare_connection_is_optional_and_is_not_kept(fence: str, sql: Sql, limi
     eventually(lambda: sql("select count(*) from pg_stat_activity where usename = %s", role) == 3)
 
 
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_requests_share_the_only_connection_of_a_role(driver: str, fence: str, sql: Sql) -> None:
+    role = f"role_{fence}"
+    sql(f"create role {role} login connection limit 1")
+    sql(f"grant usage on schema fencegate to {role}")
+    locks = Client(make_engine(driver, url=URL.replace("postgres@", f"{role}@")))
+    lease = locks.lock(fence, ttl=9).acquire()
+    with ThreadPoolExecutor(8) as pool:
+        assert all(pool.map(lambda n: locks.lock(f"{fence}:{n}", wait=0).acquire().release(), range(16)))
+    wait_for_renewal([lease])
+    assert lease.release()
+
+
 def test_dropped_lease_is_reported(fence: str, caplog: pytest.LogCaptureFixture) -> None:
     Client(URL).lock(fence, ttl=1).acquire()
     gc.collect()

@@ -20,6 +20,7 @@ const (
 	minConnectTimeout = 6 * time.Second
 	// featureNotSupported is the SQLSTATE of `begin read write` on a standby.
 	featureNotSupported = "0A000"
+	tooManyConnections  = "53300"
 )
 
 // Pool sends queries whose parameters and columns are texts. It is no sql.DB, which would repeat requests
@@ -36,6 +37,8 @@ type connections struct {
 	slots chan struct{}
 	// An acquisition takes a turn before its slot, so other requests never wait behind a crowd of them.
 	turns chan struct{}
+	// The pool that runs a request if a connection limit rejects its login.
+	lender *Pool
 
 	mu       sync.Mutex
 	idle     []*Conn
@@ -46,6 +49,8 @@ type connections struct {
 	extra      extraState
 	// How many requests other than acquisitions wait for a slot.
 	waiting int
+	// How many requests use or open a connection.
+	running int
 }
 
 // Conn runs each request at read committed, whatever the default of the role is.
@@ -59,7 +64,16 @@ type Conn struct {
 func NewPool(connector driver.Connector, size int) *Pool {
 	slots := make(chan struct{}, size+1)
 	slots <- struct{}{}
-	return &Pool{connections: &connections{connector: connector, slots: slots, turns: make(chan struct{}, size)}}
+	p := &Pool{connections: &connections{connector: connector, slots: slots, turns: make(chan struct{}, size)}}
+	p.lender = p
+	return p
+}
+
+// ForRenewals returns a pool of one further connection. If the role has no room for it, requests use p.
+func (p *Pool) ForRenewals() *Pool {
+	renewals := NewPool(p.connector, 1)
+	renewals.lender = p
+	return renewals
 }
 
 // ForAcquisitions returns a view of the pool whose requests let those of holders go first.
@@ -117,10 +131,17 @@ func (p *Pool) send(
 		return nil, sent, err
 	}
 	defer p.freeSlot()
+	p.addRunning(1)
 	conn, err := p.take(ctx, timeout)
 	if err != nil {
+		p.addRunning(-1)
+		if lease.SQLState(err) == tooManyConnections && p.lender.hasConnections() {
+			// The request keeps its slot meanwhile, so that no other repeats the login.
+			return p.lender.send(ctx, timeout, request, sql, args)
+		}
 		return nil, sent, err
 	}
+	defer p.addRunning(-1)
 	sent = time.Now()
 	row, hasReturned, err := Within(ctx, timeout,
 		func(ctx context.Context) ([]string, error) { return request(conn, ctx, sql, args) },
@@ -191,6 +212,18 @@ func (p *Pool) take(ctx context.Context, timeout time.Duration) (*Conn, error) {
 		err = fmt.Errorf("%w: %w", lease.ErrLoginSuspended, err)
 	}
 	return conn, err
+}
+
+func (p *Pool) addRunning(change int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.running += change
+}
+
+func (p *Pool) hasConnections() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.running > 0 || len(p.idle) > 0
 }
 
 func (p *Pool) keep(conn *Conn) {

@@ -52,7 +52,7 @@ func (r *renewal) succeeded(sent time.Time) {
 func newRenewer(service *Service) *renewer {
 	return &renewer{
 		service:  service,
-		pool:     connection.NewPool(service.connector, 1),
+		pool:     service.pool.ForRenewals(),
 		wake:     make(chan struct{}, 1),
 		renewals: map[*lease.Lease]*renewal{},
 	}

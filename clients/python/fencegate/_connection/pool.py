@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent import futures
 from contextlib import contextmanager, suppress
 
-from .._lease.errors import NoAnswer, is_database_error, lost_answer, sqlstate
+from .._lease.errors import NoAnswer, is_connection_limit, is_database_error, lost_answer, sqlstate
 from .._threads import clock, in_thread
 from .connection import Connection, Parameters, Row
 
@@ -23,13 +23,20 @@ SPARE_POLL_INTERVAL = 0.05
 
 
 class Pool:
-    def __init__(self, connect: Callable[[], Connection], limit: int, *, spares: int = 0) -> None:
+    def __init__(
+        self, connect: Callable[[], Connection], limit: int, *, spares: int = 0, lender: Pool | None = None
+    ) -> None:
         """spares: further connections, so that blocked acquisitions delay no release.
 
         A spare is closed after one request. It may be the last one that the role is allowed to open, which
         the renewer or the application needs.
+
+        lender: the pool that runs a request if a connection limit rejects its login. The default is this one.
         """
         self._connect = connect
+        self._lender = lender
+        # The requests that use or open a connection.
+        self._running: set[object] = set()
         self._slots = threading.Semaphore(limit)
         self._acquisition_turns = threading.Semaphore(limit)
         self._spares = threading.Semaphore(spares)
@@ -46,9 +53,11 @@ class Pool:
         self, sql: str, parameters: Parameters, timeout: float, *, durably: bool = False
     ) -> Sequence[Row]:
         spare = self._take_slot_or_spare(timeout)
-        connection, is_intact = None, False
+        request, connection, is_intact = object(), None, False
         try:
-            connection = spare or self._reuse() or open_connection(self._connect, timeout)
+            connection = self._connection_for(request, spare, timeout)
+            if connection is None:  # It keeps its slot meanwhile, so that no other request repeats the login.
+                return (self._lender or self).ask(sql, parameters, timeout, durably=durably)
             rows = (connection.ask_durably if durably else connection.ask)(sql, parameters, timeout)
             is_intact = True
             return rows
@@ -71,7 +80,20 @@ class Pool:
                 self._idle.append(connection)
             elif connection:
                 connection.close()
+            self._running.discard(request)
             (self._spares if spare else self._slots).release()
+
+    def _connection_for(self, request: object, spare: Connection | None, timeout: float) -> Connection | None:
+        """Returns None if there is no room for another connection, and the lender has one."""
+        self._running.add(request)
+        try:
+            return spare or self._reuse() or open_connection(self._connect, timeout)
+        except Exception as error:
+            self._running.discard(request)
+            lender = self._lender or self
+            if is_connection_limit(error) and (lender._running or lender._idle):
+                return None
+            raise
 
     @contextmanager
     def acquisition_turn(self, timeout: float) -> Iterator[None]:

@@ -26,6 +26,7 @@ _REJECTED_LOGIN = re.compile(
     r"|FATAL: .*(authentication failed|pg_hba\.conf|is not permitted to log in"
     r'|(role|database) ".*" does not exist|permission denied for database|no such (user|database))'
 )
+_CONNECTION_LIMIT = re.compile(r"FATAL: .*(too many (connections|clients)|remaining connection slots)")
 
 SkipReason = Literal["done", "superseded", "running", "failed"]
 
@@ -190,6 +191,10 @@ def is_rejected_login(error: BaseException) -> bool:
         # 28: the role or its password. 3D000: the database does not exist.
         return state.startswith(("28", "3D000", INSUFFICIENT_PRIVILEGE)) and is_fatal(error)
     return is_database_error(error) and bool(_REJECTED_LOGIN.search(str(error)))
+
+
+def is_connection_limit(error: BaseException) -> bool:
+    return sqlstate(error) == "53300" or bool(_CONNECTION_LIMIT.search(str(error)))
 
 
 def lost_answer(error: BaseException) -> bool:

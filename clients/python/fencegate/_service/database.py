@@ -66,8 +66,8 @@ class Database:
 
     def __init__(self, connect: Callable[[], Connection]) -> None:
         self._connect = connect
-        self._requests = PerProcess(lambda: Pool(connect, MAX_CONNECTIONS, spares=1))
-        self._renewals = PerProcess(lambda: Pool(connect, 1))
+        self._requests = requests = PerProcess(lambda: Pool(connect, MAX_CONNECTIONS, spares=1))
+        self._renewals = PerProcess(lambda: Pool(connect, 1, lender=requests.get()))
         self._refusals = PerProcess(lambda: Refusals(connect))
         self._identity: Row | None = None
         # When a guarded connection has last failed.

@@ -17,6 +17,7 @@ final class Errors {
   static final String LOCK_NOT_AVAILABLE = "55P03";
   static final String ADMIN_SHUTDOWN = "57P01";
   static final String IN_FAILED_TRANSACTION = "25P02";
+  static final String TOO_MANY_CONNECTIONS = "53300";
   static final String IN_USE = "55006";
   static final String UNDEFINED_FUNCTION = "42883";
   static final String INSUFFICIENT_PRIVILEGE = "42501";
@@ -52,7 +53,8 @@ final class Errors {
 
   /** Whether the connection broke, or the server stops, starts, or has too many connections. */
   static boolean isDisconnection(SQLException error) {
-    return hasState(error, "08", "57P", "53300", "25P03") && !hasState(error, LOGIN_IMPOSSIBLE);
+    return hasState(error, "08", "57P", TOO_MANY_CONNECTIONS, "25P03")
+        && !hasState(error, LOGIN_IMPOSSIBLE);
   }
 
   /** "Cannot run inside a transaction block", or "invalid transaction termination". */

@@ -43,9 +43,25 @@ final class Pool implements Turns.Connections {
   private volatile boolean hasLoggedIn;
   private volatile boolean isClosed;
 
+  /** The pool that runs a request if a connection limit rejects its login. */
+  private final Pool lender;
+
+  /** How many requests use or open a connection. */
+  private int running;
+
   Pool(Connector connector, int maxConnections) {
+    this(connector, maxConnections, null);
+  }
+
+  private Pool(Connector connector, int maxConnections, Pool lender) {
     this.connector = connector;
     this.turns = new Turns(this, maxConnections);
+    this.lender = lender == null ? this : lender;
+  }
+
+  /** Returns a pool of one further connection. If the role has no room for it, it uses this one. */
+  Pool forRenewals() {
+    return new Pool(connector, 1, this);
   }
 
   Object[] query(String sql, Object... parameters) {
@@ -71,15 +87,11 @@ final class Pool implements Turns.Connections {
 
   /** Like {@link #query}, without a second attempt. */
   Object[] queryOnce(Duration timeout, String sql, Object... parameters) {
-    return turns.run(
-        timeout,
-        () -> {
-          try {
-            return attempt(timeout, sql, parameters, false);
-          } catch (SQLException e) {
-            throw Errors.translate(e);
-          }
-        });
+    try {
+      return turns.run(timeout, () -> attempt(timeout, sql, parameters, false));
+    } catch (SQLException e) {
+      throw Errors.translate(e);
+    }
   }
 
   /** Whether a request was sent since then that got no response. It may have been executed. */
@@ -133,7 +145,36 @@ final class Pool implements Turns.Connections {
 
   private Object[] attempt(Duration timeout, String sql, Object[] parameters, boolean isRepeated)
       throws SQLException {
-    Session session = borrow();
+    Session session = null;
+    SQLException failure;
+    addRunning(1);
+    try {
+      session = borrow();
+      return execute(session, timeout, sql, parameters, isRepeated);
+    } catch (SQLException e) {
+      failure = e;
+    } finally {
+      addRunning(-1);
+    }
+    boolean hasNoRoom = session == null && Errors.hasState(failure, Errors.TOO_MANY_CONNECTIONS);
+    if (hasNoRoom && lender.hasConnections()) {
+      // The request keeps its turn meanwhile, so that no other repeats the login.
+      return lender.turns.run(timeout, () -> lender.attempt(timeout, sql, parameters, isRepeated));
+    }
+    throw failure;
+  }
+
+  private synchronized void addRunning(int change) {
+    running += change;
+  }
+
+  private synchronized boolean hasConnections() {
+    return running > 0 || !idle.isEmpty();
+  }
+
+  private Object[] execute(
+      Session session, Duration timeout, String sql, Object[] parameters, boolean isRepeated)
+      throws SQLException {
     Connection connection = session.connection;
     String text = session.isBehindPooler ? readCommitted(sql) : sql;
     boolean isUsable = false;

@@ -52,7 +52,7 @@ final class Postgres implements LeaseService {
     listener = new Listener(pool);
     outer = new Outer(this, outerLeases);
     verdicts = new Verdicts(pool);
-    renewer = new Renewer(connector);
+    renewer = new Renewer(pool.forRenewals());
     takeovers = new Takeovers(pool);
     refusals = new Refusals(pool);
   }

@@ -25,8 +25,8 @@ final class Renewer {
   /** When the thread looks at the leases next. Null while there is no thread. */
   private Deadline wakeUp;
 
-  Renewer(Connector connector) {
-    pool = new Pool(connector, 1);
+  Renewer(Pool pool) {
+    this.pool = pool;
   }
 
   synchronized void add(Grant grant) {

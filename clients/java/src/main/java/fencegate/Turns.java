@@ -3,7 +3,6 @@ package fencegate;
 import java.time.Duration;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
-import java.util.function.Supplier;
 
 /**
  * Limits how many requests of a {@link Pool} run at a time. Acquisitions may use all connections,
@@ -25,6 +24,11 @@ final class Turns {
 
     /** Whether no request has got a response for this long. */
     boolean isSilentFor(Duration time);
+  }
+
+  /** What runs in one turn. */
+  interface Request<T, E extends Exception> {
+    T send() throws E;
   }
 
   private enum Extra {
@@ -50,7 +54,7 @@ final class Turns {
     this.acquisitions = new Semaphore(size, true);
   }
 
-  <T> T runAcquisition(Duration timeout, Supplier<T> request) {
+  <T, E extends Exception> T runAcquisition(Duration timeout, Request<T, E> request) throws E {
     await(acquisitions, timeout);
     try {
       await(requests, timeout);
@@ -60,7 +64,7 @@ final class Turns {
     }
   }
 
-  <T> T run(Duration timeout, Supplier<T> request) {
+  <T, E extends Exception> T run(Duration timeout, Request<T, E> request) throws E {
     addWaiting(1);
     try {
       if (!tryAcquire(requests, EXTRA_CONNECTION_DELAY)) {
@@ -73,9 +77,9 @@ final class Turns {
     return runAndEndTurn(request);
   }
 
-  private <T> T runAndEndTurn(Supplier<T> request) {
+  private <T, E extends Exception> T runAndEndTurn(Request<T, E> request) throws E {
     try {
-      return request.get();
+      return request.send();
     } finally {
       endTurn();
     }

@@ -9,11 +9,31 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
 class PoolTest {
   private static final Duration HOUR = Duration.ofHours(1);
+
+  @Test
+  void requestsShareTheOnlyConnectionOfARole() throws Exception {
+    String role = name();
+    sql("create role %s login connection limit 1 in role pg_read_all_data", role);
+    try (var locks = new Fencegate(URL, role, null);
+        var lease = locks.lock(role, LockOptions.defaults().withTtl(Duration.ofSeconds(9)))) {
+      var others = new ArrayList<FutureTask<Boolean>>();
+      for (int i = 0; i < 16; i++) {
+        others.add(inThread(() -> locks.once(name(), HOUR, Lease::check)));
+      }
+      for (var other : others) {
+        assertTrue(other.get());
+      }
+      String isRenewed =
+          "select expires_at > granted_at + '10 s' from fencegate.fences where name = '%s'";
+      eventually(() -> (Boolean) sql(isRenewed, lease.name()));
+    }
+  }
 
   @ParameterizedTest
   @ValueSource(booleans = {true, false})
