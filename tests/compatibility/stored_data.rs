@@ -2,6 +2,7 @@
 
 use super::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
+    V0_1_10,
 };
 use crate::{
     support::{Postgres, Session},
@@ -54,6 +55,7 @@ fn sqlite_file_is_opened() {
         (V0_1_7, [1798688678956254, 1798688678963086]),
         (V0_1_8, [1798738565670949, 1798738565690507]),
         (V0_1_9, [1798835453780212, 1798835453803797]),
+        (V0_1_10, [1798889503241006, 1798889503264922]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -119,6 +121,11 @@ async fn ninth_postgres_database_is_opened() {
 #[tokio::test]
 async fn tenth_postgres_database_is_opened() {
     check_database(V0_1_9, "nightly", 1, [1798835448974207, 1798835449022611]).await;
+}
+
+#[tokio::test]
+async fn eleventh_postgres_database_is_opened() {
+    check_database(V0_1_10, "nightly", 1, [1798889499742268, 1798889499777616]).await;
 }
 
 #[tokio::test]
