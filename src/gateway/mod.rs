@@ -43,7 +43,7 @@ pub use server::{ServeError, serve};
 pub use {
     api::OPENAPI_JSON,
     extract::{conditions, path, token},
-    metrics::{METRICS, Metric, MetricKind},
+    metrics::{METRICS, Metric, MetricKind, count_dropped_log_line},
     problem::types::PROBLEM_TYPES,
 };
 

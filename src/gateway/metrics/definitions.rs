@@ -101,6 +101,8 @@ metrics! {
         "1 after the gateway received the shutdown signal, else 0.";
     LOG_LINES_LEFT_OUT, Counter, "log_lines_left_out_total", [],
         "Successful requests that the access log left out.";
+    LOG_LINES_DROPPED, Counter, "log_lines_dropped_total", [],
+        "Log lines that `serve` dropped, because its standard error was not read.";
     BUILD, Gauge, "build_info", ["version"],
         "Always 1, with the version of the program.";
 }

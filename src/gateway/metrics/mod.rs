@@ -7,7 +7,14 @@ mod definitions;
 pub(super) mod jobs;
 mod lease_tracker;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use axum::http::Method;
 use metrics::{Counter, Histogram, Key, Label, Level, Metadata, Recorder};
@@ -24,6 +31,14 @@ use lease_tracker::LeaseTracker;
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 const METRIC_METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
+
+/// The log belongs to the process, and not to one gateway.
+static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
+
+/// Counts a line that the process could not write to its log.
+pub fn count_dropped_log_line() {
+    DROPPED_LOG_LINES.fetch_add(1, Ordering::Relaxed);
+}
 
 /// How a connection ended that was not served.
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +72,7 @@ pub(super) struct Metrics {
     batch_seconds: Histogram,
     connections_refused: CounterFamily,
     pub(super) log_lines_left_out: Counter,
+    log_lines_dropped: Counter,
 }
 
 /// Count and duration of the requests to a route, by method and status.
@@ -143,6 +159,7 @@ impl Metrics {
             batch_seconds: histogram(&BATCH_SECONDS, &[]),
             connections_refused: family(&CONNECTIONS_REFUSED, &["rejected", "closed", "failed"]),
             log_lines_left_out: counter(&LOG_LINES_LEFT_OUT),
+            log_lines_dropped: counter(&LOG_LINES_DROPPED),
             recorder,
         }
     }
@@ -252,6 +269,8 @@ impl Gateway {
         metrics.set(&LISTENERS, &[], self.telemetry.events.subscribers());
         metrics.set(&DRAINING, &[], usize::from(self.draining.is_cancelled()));
         metrics.set(&BUILD, &[env!("CARGO_PKG_VERSION")], 1);
+        let dropped_lines = DROPPED_LOG_LINES.load(Ordering::Relaxed);
+        metrics.log_lines_dropped.absolute(dropped_lines);
         metrics.recorder.handle().render()
     }
 }

@@ -9,5 +9,6 @@ mod metrics;
 mod monitoring;
 mod overview;
 mod rejections;
+mod stalled_log;
 #[cfg(feature = "otel")]
 mod traces;
