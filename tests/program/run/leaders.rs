@@ -3,7 +3,9 @@
 use rustix::process::Signal;
 
 use crate::{
-    support::{Backend, Process, Proxy, Session, eventually, eventually::CONDITION_TIMEOUT},
+    support::{
+        Backend, Process, Proxy, Session, eventually, eventually::CONDITION_TIMEOUT, process::is_alive,
+    },
     terminal::{Terminal, exit_status},
 };
 
@@ -148,4 +150,33 @@ async fn leader_that_was_asked_to_end_does_not_stand_again() {
     terminal.until("begun").await;
     leader.signal(Signal::TERM);
     assert_eq!(exit_status(&mut leader).await, 76, "{}", leader.log());
+}
+
+/// A start script would take a zombie for a running daemon.
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs setsid")]
+async fn daemon_that_exits_between_two_terms_is_reaped() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    let mut terminal = Terminal::new();
+    terminal.set_database(&backend.url);
+    let work = "if [ -e daemon ]; then kill -0 $(cat daemon) && exit 1; exit 7; fi
+        setsid -f sh -c 'echo $$ > daemon; while [ -e daemon ]; do sleep 0.1; done'
+        until [ -s daemon ]; do sleep 0.1; done; touch begun; exec sleep 600";
+    std::fs::write(terminal.file("work.sh"), work).unwrap();
+    let mut leader = terminal.start("fencegate run scheduler --lead -- sh work.sh");
+    terminal.until("begun").await;
+    let depose = "select fencegate.force_release('scheduler')";
+    session
+        .must(&format!("{depose}; select fencegate.acquire('scheduler', '1 h')"))
+        .await;
+    until_candidate_again(&leader, 0).await;
+    let daemon = terminal
+        .run("kill $(cat daemon); cat daemon")
+        .trim()
+        .parse()
+        .unwrap();
+    eventually(CONDITION_TIMEOUT, async || !is_alive(daemon)).await;
+    session.must(depose).await;
+    assert_eq!(exit_status(&mut leader).await, 7, "{}", leader.log());
 }

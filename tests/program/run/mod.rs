@@ -9,6 +9,8 @@ mod unchanged_programs;
 // It needs Linux's `script`.
 mod clock_jumps;
 #[cfg(target_os = "linux")]
+mod endings;
+#[cfg(target_os = "linux")]
 mod job_control;
 #[cfg(target_os = "linux")]
 mod process_groups;
@@ -293,6 +295,26 @@ fn ignored_signals_stay_ignored() {
         "trap '' HUP INT; fencegate run nightly -- sed -n 's/^SigIgn:.*\\(.\\)$/\\1/p' /proc/self/status",
     );
     assert_eq!(ignored, "3\n");
+}
+
+/// Another thread could handle SIGTERM only after a job that has exited with 0 is recorded as done.
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+async fn only_the_main_thread_and_the_command_take_interruptions() {
+    const HUP_INT_QUIT_TERM: u64 = 0x4007;
+    for terminal in terminals().await {
+        // A shell would reset its mask.
+        let own = terminal.run("fencegate run nightly -- grep SigBlk /proc/self/status");
+        assert_eq!(own, "SigBlk:\t0000000000000000\n");
+        let script =
+            "cd /proc/$PPID/task; for id in *; do [ $id = $PPID ] || grep SigBlk $id/status; done; :";
+        let threads = terminal.run(&format!("fencegate run nightly -- sh -c '{script}'"));
+        assert!(threads.lines().count() >= 2, "{threads}");
+        for line in threads.lines() {
+            let blocked = u64::from_str_radix(line.trim_start_matches("SigBlk:\t"), 16).unwrap();
+            assert_eq!(blocked & HUP_INT_QUIT_TERM, HUP_INT_QUIT_TERM, "{threads}");
+        }
+    }
 }
 
 /// `script` gives the program a terminal.

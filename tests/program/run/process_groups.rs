@@ -1,4 +1,5 @@
-//! Jobs whose processes are in several process groups and sessions.
+//! Jobs whose processes are in several process groups and sessions, in cases that `endings` has no
+//! column for.
 
 use rustix::process::Signal;
 
@@ -63,13 +64,20 @@ async fn worker_gets_one_sigterm_behind_any_wrapper() {
 }
 
 #[tokio::test]
-async fn script_that_handles_sigterm_lets_its_step_finish() {
-    let script = "trap 'touch finish' TERM; setsid -fw sh worker.sh & wait
-        until [ -e finish ] && ! kill -0 $(cat worker); do sleep 0.1; done";
+async fn step_in_the_background_gets_sigterm_at_once_after_sigint() {
+    let (terminal, mut run) = start("1h", "(setsid -fw sh worker.sh; :) & wait").await;
+    run.signal(Signal::INT);
+    terminal.until("terms").await;
+    terminal.run("touch finish");
+    eventually(CONDITION_TIMEOUT, async || run.ended().is_some()).await;
+}
+
+#[tokio::test]
+async fn background_process_outlives_a_command_that_dies_of_sigpipe() {
+    let script = "sh worker.sh & until [ -e worker ]; do sleep 0.1; done; kill -s PIPE $$";
     let (terminal, mut run) = start("1h", script).await;
-    run.signal(Signal::TERM);
-    assert_eq!(exit_status(&mut run).await, 0);
-    assert!(!terminal.file("terms").exists());
+    assert_eq!(exit_status(&mut run).await, 141);
+    assert!(is_alive(pid_in(&terminal, "worker")) && !terminal.file("terms").exists());
 }
 
 #[tokio::test]
@@ -111,18 +119,6 @@ async fn step_ends_with_a_run_that_is_killed_during_the_grace_period() {
     terminal.until("forwarded").await;
     run.signal(Signal::KILL);
     eventually(CONDITION_TIMEOUT, async || !is_alive(pid_in(&terminal, "worker"))).await;
-}
-
-#[tokio::test]
-async fn daemon_outlives_an_interrupted_job() {
-    let job = "sh -c 'setsid -f sh worker.sh; touch detached; exec sleep 600'";
-    for wrapper in ["", "fencegate run other --ttl 10m --"] {
-        let (terminal, mut run) = start("1h", &format!("{wrapper} {job}")).await;
-        terminal.until("detached").await;
-        run.signal(Signal::TERM);
-        assert_eq!(exit_status(&mut run).await, 143);
-        assert!(is_alive(pid_in(&terminal, "worker")) && !terminal.file("terms").exists());
-    }
 }
 
 #[tokio::test]

@@ -1,9 +1,11 @@
 //! The parts of `fencegate run`, which runs a command under a lease. `prove` starts its copies with them, too.
 
 pub mod acquisition;
+pub mod interruptions;
 pub mod job;
 mod process_tree;
 pub mod processes;
+mod shutdown;
 pub mod signals;
 pub mod supervisor;
 mod terminal;

@@ -1,46 +1,9 @@
 //! Commands of `fencegate run` that get a signal, and a candidate that is paused.
 
-use rustix::process::Signal;
-
 use crate::{
     support::{eventually, eventually::CONDITION_TIMEOUT},
     terminal::{Terminal, exit_status},
 };
-
-/// A start script without `exec`, whose worker runs `shutdown` at SIGTERM when the script has exited.
-fn behind_start_script(shutdown: &str) -> Terminal {
-    let mut terminal = Terminal::new();
-    terminal.set("FENCEGATE_STORE", "sqlite:jobs.db");
-    let worker = format!(
-        "trap 'asked=1' TERM; echo $$ > worker; touch ready
-         until [ $asked ] && ! kill -0 $PPID 2> /dev/null; do sleep 0.05; done
-         {shutdown}"
-    );
-    std::fs::write(terminal.file("worker.sh"), worker).unwrap();
-    std::fs::write(terminal.file("start.sh"), "sh worker.sh; echo stopped").unwrap();
-    terminal
-}
-
-#[tokio::test]
-async fn lease_lasts_until_the_worker_behind_a_start_script_has_shut_down() {
-    let terminal = behind_start_script("sleep 0.5; fencegate write billing state saved");
-    let mut run = terminal.start("fencegate run billing --grace 5m -- sh start.sh");
-    terminal.until("ready").await;
-    run.signal(Signal::TERM);
-    assert_eq!(exit_status(&mut run).await, 143);
-    assert_eq!(terminal.run("fencegate read billing state"), "saved");
-}
-
-#[tokio::test]
-async fn worker_that_outlasts_the_grace_period_is_killed() {
-    let terminal = behind_start_script("sleep 600");
-    let mut run = terminal.start("fencegate run billing --grace 200ms -- sh start.sh");
-    terminal.until("ready").await;
-    run.signal(Signal::TERM);
-    assert_eq!(exit_status(&mut run).await, 143);
-    let worker = terminal.run("cat worker").trim().parse().unwrap();
-    assert!(!crate::support::process::is_alive(worker));
-}
 
 #[test]
 fn command_that_exits_with_0_after_sighup_has_not_succeeded() {
