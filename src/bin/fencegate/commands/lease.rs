@@ -292,6 +292,11 @@ impl ReleaseCommand {
             format!("; {fence} is held by {holder}: --force ends that lease without its token")
         });
         let Some(token) = token else {
+            let hint = if hint.is_empty() {
+                "; --force ends a lease without its token"
+            } else {
+                &hint
+            };
             usage_error(&format!("{NO_TOKEN}{hint}"))
         };
         let over = format!("the lease of {fence} with token {token} was over already");
