@@ -23,6 +23,9 @@ defects! {
     "new column takes the place of the fence column" check_row: "watched <> '' or" => "",
         "tables::rows_of_statements::column_that_has_taken_the_name_of_the_fence_column_lets_no_row_in"
         fails "left: Ok(0)";
+    "partition does not know the column of its trigger" condition_column: "parent <> 0" => "false",
+        "tables::rows_of_statements::column_that_has_taken_the_name_of_the_fence_column_lets_no_row_in"
+        fails "left: Ok(0)";
     "detached partition lets rows move" wanted_triggers:
         "'p' and by_column" => "'p' and part.level = 0 and by_column",
         "tables::rows_of_statements::row_that_moves_within_a_detached_partition_needs_both_tokens"

@@ -1,6 +1,7 @@
 //! Protected tables: every way to write to them needs the current token.
 
 use fencegate::Token;
+use regex::Regex;
 
 use crate::support::{Backend, Postgres, Session, session::ISOLATION_LEVELS};
 
@@ -23,6 +24,19 @@ pub(super) async fn with(tables: &str) -> ProtectedTable {
         f,
         g,
     }
+}
+
+/// Returns two databases: one with these tables, and one where `t` has two levels of partitions. All rows
+/// go to the same partition.
+pub(super) async fn twins(tables: &str) -> [ProtectedTable; 2] {
+    let definition = Regex::new(r"create table t \((\w+)[^;]*").unwrap();
+    let partitioned = definition.replace(
+        tables,
+        "$0 partition by list ($1); create table middle partition of t default partition by list ($1);
+         create table leaf partition of middle default",
+    );
+    assert_ne!(partitioned, tables);
+    [with(tables).await, with(&partitioned).await]
 }
 
 impl ProtectedTable {
@@ -71,116 +85,114 @@ impl ProtectedTable {
 
 #[tokio::test]
 async fn one_fence_protects_a_table() {
-    let mut table = with(
-        "create table t (id int primary key, n int); insert into t values (1, 1), (2, 2);
-         select fencegate.protect('t', fence => 'f')",
-    )
-    .await;
-    for write in [
-        "insert into t values (3, 3)",
-        "insert into t values (1, 3) on conflict do nothing",
-        "insert into t values (1, 3) on conflict (id) do update set n = 3",
-        "update t set n = 3",
-        "update t set n = 3 where false",
-        "delete from t",
-        "truncate t",
-        "with w as (delete from t returning 1) select * from w",
-        "copy t from program 'seq 10 20 | sed s/$/,1/' with (format csv)",
-        "do $$ begin update t set n = 4; end $$",
-    ] {
-        table.needs_f(write).await;
-    }
-    // PostgreSQL 14 has no merge.
-    if table
-        .session
-        .text("select current_setting('server_version_num')::int >= 150000")
-        .await
-        == "t"
-    {
-        let merge = "merge into t using (values (1), (9)) v (id) on t.id = v.id
+    let tables = "create table t (id int primary key, n int); insert into t values (1, 1), (2, 2);
+         select fencegate.protect('t', fence => 'f')";
+    for mut table in twins(tables).await {
+        for write in [
+            "insert into t values (3, 3)",
+            "insert into t values (1, 3) on conflict do nothing",
+            "insert into t values (1, 3) on conflict (id) do update set n = 3",
+            "update t set n = 3",
+            "update t set n = 3 where false",
+            "delete from t",
+            "truncate t",
+            "with w as (delete from t returning 1) select * from w",
+            "copy t from program 'seq 10 20 | sed s/$/,1/' with (format csv)",
+            "do $$ begin update t set n = 4; end $$",
+        ] {
+            table.needs_f(write).await;
+        }
+        // PostgreSQL 14 has no merge.
+        if table
+            .session
+            .text("select current_setting('server_version_num')::int >= 150000")
+            .await
+            == "t"
+        {
+            let merge = "merge into t using (values (1), (9)) v (id) on t.id = v.id
                      when matched then update set n = 5 when not matched then insert values (9, 9)";
-        table.needs_f(merge).await;
+            table.needs_f(merge).await;
+        }
+        // The token of another fence does not help.
+        table.session.begin("read committed").await;
+        table.session.enter("g", &table.g).await.unwrap();
+        assert_eq!(table.session.run("update t set n = 0").await, Err("ZF001".into()));
+        table.session.must("rollback").await;
+        table
+            .session
+            .must("select fencegate.unprotect('t'); update t set n = 0")
+            .await;
     }
-    // The token of another fence does not help.
-    table.session.begin("read committed").await;
-    table.session.enter("g", &table.g).await.unwrap();
-    assert_eq!(table.session.run("update t set n = 0").await, Err("ZF001".into()));
-    table.session.must("rollback").await;
-    table
-        .session
-        .must("select fencegate.unprotect('t'); update t set n = 0")
-        .await;
 }
 
 #[tokio::test]
 async fn column_names_the_fence_of_each_row() {
-    let mut table = with(
-        "create table t (id int primary key, fence text, n int);
+    let tables = "create table t (id int primary key, fence text, n int);
          insert into t values (1, 'f', 1), (2, 'g', 1), (3, null, 1), (6, 'x/y', 1);
-         select fencegate.protect('t', fence_column => 'fence')",
-    )
-    .await;
-    for write in [
-        "update t set fence = 'f' where id in (1, 3, 6)",
-        "update t set fence = 'f' where id = 6",
-        "insert into t values (4, 'f', 1)",
-        "update t set n = 2 where id = 1",
-        "delete from t where id = 1",
-        "insert into t values (1, 'f', 3) on conflict (id) do update set n = 3",
-        "copy t from program 'seq 10 20 | sed s/$/,f,1/' with (format csv)",
-    ] {
-        table.needs_f(write).await;
-    }
-    for (write, code) in [
-        ("update t set n = 2", "ZF001"),
-        ("update t set n = 2 where id = 2", "ZF001"),
-        ("update t set fence = 'g' where id = 1", "ZF001"),
-        ("update t set fence = 'f' where id = 2", "ZF001"),
-        ("update t set fence = null where id = 1", "ZF003"),
-        ("update t set n = 2 where id = 3", "ZF003"),
-        ("update t set n = 2 where id = 6", "ZF003"),
-        ("update t set n = 2 where id in (1, 6)", "ZF003"),
-        ("update t set fence = 'f' where id in (2, 6)", "ZF001"),
-        ("delete from t where id = 6", "ZF003"),
-        ("insert into t values (4, 'a/b', 1)", "ZF003"),
-        ("insert into t values (4, 'f', 1), (5, 'g', 1)", "ZF001"),
-        (
-            "insert into t values (2, 'f', 3) on conflict (id) do update set n = 3",
-            "ZF001",
-        ),
-        ("delete from t where id = 2", "ZF001"),
-        ("truncate t", "ZF006"),
-    ] {
-        assert_eq!(
-            table.under_f("read committed", write).await,
-            Err(code.into()),
-            "{write}"
-        );
-    }
-    // A row without a fence can be put under one by its holder.
-    table.needs_f("update t set fence = 'f' where id = 3").await;
-    // With both tokens a row moves from one fence to the other.
-    table.session.begin("read committed").await;
-    table.session.enter("f", &table.f).await.unwrap();
-    table.session.enter("g", &table.g).await.unwrap();
-    table
-        .session
-        .must("update t set fence = 'g' where id = 1; commit")
-        .await;
-    // Another trigger may change the row before it is written.
-    table
+         select fencegate.protect('t', fence_column => 'fence')";
+    for mut table in twins(tables).await {
+        for write in [
+            "update t set fence = 'f' where id in (1, 3, 6)",
+            "update t set fence = 'f' where id = 6",
+            "insert into t values (4, 'f', 1)",
+            "update t set n = 2 where id = 1",
+            "delete from t where id = 1",
+            "insert into t values (1, 'f', 3) on conflict (id) do update set n = 3",
+            "copy t from program 'seq 10 20 | sed s/$/,f,1/' with (format csv)",
+        ] {
+            table.needs_f(write).await;
+        }
+        for (write, code) in [
+            ("update t set n = 2", "ZF001"),
+            ("update t set n = 2 where id = 2", "ZF001"),
+            ("update t set fence = 'g' where id = 1", "ZF001"),
+            ("update t set fence = 'f' where id = 2", "ZF001"),
+            ("update t set fence = null where id = 1", "ZF003"),
+            ("update t set n = 2 where id = 3", "ZF003"),
+            ("update t set n = 2 where id = 6", "ZF003"),
+            ("update t set n = 2 where id in (1, 6)", "ZF003"),
+            ("update t set fence = 'f' where id in (2, 6)", "ZF001"),
+            ("delete from t where id = 6", "ZF003"),
+            ("insert into t values (4, 'a/b', 1)", "ZF003"),
+            ("insert into t values (4, 'f', 1), (5, 'g', 1)", "ZF001"),
+            (
+                "insert into t values (2, 'f', 3) on conflict (id) do update set n = 3",
+                "ZF001",
+            ),
+            ("delete from t where id = 2", "ZF001"),
+            ("truncate t", "ZF006"),
+        ] {
+            assert_eq!(
+                table.under_f("read committed", write).await,
+                Err(code.into()),
+                "{write}"
+            );
+        }
+        // A row without a fence can be put under one by its holder.
+        table.needs_f("update t set fence = 'f' where id = 3").await;
+        // With both tokens a row moves from one fence to the other.
+        table.session.begin("read committed").await;
+        table.session.enter("f", &table.f).await.unwrap();
+        table.session.enter("g", &table.g).await.unwrap();
+        table
+            .session
+            .must("update t set fence = 'g' where id = 1; commit")
+            .await;
+        // Another trigger may change the row before it is written.
+        table
         .session
         .must(
             "create function move() returns trigger language plpgsql as $$ begin new.fence = 'g'; return new; end $$;
              create trigger zzz before insert on t for each row execute function move()",
         )
         .await;
-    assert_eq!(
-        table
-            .under_f("read committed", "insert into t values (4, 'f', 1)")
-            .await,
-        Err("ZF001".into())
-    );
+        assert_eq!(
+            table
+                .under_f("read committed", "insert into t values (4, 'f', 1)")
+                .await,
+            Err("ZF001".into())
+        );
+    }
 }
 
 #[tokio::test]
@@ -192,49 +204,49 @@ async fn column_can_be_text_uuid_or_integer() {
         ("bigint", "42"),
         ("uuid", "9f86d081-884c-7d65-9a2f-eaa0c55ad015"),
     ] {
-        let mut table = with(&format!(
+        let tables = format!(
             "create table t (fence {column_type}); select fencegate.protect('t', fence_column => 'fence')"
-        ))
-        .await;
-        let insert = format!("insert into t values ('{value}')");
-        assert_eq!(
-            table.session.run(&insert).await,
-            Err("ZF003".into()),
-            "{column_type}"
         );
-        let token = table.session.take(value).await;
-        table.session.begin("read committed").await;
-        table.session.enter(value, &token).await.unwrap();
-        table.session.must(&insert).await;
+        for mut table in twins(&tables).await {
+            let insert = format!("insert into t values ('{value}')");
+            assert_eq!(
+                table.session.run(&insert).await,
+                Err("ZF003".into()),
+                "{column_type}"
+            );
+            let token = table.session.take(value).await;
+            table.session.begin("read committed").await;
+            table.session.enter(value, &token).await.unwrap();
+            table.session.must(&insert).await;
+        }
     }
 }
 
 /// Any client may add a job, and only its present worker may finish it.
 #[tokio::test]
 async fn only_the_named_operations_are_protected() {
-    let mut table = with(
-        "create table job (fence text, state text);
-         select fencegate.protect('job', fence_column => 'fence', operations => 'Update, delete')",
-    )
-    .await;
-    table.session.must("insert into job values ('f', 'new')").await;
-    table.needs_f("update job set state = 'done'").await;
-    table.needs_f("delete from job").await;
-    // Calling it again changes the operations.
-    table
-        .session
-        .must("select fencegate.protect('job', fence => 'f', operations => 'insert')")
-        .await;
-    table.needs_f("insert into job values ('f', 'new')").await;
-    table
-        .session
-        .must("update job set state = 'done'; delete from job")
-        .await;
-    table
-        .session
-        .must("select fencegate.protect('job', fence => 'f')")
-        .await;
-    table.needs_f("delete from job").await;
+    let tables = "create table t (fence text, state text);
+         select fencegate.protect('t', fence_column => 'fence', operations => 'Update, delete')";
+    for mut table in twins(tables).await {
+        table.session.must("insert into t values ('f', 'new')").await;
+        table.needs_f("update t set state = 'done'").await;
+        table.needs_f("delete from t").await;
+        // Calling it again changes the operations.
+        table
+            .session
+            .must("select fencegate.protect('t', fence => 'f', operations => 'insert')")
+            .await;
+        table.needs_f("insert into t values ('f', 'new')").await;
+        table
+            .session
+            .must("update t set state = 'done'; delete from t")
+            .await;
+        table
+            .session
+            .must("select fencegate.protect('t', fence => 'f')")
+            .await;
+        table.needs_f("delete from t").await;
+    }
 }
 
 #[tokio::test]
@@ -416,39 +428,38 @@ async fn statements_on_an_unprotected_parent_are_checked() {
 
 #[tokio::test]
 async fn cascades_from_an_unprotected_table_are_checked() {
-    let mut table = with(
-        "create table parent (id int primary key);
+    let tables = "create table parent (id int primary key);
          create table t (parent int references parent on delete cascade on update cascade, fence text default 'f');
-         insert into parent values (1); insert into t values (1); select fencegate.protect('t', fence => 'f')",
-    )
-    .await;
-    table.needs_f("delete from parent").await;
-    table.needs_f("update parent set id = 2").await;
-    table
-        .session
-        .must("select fencegate.protect('t', fence_column => 'fence')")
-        .await;
-    table.needs_f("delete from parent").await;
+         insert into parent values (1); insert into t values (1);
+         select fencegate.protect('t', fence => 'f')";
+    for mut table in twins(tables).await {
+        table.needs_f("delete from parent").await;
+        table.needs_f("update parent set id = 2").await;
+        table
+            .session
+            .must("select fencegate.protect('t', fence_column => 'fence')")
+            .await;
+        table.needs_f("delete from parent").await;
+    }
 }
 
 /// `session_replication_role` switches ordinary triggers off.
 #[tokio::test]
 async fn replica_role_does_not_pass() {
-    let mut table = with(
-        "create table plain (id int);
+    let tables = "create table plain (id int);
          create function refuse() returns trigger language plpgsql as $$ begin raise 'refused'; end $$;
          create trigger refuse before insert on plain for each row execute function refuse();
          create table t (id int); insert into t values (1); select fencegate.protect('t', fence => 'f');
-         set session_replication_role = replica; insert into plain values (1)",
-    )
-    .await;
-    for write in [
-        "insert into t values (2)",
-        "update t set id = 2",
-        "delete from t",
-        "truncate t",
-    ] {
-        assert_eq!(table.session.run(write).await, Err("ZF003".into()), "{write}");
+         set session_replication_role = replica; insert into plain values (1)";
+    for mut table in twins(tables).await {
+        for write in [
+            "insert into t values (2)",
+            "update t set id = 2",
+            "delete from t",
+            "truncate t",
+        ] {
+            assert_eq!(table.session.run(write).await, Err("ZF003".into()), "{write}");
+        }
     }
 }
 

@@ -1,23 +1,24 @@
 //! Tables whose column names the fence of each row: a statement is checked once for each fence, and no row gets past that.
 
-use super::protected_tables::with;
+use super::protected_tables::{twins, with};
 use crate::support::{Postgres, Session, postgres::command, session::ISOLATION_LEVELS};
 
 /// Two fences may be one in the column's collation.
 #[tokio::test]
 async fn names_are_compared_byte_by_byte() {
-    let mut table = with(
+    let tables =
         "create collation folded (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
-         create table t (id int, fence text collate folded); select fencegate.protect('t', fence_column => 'fence')",
-    )
-    .await;
-    for rows in ["(1, 'f'), (2, 'F')", "(1, 'F'), (2, 'f')"] {
-        let insert = format!("insert into t values {rows}");
-        assert_eq!(
-            table.under_f("read committed", &insert).await,
-            Err("ZF001".into()),
-            "{rows}"
-        );
+         create table t (id int, fence text collate folded);
+         select fencegate.protect('t', fence_column => 'fence')";
+    for mut table in twins(tables).await {
+        for rows in ["(1, 'f'), (2, 'F')", "(1, 'F'), (2, 'f')"] {
+            let insert = format!("insert into t values {rows}");
+            assert_eq!(
+                table.under_f("read committed", &insert).await,
+                Err("ZF001".into()),
+                "{rows}"
+            );
+        }
     }
 }
 
@@ -375,53 +376,55 @@ async fn logical_replication_of_rows_is_refused() {
 #[tokio::test]
 async fn column_that_has_taken_the_name_of_the_fence_column_lets_no_row_in() {
     for isolation in ISOLATION_LEVELS {
-        let mut table = with(
-            "create table t (fence varchar(50), next text); select fencegate.protect('t', fence_column => 'fence')",
-        )
-        .await;
-        let token = table.session.take("h").await.expose();
-        let mut writer = table.backend.session().await;
-        writer.begin(isolation).await;
-        writer
-            .must(&format!("select fencegate.enter('h', '{token}')"))
-            .await;
-        let swap = "alter table t rename fence to old; alter table t rename next to fence";
-        table.session.must(swap).await;
-        let written = writer.run("insert into t (fence) values ('h'), ('g')").await;
-        assert_eq!(written, Err("ZF003".into()), "{isolation}");
+        let tables = "create table t (fence varchar(50), next text);
+             select fencegate.protect('t', fence_column => 'fence')";
+        for mut table in twins(tables).await {
+            let token = table.session.take("h").await.expose();
+            let mut writer = table.backend.session().await;
+            writer.begin(isolation).await;
+            writer
+                .must(&format!("select fencegate.enter('h', '{token}')"))
+                .await;
+            let swap = "alter table t rename fence to old; alter table t rename next to fence";
+            table.session.must(swap).await;
+            let written = writer.run("insert into t (fence) values ('h'), ('g')").await;
+            assert_eq!(written, Err("ZF003".into()), "{isolation}");
 
-        let problem = table
-            .session
-            .text("select problem from fencegate.broken_protections()")
-            .await;
-        assert!(problem.contains("renamed"), "{problem}");
-        table
-            .session
-            .must("select fencegate.protect('t', fence_column => 'fence')")
-            .await;
-        table.needs_f("insert into t (fence) values ('f')").await;
-        assert_eq!(
-            table.session.run("select fencegate.broken_protections()").await,
-            Ok(0)
-        );
+            let problem = table
+                .session
+                .text("select problem from fencegate.broken_protections()")
+                .await;
+            assert!(problem.contains("renamed"), "{problem}");
+            table
+                .session
+                .must("select fencegate.protect('t', fence_column => 'fence')")
+                .await;
+            table.needs_f("insert into t (fence) values ('f')").await;
+            assert_eq!(
+                table.session.run("select fencegate.broken_protections()").await,
+                Ok(0)
+            );
+        }
     }
 }
 
 #[tokio::test]
 async fn transaction_that_is_older_than_the_protection_has_to_be_repeated() {
-    let mut table = with("create table t (fence text)").await;
-    let mut writer = table.backend.session().await;
-    writer
-        .must("begin isolation level repeatable read; select 1")
-        .await;
-    table
-        .session
-        .must("select fencegate.protect('t', fence_column => 'fence')")
-        .await;
-    assert_eq!(
-        writer.run("insert into t values ('f')").await,
-        Err("40001".into())
-    );
+    let tables = "create table t (fence text)";
+    for mut table in twins(tables).await {
+        let mut writer = table.backend.session().await;
+        writer
+            .must("begin isolation level repeatable read; select 1")
+            .await;
+        table
+            .session
+            .must("select fencegate.protect('t', fence_column => 'fence')")
+            .await;
+        assert_eq!(
+            writer.run("insert into t values ('f')").await,
+            Err("40001".into())
+        );
+    }
 }
 
 #[tokio::test]
