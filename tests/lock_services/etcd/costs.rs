@@ -29,8 +29,8 @@ async fn renewals_that_happen_together_share_a_stream() {
     let server = Etcd::start().await;
     let locks = connect(server.endpoint()).await;
     let requests = acquire_many(&locks, 20).await;
-    // After a stall of the machine, the remaining renewals get streams of their own.
-    eventually(CONDITION_TIMEOUT, async || {
+    let mut streams = Vec::new();
+    for _ in 0..20 {
         let before = calls(&server, "LeaseKeepAlive").await;
         let renewals = requests
             .iter()
@@ -38,9 +38,11 @@ async fn renewals_that_happen_together_share_a_stream() {
         for renewal in join_all(renewals).await {
             renewal.unwrap();
         }
-        calls(&server, "LeaseKeepAlive").await - before < 5
-    })
-    .await;
+        streams.push(calls(&server, "LeaseKeepAlive").await - before);
+    }
+    // After a stall of the machine, the remaining renewals of a round get streams of their own.
+    let unshared_rounds = streams.iter().filter(|&&count| count >= 5).count();
+    assert!(unshared_rounds <= 3, "{streams:?}");
 }
 
 #[tokio::test]
@@ -92,19 +94,22 @@ async fn renewals_that_share_a_read_work_in_a_full_cluster() {
     }
 }
 
-/// etcd's gRPC proxy would go on renewing the lease of an open stream.
+/// etcd's gRPC proxy would go on renewing the lease of an open stream. A stream that is reset counts as a
+/// failed request, which is what etcd's stock alert measures.
 #[tokio::test]
-async fn no_stream_stays_open_after_a_renewal() {
+async fn streams_of_renewals_and_health_checks_end_cleanly() {
     let server = Etcd::start().await;
     let locks = connect(server.endpoint()).await;
     for request in acquire_many(&locks, 3).await {
         locks.renew(&request.fence, &request.owner).await.unwrap();
     }
+    locks.check().await.unwrap();
     eventually(CONDITION_TIMEOUT, async || {
         let metrics = server.metrics().await;
         let ended: u64 = metrics
             .lines()
             .filter(|line| line.starts_with("grpc_server_handled_total") && line.contains("LeaseKeepAlive"))
+            .filter(|line| line.contains("grpc_code=\"OK\""))
             .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
             .sum();
         ended == calls(&server, "LeaseKeepAlive").await
