@@ -14,6 +14,7 @@ mod row_reads;
 mod rows;
 mod served;
 mod transactions;
+mod unrouted;
 
 use std::sync::{Arc, LazyLock};
 
@@ -29,7 +30,6 @@ use super::{
     openapi::{self, responses},
     problem::{ApiError, types::*},
 };
-use crate::gateway::extract::route_not_found;
 
 pub(super) use health::{HealthState, LIVEZ_PATH, METRICS_PATH, READYZ_PATH, is_probe, monitor_health};
 
@@ -89,13 +89,8 @@ fn probes() -> OpenApiRouter<Arc<Gateway>> {
 pub(super) fn routes() -> Router<Arc<Gateway>> {
     let (routes, _) = described_routes().split_for_parts();
     routes
-        .fallback(async || route_not_found())
-        .method_not_allowed_fallback(async || {
-            ApiError::new(
-                METHOD_NOT_ALLOWED,
-                "this method is not allowed here: `curl -i` shows the allowed ones in the header Allow",
-            )
-        })
+        .fallback(unrouted::unknown_path)
+        .method_not_allowed_fallback(unrouted::unknown_method)
 }
 
 /// The routes for connections over the limit: health checks and metrics.

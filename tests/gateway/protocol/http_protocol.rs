@@ -39,6 +39,32 @@ async fn unknown_paths_and_methods_are_problems() {
 }
 
 #[tokio::test]
+async fn error_after_a_common_mistake_names_the_right_request() {
+    let client = sqlite_client().await;
+    let token = client.acquire("a").await;
+    for (method, path, body, status, advice) in [
+        ("PUT", "a/lease", r#"{"ttl": "1h"}"#, 400, "keeps its TTL"),
+        ("PUT", "a/lease", r#"{"wait": 1, "ttl": 9}"#, 400, "keeps its TTL"),
+        ("POST", "a/lease", "", 409, "use PUT"),
+        ("PATCH", "a/tables/t?id=eq.1", "", 405, "/tables/TABLE/KEY"),
+        ("DELETE", "a/tables/t?id=eq.1", "", 405, "/tables/TABLE/KEY"),
+        (
+            "POST",
+            "invoices/2026-11/lease",
+            "",
+            404,
+            "invoices:2026-11/lease",
+        ),
+    ] {
+        let request = client.request(method, &format!("/v1/fences/{path}"));
+        let problem = request.token(&token).body(body).await.expect(status).text();
+        assert!(problem.contains(advice), "{method} {path}: {problem}");
+    }
+    let without_token = client.request("POST", &lease("a")).await.expect(409);
+    assert!(!without_token.text().contains("PUT"));
+}
+
+#[tokio::test]
 async fn every_response_has_a_request_id() {
     let client = sqlite_client().await;
     let send = async |id: &[u8]| {
