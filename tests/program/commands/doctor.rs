@@ -895,3 +895,30 @@ async fn pgpool_survives_a_takeover_with_the_advised_settings() {
         settings.map(|name| ("unsafe", name)),
     );
 }
+
+#[tokio::test]
+async fn missing_grant_on_a_schema_is_named_however_the_table_is_quoted() {
+    let server = Postgres::start().await;
+    let setup = r#"create role gateway login; grant create on database postgres to gateway;
+        alter role gateway set search_path = shop;
+        create schema shop; create table shop."User" (id int primary key);
+        create table shop.item (id int primary key)"#;
+    Session::open(&server.url()).await.must(setup).await;
+    let mut terminal = Terminal::new();
+    terminal.set_database(&server.url().replace("postgres@", "gateway@"));
+    terminal.run("fencegate migrate");
+    for table in [
+        r#"shop."User""#,
+        r#""shop"."User""#,
+        "shop.User",
+        "SHOP.Item",
+        r#""item""#,
+    ] {
+        let doctor = format!("fencegate doctor --table '{table}:fence=f' --table 'no name:fence=f' || true");
+        let report = Vec::from_iter(terminal.run(&doctor).split_whitespace()).join(" ");
+        assert!(
+            report.contains("grant usage on schema shop to gateway"),
+            "{table}: {report}"
+        );
+    }
+}
