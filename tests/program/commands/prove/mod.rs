@@ -191,3 +191,13 @@ async fn run_in_another_database_is_not_disturbed() {
     eventually(CONDITION_TIMEOUT, async || slow.ended().is_some()).await;
     assert_eq!(slow.ended().unwrap().code(), Some(4), "{}", slow.log());
 }
+
+#[tokio::test]
+async fn failure_of_the_second_connection_names_its_cause() {
+    let (server, mut terminal) = open().await;
+    terminal.run("psql -X $DATABASE_URL -c 'create role app login connection limit 1'");
+    terminal.set("DATABASE_URL", &server.url().replace("postgres@", "app@"));
+    terminal.set("PGCONNECT_TIMEOUT", "10");
+    let error = terminal.fail(69, "fencegate prove --test-database postgres -- true");
+    assert!(error.contains("too many connections"), "{error}");
+}

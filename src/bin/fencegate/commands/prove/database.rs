@@ -217,7 +217,11 @@ impl TestDatabase {
             !url.starts_with("sqlite:"),
             "prove needs Postgres, and the database is SQLite"
         );
-        let pool = postgres::connect(url, &postgres::PoolSize::default())?;
+        let size = postgres::PoolSize {
+            connections: 2,
+            ..Default::default()
+        };
+        let pool = postgres::connect(url, &size)?;
         let mut triggers = postgres::acquire(&pool).await?;
         let name: String = sqlx::query_scalar("select current_database()::text")
             .fetch_one(&mut *triggers)
@@ -247,7 +251,11 @@ impl TestDatabase {
             );
             sleep(POLL_INTERVAL).await;
         }
-        let mut control = PgListener::connect_with(&pool).await?;
+        // Opens the pool's second connection for the listener. sqlx would report any failure as a timeout.
+        drop(postgres::acquire(&pool).await?);
+        let mut control = PgListener::connect_with(&pool)
+            .await
+            .map_err(DatabaseError::from)?;
         control.listen_all([WRITE_CHANNEL, ROW_CHANNEL]).await?;
         sqlx::raw_sql(CONTROL_SETTINGS).execute(&mut control).await?;
         let mut database = Self {
