@@ -1,10 +1,10 @@
 //! A user's terminal: a shell that finds `fencegate` and `psql`, in an empty home folder.
 
 use std::{
-    os::unix::process::CommandExt,
+    os::{fd::AsRawFd, unix::process::CommandExt},
     path::PathBuf,
     process::{Child, Command, Stdio},
-    sync::mpsc,
+    sync::{Mutex, mpsc},
     time::Duration,
 };
 
@@ -21,6 +21,9 @@ use crate::support::{
 
 /// `cargo test` has no time limit of its own. This is the longest one in `.config/nextest.toml`.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// With dozens of commands at once, some time out while they connect on a busy machine.
+const MAX_CASES_AT_A_TIME: usize = 8;
 
 pub struct Terminal {
     program: Program,
@@ -90,6 +93,7 @@ impl Terminal {
         let mut shell = self.program.shell(script);
         shell.envs(self.environment.iter().map(|(name, value)| (name, value)));
         restore_default_signals(&mut shell);
+        leave_controlling_terminal(&mut shell);
         shell
     }
 
@@ -154,6 +158,20 @@ fn restore_default_signals(command: &mut Command) {
     unsafe { command.pre_exec(restore) };
 }
 
+/// On the terminal of `make test`, `run` would treat its command as a part of a pipeline.
+fn leave_controlling_terminal(command: &mut Command) {
+    let Ok(terminal) = std::fs::File::open("/dev/tty") else {
+        return;
+    };
+    let leave = move || {
+        // SAFETY: the file is open, and the request takes no argument.
+        unsafe { nix::libc::ioctl(terminal.as_raw_fd(), nix::libc::TIOCNOTTY as _) };
+        Ok(())
+    };
+    // SAFETY: a system call takes no lock of this process, so it may be made between fork and exec.
+    unsafe { command.pre_exec(leave) };
+}
+
 /// Waits until a child has exited and its output is closed. At the time limit, kills it and fails the test.
 #[track_caller]
 pub fn wait_for_output(child: Child) -> ProgramOutput {
@@ -181,9 +199,11 @@ pub async fn exit_status(process: &mut Process) -> i32 {
 
 /// Runs cases side by side, for commands that mostly wait for a timeout.
 pub fn side_by_side<T: Send>(cases: impl IntoIterator<Item = T>, test: impl Fn(T) + Sync) {
+    let cases = Mutex::new(Vec::from_iter(cases).into_iter());
+    let next_case = || cases.lock().unwrap().next();
     std::thread::scope(|scope| {
-        for case in cases {
-            scope.spawn(|| test(case));
+        for _ in 0..MAX_CASES_AT_A_TIME {
+            scope.spawn(|| std::iter::from_fn(next_case).for_each(&test));
         }
     });
 }

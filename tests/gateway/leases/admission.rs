@@ -123,8 +123,8 @@ async fn stuck_acquisitions_leave_connections_to_renewals() {
     let mut acquisitions: FuturesUnordered<_> = (0..40).map(acquire).collect();
     let renewal = async {
         proxy.until_faults_fired().await;
-        // Time for the acquisitions to take every connection that they may.
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        // The other 14 have taken every connection that acquisitions may.
+        until_metric(&client, "acquisitions_queued 26").await;
         client.renew("held", &token).await.expect(200);
     };
     tokio::select! {

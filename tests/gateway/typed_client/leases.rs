@@ -10,6 +10,7 @@ use fencegate::{
 use super::{LONG_TTL, client, fence, key, once};
 use crate::{
     in_process_gateway::{GatewayBackend, sqlite_gateway},
+    operations::outages::until_metric,
     support::{
         Process, Proxy, eventually, eventually::CONDITION_TIMEOUT, gateway::Program, ports::Port,
         wait_for_releases,
@@ -182,12 +183,14 @@ async fn lease_outlives_a_gateway_that_is_killed_and_started_again() {
 }
 
 async fn lease_after_a_long_wait_has_its_whole_ttl(backend: GatewayBackend) {
-    let client = client(backend.gateway().await.port);
+    let gateway = backend.gateway().await;
+    let client = client(gateway.port);
     let first = client.acquire("a", LONG_TTL).await.unwrap();
     let held = client.acquire_with("a", once(LONG_TTL)).await.unwrap_err();
     assert!(held.is_held() && held.is_retryable(), "{held}");
     let (waiter, ttl) = (client.clone(), SHORT_TTL * 2);
     let waiter = tokio::spawn(async move { waiter.acquire("a", ttl).await });
+    until_metric(&gateway.client(), "lease_requests_waiting 1").await;
     // Longer than the lease lasts: counted from the request, it would be over.
     tokio::time::sleep(ttl + Duration::from_millis(500)).await;
     assert!(!waiter.is_finished());
@@ -198,7 +201,8 @@ async fn lease_after_a_long_wait_has_its_whole_ttl(backend: GatewayBackend) {
 }
 
 async fn abandoned_acquisition_leaves_the_fence_free(backend: GatewayBackend) {
-    let client = client(backend.gateway().await.port);
+    let gateway = backend.gateway().await;
+    let client = client(gateway.port);
     // Dropped at any moment of an acquisition.
     for moment in 0..15 {
         let acquisition = client.acquire("a", LONG_TTL);
@@ -206,9 +210,10 @@ async fn abandoned_acquisition_leaves_the_fence_free(backend: GatewayBackend) {
         wait_for_releases().await;
     }
     let holder = client.acquire("a", LONG_TTL).await.unwrap();
+    until_metric(&gateway.client(), "lease_requests_waiting 0").await;
     let waiter = client.clone();
     let waiter = tokio::spawn(async move { waiter.acquire("a", LONG_TTL).await });
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    until_metric(&gateway.client(), "lease_requests_waiting 1").await;
     waiter.abort();
     let _ = waiter.await;
     wait_for_releases().await;

@@ -56,7 +56,11 @@ async fn dead_waiter_soon_leaves_the_queue() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.spawn(async move { connect(endpoint).await.acquire(&request).await.map(drop) });
     until_keys(&mut client, 2).await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    // The waiter's key changes only when it moves to a short lease.
+    eventually(CONDITION_TIMEOUT, async || {
+        keys(&mut client).await.iter().any(|key| key.version() > 1)
+    })
+    .await;
     // No future is polled from here on, so nothing is undone.
     runtime.shutdown_background();
     locks.release(&held.fence, &held.owner).await.unwrap();

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 
 use super::*;
-use crate::support::{Proxy, Redis, eventually};
+use crate::support::{Proxy, Redis};
 
 /// The proxy serves its connections in turn, so a new one would overtake the queue.
 #[tokio::test]
@@ -19,11 +19,13 @@ async fn queued_requests_are_not_sent_again_on_a_new_connection() {
         traffic.bytes() - before
     };
     assert!(is_free(&locks, "a").await);
-    // If the machine stalls, the connection really is silent.
-    eventually(CONDITION_TIMEOUT, async || {
+    let mut extra_bytes = Vec::new();
+    for _ in 0..4 {
         let expected = bytes_of(1).await * REQUESTS;
         traffic.limit(expected / 4);
-        bytes_of(REQUESTS).await == expected
-    })
-    .await;
+        extra_bytes.push(bytes_of(REQUESTS).await.abs_diff(expected));
+    }
+    // If the machine stalls, the connection really is silent in that round.
+    let resent_rounds = extra_bytes.iter().filter(|&&bytes| bytes > 0).count();
+    assert!(resent_rounds <= 1, "{extra_bytes:?}");
 }
