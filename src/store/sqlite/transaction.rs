@@ -10,7 +10,7 @@ use crate::{
     database::DatabaseError,
     database::sqlite::SqliteFile,
     error::Error,
-    fence::sqlite::{enter, schedule},
+    fence::sqlite::{fenced_transaction::enter, schedule},
     store::{
         IdempotencyKey, Operation, StoreError, Transaction, TransactionOutcome, Value, Version, WriteResult,
         transaction::{RecordId, RecordState},
