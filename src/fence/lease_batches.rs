@@ -1,8 +1,8 @@
 //! Group commit of leases: those that are replaced or renewed at the same time share a transaction.
 //!
-//! A batch waits for nothing, so no fence waits for another one. It skips a fence whose row is locked, or
-//! whose last writers have to end first. If the batch skips a fence or fails, the caller sends a statement of
-//! its own.
+//! A batch never waits for a lock, so one fence cannot delay the others. It skips a fence whose row is
+//! locked, or whose last holder still has writers. If the batch skips a fence or fails, the caller falls back
+//! to a statement of its own.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,10 +19,12 @@ use crate::{
     token::Token,
 };
 
-/// After this time the callers send their own statements, perhaps on connections that answer.
+/// After this time, the callers fall back to their own statements, because the batch's connection may be
+/// dead.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A token that is to be released, or replaced by the next one. Repeating it has no further effect, even when it arrives late.
+/// A request to release a token, or to replace it with the next one. It is idempotent, even if a duplicate
+/// arrives late.
 #[derive(Default)]
 pub(super) struct Replacement {
     pub(super) fence: String,
@@ -43,7 +45,8 @@ pub(super) struct LeaseBatches {
     pool: PrimaryPool,
     replacements: Batches<Replacement, bool>,
     renewals: Batches<(FenceName, Token), bool>,
-    /// Only for replacements, so that they never delay a renewal.
+    /// A dedicated connection for replacements. Renewals use the pool, so they never queue behind
+    /// replacements.
     connection: Arc<Mutex<PgSession>>,
 }
 
@@ -53,17 +56,19 @@ impl LeaseBatches {
             pool: pool.clone(),
             replacements: Batches::new(1),
             renewals: Batches::new(1),
-            // On a dead connection nothing is lost: the callers replace their tokens by themselves.
+            // Infrequent pings are enough: if the connection is dead, callers fall back to their own
+            // statements.
             connection: Arc::new(Mutex::new(PgSession::new(pool, POOL_MAX_IDLE_WITHOUT_PING))),
         }
     }
 
-    /// Replaces a token with the next batch. Returns `false` if that did not happen, or may not have: then the caller replaces it by itself.
+    /// Replaces a token as part of the next batch. Returns `false` if the batch has skipped the fence, or its
+    /// outcome is unknown. The caller must then replace the token itself.
     ///
     /// # Cancel safety
     /// The token may or may not be replaced.
     pub(super) async fn replace(&self, replacement: Replacement) -> bool {
-        // The connection that these batches keep would be missing in a pool of one.
+        // Batches keep a connection, which would leave none for other statements in a pool of one.
         if self.pool.options().get_max_connections() == 1 {
             return false;
         }
@@ -75,13 +80,13 @@ impl LeaseBatches {
         let replaced = self
             .replacements
             .send(Some(&fence), priority, replacement, move |batch| {
-                successes(batch.len(), replace_tokens(connection.clone(), batch))
+                run_batch(batch.len(), replace_tokens(connection.clone(), batch))
             });
         replaced.await.unwrap_or(false)
     }
 
-    /// Renews a lease of another lock service with the next batch. `false` does not mean that the lease is
-    /// over.
+    /// Renews a lease of another lock service as part of the next batch. `false` means that the caller must
+    /// renew the lease itself, not that the lease is lost.
     ///
     /// # Cancel safety
     /// The lease may or may not be renewed.
@@ -91,14 +96,15 @@ impl LeaseBatches {
         let renewed = self
             .renewals
             .send(Some(fence.as_str()), Priority::Holder, lease, move |batch| {
-                successes(batch.len(), renew_many(pool.clone(), batch))
+                run_batch(batch.len(), renew_many(pool.clone(), batch))
             });
         renewed.await.unwrap_or(false)
     }
 }
 
-/// Returns whether each item of a batch has succeeded. The statement selects their 1-based indexes.
-async fn successes(count: usize, statement: impl Future<Output = Option<PgRow>>) -> Vec<bool> {
+/// Runs a batch's statement, and returns for each item whether it has succeeded. The statement must return
+/// the 1-based indexes of the successful items.
+async fn run_batch(count: usize, statement: impl Future<Output = Option<PgRow>>) -> Vec<bool> {
     let row = tokio::time::timeout(BATCH_TIMEOUT, statement)
         .await
         .ok()

@@ -1,13 +1,14 @@
-//! One client's request for a lease that the database grants: its repetition, and its cleanup.
+//! One client's request for a lease that the database grants, with its retry and its cleanup.
 //!
-//! A request without an answer may still arrive and acquire the fence. So it is repeated once, with the same
-//! nonce. Unless the caller gets the lease in the end, the request is undone in the background.
+//! A request that got no response may still arrive and acquire the fence. So it is retried once, with the
+//! same nonce. If the caller does not get the lease in the end, a background task undoes the request. A
+//! caller that chose the nonce is responsible for both steps itself.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 
-use super::{LeaseGrant, Locks, kind::Acquire, options::TTL_RANGE};
+use super::{LeaseGrant, Locks, kind::AcquireParams, options::TTL_RANGE};
 use crate::{
     background_release::{self, UndoGuard},
     clock::Moment,
@@ -32,36 +33,38 @@ pub(super) enum Response {
     Changed,
     /// The fence is not free. The database advises this pause.
     Held(Duration),
-    /// The holder has a token from a plain `fencegate.take`, which does not expire. The text names it.
-    HeldWithoutEnd(String),
+    /// The holder has a token from a plain `fencegate.take`, which does not expire. The string is the
+    /// database's message about that holder.
+    HeldWithoutExpiry(String),
 }
 
 pub(super) struct DatabaseRequest<'a> {
     locks: &'a Locks,
-    asked: &'a Acquire,
+    params: &'a AcquireParams,
     request: AcquireRequest,
     give_up: Moment,
     place: Arc<QueuePlace>,
-    /// Undoes all requests that got no answer: they have the same nonce.
-    unanswered: Option<Undo>,
+    /// Undoes the requests that may have acquired a lease. One guard covers them all, because they have the
+    /// same nonce.
+    pending_undo: Option<Undo>,
 }
 
 impl<'a> DatabaseRequest<'a> {
     pub(super) async fn new(
         locks: &'a Locks,
         fence: &FenceName,
-        asked: &'a Acquire,
+        params: &'a AcquireParams,
         give_up: Moment,
         place: QueuePlace,
     ) -> Result<Self, Error> {
         let request = AcquireRequest {
             fence: fence.clone(),
-            slots: asked.kind.slots(),
-            ttl: asked.options.ttl,
-            once: asked.kind.reservation(),
-            label: asked.options.label.clone(),
-            nonce: asked.options.nonce.clone().unwrap_or_else(Nonce::random),
-            over: match asked.kind.slots() {
+            slots: params.kind.slots(),
+            ttl: params.options.ttl,
+            once: params.kind.reservation(),
+            label: params.options.label.clone(),
+            nonce: params.options.nonce.clone().unwrap_or_else(Nonce::random),
+            over: match params.kind.slots() {
                 None => locks.states.get(&*locks.fences, fence).await?.number,
                 Some(_) => 0,
             },
@@ -69,11 +72,11 @@ impl<'a> DatabaseRequest<'a> {
         };
         Ok(Self {
             locks,
-            asked,
+            params,
             request,
             give_up,
             place: place.into(),
-            unanswered: None,
+            pending_undo: None,
         })
     }
 
@@ -81,18 +84,19 @@ impl<'a> DatabaseRequest<'a> {
         &self.request.nonce
     }
 
-    /// Sends the request, and once more if its answer is lost: the connection may have gone silent, and a new
-    /// one may work. With `keeps_place` the client stays in the database's queue, unless its wait is over.
+    /// Sends the request. Retries once if the response is lost, because a new connection may work. With
+    /// `stays_queued`, the client keeps its position in the database's queue until its wait times out.
     ///
     /// # Errors
     /// [`Error::Held`] if a request that was sent after the end of the wait is not granted.
-    pub(super) async fn send(&mut self, keeps_place: bool) -> Result<Response, Error> {
-        // A caller that chose the nonce repeats the request by itself.
-        let may_repeat = self.asked.options.nonce.is_none() && !self.give_up.has_passed();
-        match self.send_once(keeps_place).await {
-            Err(unknown @ Error::Database(DatabaseError::OutcomeUnknown(_))) if may_repeat => {
-                match self.send_once(keeps_place).await {
-                    // This error would say that nothing was changed.
+    pub(super) async fn send(&mut self, stays_queued: bool) -> Result<Response, Error> {
+        // A caller that chose the nonce does its own retries.
+        let may_retry = self.params.options.nonce.is_none() && !self.give_up.has_passed();
+        match self.send_once(stays_queued).await {
+            Err(unknown @ Error::Database(DatabaseError::OutcomeUnknown(_))) if may_retry => {
+                match self.send_once(stays_queued).await {
+                    // Keep the first error. The second could imply that nothing has changed, although the
+                    // first request may have acquired the lease.
                     Err(Error::Database(_)) => Err(unknown),
                     response => response,
                 }
@@ -101,13 +105,15 @@ impl<'a> DatabaseRequest<'a> {
         }
     }
 
-    async fn send_once(&mut self, keeps_place: bool) -> Result<Response, Error> {
-        let (sent, is_last) = (Moment::now(), self.give_up.has_passed());
-        self.request.waits = (!self.asked.options.wait.is_zero()).then_some(keeps_place && !is_last);
+    async fn send_once(&mut self, stays_queued: bool) -> Result<Response, Error> {
+        let (sent, is_last_attempt) = (Moment::now(), self.give_up.has_passed());
+        self.request.waits =
+            (!self.params.options.wait.is_zero()).then_some(stays_queued && !is_last_attempt);
         let response = match self.acquire().await {
             Ok(Acquisition::Granted(fence, token)) => {
                 let mut term = Term::new(sent, self.request.ttl);
-                // After a slow response, the work must not begin with a lease that seems lost.
+                // The TTL counts from `sent`. After a slow response, renew first, so that the caller does not
+                // start with a lease that is near or past its deadline.
                 if term.is_renewal_due() {
                     match self.locks.renew(&fence, &token).await {
                         Err(Error::LeaseLost) => return Ok(Response::Changed),
@@ -115,7 +121,7 @@ impl<'a> DatabaseRequest<'a> {
                         renewed => term = renewed.unwrap_or(term),
                     }
                 }
-                if let Some(undo) = self.unanswered.take() {
+                if let Some(undo) = self.pending_undo.take() {
                     undo.disarm();
                 }
                 self.locks.states.set_number(&fence, token.number);
@@ -131,13 +137,13 @@ impl<'a> DatabaseRequest<'a> {
             Err(Error::Database(DatabaseError::Conflict(_))) if !self.give_up.has_passed() => {
                 Response::Held(Duration::ZERO)
             }
-            Err(Error::Database(DatabaseError::LockedElsewhere(cause))) if !is_last => {
-                Response::HeldWithoutEnd(cause)
+            Err(Error::Database(DatabaseError::LockedElsewhere(cause))) if !is_last_attempt => {
+                Response::HeldWithoutExpiry(cause)
             }
             Err(error) => return Err(error),
         };
-        match is_last {
-            true => Err(self.locks.held(&self.request.fence).await),
+        match is_last_attempt {
+            true => Err(self.locks.held_error(&self.request.fence).await),
             false => Ok(response),
         }
     }
@@ -149,15 +155,15 @@ impl<'a> DatabaseRequest<'a> {
             self.request.clone(),
             self.place.clone(),
         );
-        let is_undone = self.asked.options.nonce.is_none();
-        let mut undo = is_undone.then(|| Undo::new(undo(self.locks.clone(), request.clone()).boxed()));
+        let needs_undo = self.params.options.nonce.is_none();
+        let mut undo = needs_undo.then(|| Undo::new(undo(self.locks.clone(), request.clone()).boxed()));
         let deadline = queue_deadline();
-        // Also if the caller goes away: the database would execute a dropped request all the same, perhaps
-        // only when the fence is free, and after it was undone.
+        // Finish the request even if this future is dropped. The database would still execute a dropped
+        // request, possibly after the undo, and that lease would stay until it expires.
         let (acquired, undo) = background_release::complete(async move {
             let acquired = with_queue_deadline(deadline, fences.acquire(&request)).await;
-            // A caller that repeats its request waits until then. Otherwise this one could acquire again,
-            // after the caller has released.
+            // Leave the local queue only now, so that a retry waits for this request. Otherwise this request
+            // could acquire the fence again after the caller has released the retry's lease.
             drop(place);
             let is_refused = matches!(
                 acquired,
@@ -172,17 +178,18 @@ impl<'a> DatabaseRequest<'a> {
             (acquired, undo)
         })
         .await;
-        if let Some(earlier) = undo.and_then(|undo| self.unanswered.replace(undo)) {
+        if let Some(earlier) = undo.and_then(|undo| self.pending_undo.replace(undo)) {
             earlier.disarm();
         }
         acquired
     }
 }
 
-/// Repeats a request, which returns the same lease, and releases that.
+/// Undoes a request: sends it again with the same nonce to get its token, and releases that lease.
 async fn undo(locks: Locks, request: AcquireRequest) {
     let (expiry, latest_arrival) = (Moment::now() + request.ttl, Moment::now() + MAX_REQUEST_DELAY);
-    // A lease that the request has acquired keeps its own TTL.
+    // Request the minimum TTL, in case this call acquires a new lease and then fails to release it. In
+    // Postgres, a lease from the original request keeps its own TTL.
     let request = AcquireRequest {
         ttl: *TTL_RANGE.start(),
         waits: request.waits.and(Some(false)),
@@ -192,7 +199,8 @@ async fn undo(locks: Locks, request: AcquireRequest) {
     let release = || async {
         match locks.fences.acquire(&request).await? {
             Acquisition::Granted(fence, token) => locks.release_as(&fence, &token, true).await.map(drop),
-            // The request may still arrive, and would pass when the present holder has released the fence.
+            // The original request may still arrive, and would succeed once the current holder releases the
+            // fence. Return an error, so that the undo is retried.
             Acquisition::NotGranted { number, .. }
                 if number == request.over && !latest_arrival.has_passed() =>
             {

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 
-use super::{DEFAULT_TTL, Lease, LeaseGrant, Locks, OuterLeases, default_label, kind::Acquire};
+use super::{DEFAULT_TTL, Lease, LeaseGrant, Locks, OuterLeases, default_label, kind::AcquireParams};
 use crate::{
     clock::Moment,
     error::{Error, RefusalReason},
@@ -122,25 +122,28 @@ impl Locks {
     pub(super) async fn share_outer(
         &self,
         name: &FenceName,
-        asked: &Acquire,
+        params: &AcquireParams,
     ) -> Result<Option<Lease>, Error> {
         for (fence, token) in OuterLeases::from_environment().innermost_first() {
-            let is_wanted = match asked.kind.slots() {
+            let is_wanted = match params.kind.slots() {
                 Some(limit) => name.slots(limit)?.contains(&fence),
                 None => fence == *name,
             };
             if !is_wanted || !self.is_current(&fence, &token).await? {
                 continue;
             }
-            asked.check()?;
+            params.check()?;
             // A slot is shared once. Further tasks compete for the other slots.
-            let wait = asked.kind.slots().map_or(asked.options.wait, |_| Duration::ZERO);
+            let wait = params
+                .kind
+                .slots()
+                .map_or(params.options.wait, |_| Duration::ZERO);
             match self.queues.first_place(&fence, Moment::now() + wait).await {
                 Some(place) => {
                     let keeper = Keeper::OuterRun(Mutex::new(Some(place)));
-                    return Ok(Some(self.kept_by(keeper, fence, token, asked.options.ttl)));
+                    return Ok(Some(self.kept_by(keeper, fence, token, params.options.ttl)));
                 }
-                None if asked.kind.slots().is_none() => return Err(self.held(&fence).await),
+                None if params.kind.slots().is_none() => return Err(self.held_error(&fence).await),
                 None => {}
             }
         }

@@ -50,14 +50,14 @@ impl LeaseKind {
     }
 }
 
-/// What a client asks for.
+/// The caller's parameters for one acquisition.
 #[derive(Debug, Clone)]
-pub(super) struct Acquire {
+pub(super) struct AcquireParams {
     pub(super) options: AcquireOptions,
     pub(super) kind: LeaseKind,
 }
 
-impl Acquire {
+impl AcquireParams {
     pub(super) fn check(&self) -> Result<(), Error> {
         self.options.check()?;
         if let Some(once) = self.kind.reservation().filter(|once| !ONCE_RANGE.contains(once)) {
@@ -86,7 +86,7 @@ impl Locks {
         options: AcquireOptions,
     ) -> Result<LeaseGrant, Error> {
         let kind = LeaseKind::Plain;
-        self.acquire_fence(fence, &Acquire { options, kind }).await
+        self.acquire_fence(fence, &AcquireParams { options, kind }).await
     }
 
     /// Acquires a lease of any kind without automatic renewal. A job that does not get its lease is skipped.
@@ -105,7 +105,7 @@ impl Locks {
     ) -> Result<Result<LeaseGrant, Skip>, Error> {
         match kind {
             LeaseKind::Plain => self.acquire_grant(fence, options).await.map(Ok),
-            LeaseKind::Once(_) => match self.acquire_fence(fence, &Acquire { options, kind }).await {
+            LeaseKind::Once(_) => match self.acquire_fence(fence, &AcquireParams { options, kind }).await {
                 // An older schema cannot tell the reason.
                 Err(held @ Error::Held { .. }) => {
                     self.read_skip_reason(fence, None).await.map(Err).or(Err(held))

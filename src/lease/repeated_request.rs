@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{AcquireOptions, LeaseGrant, LeaseKind, Locks, kind::Acquire};
+use super::{AcquireOptions, LeaseGrant, LeaseKind, Locks, kind::AcquireParams};
 use crate::{
     clock::Moment,
     database::DatabaseError,
@@ -112,14 +112,14 @@ impl Locks {
         &self,
         service: &Arc<dyn LockService>,
         fence: &FenceName,
-        asked: &Acquire,
+        params: &AcquireParams,
         mut held: Error,
     ) -> Result<LeaseGrant, Error> {
         let (give_up, mut pauses) = (Moment::now() + MAX_EXCHANGE_TIME, Poll::pauses());
-        let mut retry = asked.clone();
+        let mut retry = params.clone();
         retry.options.wait = Duration::ZERO;
         loop {
-            match self.find_occupant(service, fence, &asked.options).await? {
+            match self.find_occupant(service, fence, &params.options).await? {
                 Occupant::OwnLease(grant) => return Ok(grant),
                 Occupant::OtherClient => return Err(held),
                 Occupant::Unknown if give_up.has_passed() => {

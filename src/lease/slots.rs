@@ -5,7 +5,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use super::{AcquireOptions, Lease, LeaseGrant, LeaseKind, Locks, kind::Acquire};
+use super::{AcquireOptions, Lease, LeaseGrant, LeaseKind, Locks, kind::AcquireParams};
 use crate::{
     clock::Moment,
     database::DatabaseError,
@@ -73,12 +73,12 @@ impl Locks {
         let (slots, give_up) = (name.slots(limit)?, Moment::now() + options.wait);
         let wait = options.wait;
         let acquired = if self.service.is_none() && self.fences.has_queue() {
-            let asked = Acquire {
+            let params = AcquireParams {
                 options,
                 kind: LeaseKind::Slot(limit),
             };
             let place = self.queues.place(name);
-            let acquisition = Box::pin(self.acquire_from_database(name, &asked, give_up, place));
+            let acquisition = Box::pin(self.acquire_from_database(name, &params, give_up, place));
             self.admission.run(wait, acquisition).await
         } else {
             let acquisition = Box::pin(self.poll_slots(name, &slots, &options, give_up));

@@ -137,8 +137,8 @@ impl Locks {
             let has_token = fence.is_held || fence.service == service.name() && fence.expires_in.is_some();
             has_token && fence.holder_outside(service.name()).is_none()
         };
-        let asked: Vec<_> = fences.iter_mut().filter(may_be_locked).collect();
-        let update = stream::iter(asked).for_each_concurrent(MAX_STATUS_REQUESTS, |fence| async {
+        let queried: Vec<_> = fences.iter_mut().filter(may_be_locked).collect();
+        let update = stream::iter(queried).for_each_concurrent(MAX_STATUS_REQUESTS, |fence| async {
             let _ = self.update_lock(fence).await;
         });
         let _ = timeout(LIST_TIMEOUT, update).await;
@@ -199,7 +199,7 @@ impl Locks {
     }
 
     /// The error for a fence that another client holds or has reserved.
-    pub(super) async fn held(&self, fence: &FenceName) -> Error {
+    pub(super) async fn held_error(&self, fence: &FenceName) -> Error {
         let holder = match &self.service {
             Some(service) => timeout(DATABASE_RENEWAL_TIMEOUT, service.status(fence)).await,
             None => timeout(DATABASE_RENEWAL_TIMEOUT, self.read_status(fence)).await,
@@ -209,29 +209,30 @@ impl Locks {
             fence: fence.clone(),
             holder: holder.map(Box::new),
         };
-        self.unless_obstacle(fence, held).await
+        self.prefer_holder_conflict(fence, held).await
     }
 
-    /// Returns the error for an obstacle instead of this one, if there is one: it may outlast the lock.
-    pub(super) async fn unless_obstacle(&self, fence: &FenceName, held: Error) -> Error {
-        match timeout(DATABASE_RENEWAL_TIMEOUT, self.obstacle(fence)).await {
-            Ok(Ok(Some(obstacle))) => obstacle,
+    /// Returns the fence's [`Locks::holder_conflict`] if it has one, and otherwise `held`. The conflict tells
+    /// the caller more, because it may outlast the lock.
+    pub(super) async fn prefer_holder_conflict(&self, fence: &FenceName, held: Error) -> Error {
+        match timeout(DATABASE_RENEWAL_TIMEOUT, self.read_holder_conflict(fence)).await {
+            Ok(Ok(Some(conflict))) => conflict,
             _ => held,
         }
     }
 
-    /// Reads the fence, and returns [`Locks::obstacle_in`] it.
-    pub(super) async fn obstacle(&self, fence: &FenceName) -> Result<Option<Error>, Error> {
+    /// Reads the fence's row, and returns its [`Locks::holder_conflict`].
+    pub(super) async fn read_holder_conflict(&self, fence: &FenceName) -> Result<Option<Error>, Error> {
         Ok(self
             .fences
             .fence(fence)
             .await?
-            .and_then(|found| self.obstacle_in(&found)))
+            .and_then(|found| self.holder_conflict(&found)))
     }
 
-    /// Returns the error for what keeps even the holder of the lock from the fence: a reservation, or a living
-    /// lease of another service.
-    pub(super) fn obstacle_in(&self, found: &Fence) -> Option<Error> {
+    /// Returns [`Error::Held`] if the fence has a conflicting holder: a reservation, or an unexpired lease of
+    /// another lock service. Either one denies the token even to a client that holds the lock.
+    pub(super) fn holder_conflict(&self, found: &Fence) -> Option<Error> {
         let holder = found
             .reservation()
             .or_else(|| found.holder_outside(self.service_name()))?;
