@@ -1,7 +1,7 @@
 //! Local queue: the waiters of this process for the same fence.
 //!
-//! Only the first waiter sends requests to the lock service, so a thousand waiters cost the service as much as one. The others wait in the
-//! order of their arrival.
+//! Only the first waiter sends requests to the lock service, so a thousand waiters cost the service as much
+//! as one. The others wait in the order of their arrival.
 
 use std::{
     collections::HashMap,
@@ -15,7 +15,7 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 use super::admission;
 use crate::{clock::Moment, name::FenceName, retry::Backoff};
 
-/// Pauses between two attempts, where the lock service does not notify the next waiter. They double from the first to the second.
+/// Bounds of the exponential backoff between two polls, for lock services that do not notify the next waiter.
 const FIRST_POLL_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_POLL_PAUSE: Duration = Duration::from_millis(250);
 
@@ -41,7 +41,8 @@ pub struct QueuePlace {
 }
 
 impl LocalQueues {
-    /// Waits until the caller is the first waiter of the fence in this process. Returns `None` if that takes until `give_up`.
+    /// Waits until the caller is the fence's first waiter in this process. Returns `None` if the deadline
+    /// `give_up` passes first.
     ///
     /// # Cancel safety
     /// Yes: the waiter leaves the queue.
@@ -57,7 +58,7 @@ impl LocalQueues {
         Some(place)
     }
 
-    /// Returns a place beside the queue, for a client that has the lock already.
+    /// Joins the queue without waiting to be first, for example for a retry that already holds the lock.
     pub fn place(&self, fence: &FenceName) -> QueuePlace {
         QueuePlace {
             queues: self.clone(),
@@ -96,7 +97,7 @@ impl LocalQueues {
 }
 
 impl QueuePlace {
-    /// Returns the polling for a lock service that does not notify the next waiter.
+    /// Returns a [`Poll`] whose pauses end early when this process releases the fence.
     pub fn poll(&self) -> Poll {
         let released = self.queue.as_ref().map(|queue| queue.released.clone());
         Poll(released.unwrap_or_default())
@@ -116,7 +117,7 @@ impl Drop for QueuePlace {
     }
 }
 
-/// Pauses between attempts to acquire a lock.
+/// An interruptible sleep between attempts to acquire a lock.
 #[derive(Debug, Clone, Default)]
 pub struct Poll(Arc<Notify>);
 
@@ -162,17 +163,20 @@ impl Poll {
         }
     }
 
-    /// Returns the pauses between attempts, with jitter, so that waiters of several processes do not poll at the same moment.
+    /// Returns the backoff between attempts. It has jitter, so that waiters of several processes do not poll
+    /// at the same moment.
     pub fn pauses() -> Backoff {
         Backoff::new(FIRST_POLL_PAUSE, LONGEST_POLL_PAUSE)
     }
 
-    /// Like [`Poll::pauses`], for a waiter in the database's queue. Its turn may be a millisecond away.
+    /// Like [`Poll::pauses`], for a waiter in the database's queue. The backoff starts lower, because the
+    /// waiter may reach the head of that queue within a millisecond.
     pub(crate) fn queue_pauses() -> Backoff {
         Backoff::new(Duration::from_millis(1), LONGEST_POLL_PAUSE)
     }
 
-    /// Waits for the end of a pause, or for a release in this process. The acquisition gives up its turn.
+    /// Sleeps for `pause`, or until this process releases the fence. Unless `pause` is zero, the acquisition
+    /// gives up its admission turn, so that others can run meanwhile.
     pub async fn pause(&self, pause: Duration) {
         if !pause.is_zero() {
             admission::give_up_turn();

@@ -1,17 +1,18 @@
 //! An adaptive concurrency limit: how many attempts may run at a time.
 //!
-//! The *baseline* is the duration of a probe at the lowest limit. Sending less could not remove that delay,
-//! so it counts as distance. Each later probe is compared with the baseline:
+//! The *baseline* is the duration of a probe at the minimum limit. This process cannot reduce that delay by
+//! sending less, so it counts as network latency, not as queueing. Each later probe is compared with the
+//! baseline:
 //!
 //! | probes | conclusion | limit |
 //! | --- | --- | --- |
 //! | one is near the baseline | the servers have no queue | grows |
-//! | one is slower or faster | the delay may only vary | stays |
+//! | one is slower or faster | it may be jitter | stays |
 //! | all of a window are slower | the servers are overloaded | falls |
 //! | all of a window are faster | the limit has grown on a wrong baseline | falls, and so does the baseline |
 //!
-//! The duration of attempts would be no such signal, because a takeover also waits for the last holder's
-//! transactions.
+//! The duration of the attempts themselves would not show an overload, because a takeover also waits for the
+//! last holder's transactions.
 
 use std::time::Duration;
 
@@ -20,17 +21,18 @@ use super::probe::{PROBE_PAUSE, Sample};
 /// The queueing delay to aim at. A quarter of the baseline is added, because slow responses vary more.
 const TARGET_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a deviation must last. Two baselines are added, so that a window has several probes.
+/// How long probes must deviate from the baseline before the limit falls. Twice the baseline is added, so
+/// that a window has several probes.
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// If no probe is faster than this, a server counts as distant.
-const NEAR: Duration = Duration::from_millis(200);
+const MAX_NEAR_LATENCY: Duration = Duration::from_millis(200);
 
-/// A longer delay may well be the queue of other processes. If each took that for distance at once, they
-/// would raise their limits in turn.
-const FAR: Duration = Duration::from_secs(1);
+/// A baseline that rises above this needs confirmation, because the delay may be queueing that other
+/// processes cause. If each process took that for network latency, they would all keep raising their limits.
+const MAX_PLAUSIBLE_LATENCY: Duration = Duration::from_secs(1);
 
-/// So many probes at the lowest limit confirm a baseline that has risen above [`FAR`].
+/// The number of probes at the minimum limit that confirm a baseline above [`MAX_PLAUSIBLE_LATENCY`].
 const PROBES_TO_CONFIRM: u32 = 5;
 
 /// Bounds the queue that many processes can build together. At a longer delay, an attempt of several round
@@ -67,7 +69,7 @@ pub(super) struct ConcurrencyLimit {
     was_overloaded: bool,
 }
 
-/// The latest probes, as far as all deviate from the baseline in the same direction.
+/// The latest consecutive probes that deviate from the baseline in the same direction.
 #[derive(Debug, Default)]
 struct Window {
     is_slower: bool,
@@ -95,7 +97,7 @@ impl ConcurrencyLimit {
         self.limit
     }
 
-    /// Adjusts the limit to a probe under this load.
+    /// Adjusts the limit after a probe that ran under `load`.
     pub(super) fn update(&mut self, sample: Sample, load: Load) {
         self.fastest = self.fastest.min(sample.response_time);
         let baseline = match self.baseline {
@@ -110,8 +112,8 @@ impl ConcurrencyLimit {
             let was_slower = std::mem::take(&mut self.window).is_slower;
             let is_recovering = self.was_overloaded && (was_slower || load.running > self.limit);
             if load.waiting > 0 && !is_recovering {
-                // The probe has tested only the attempts that ran. A limit far above the demand would stay
-                // untested until a larger crowd comes.
+                // Grow from the number of running attempts, because the probe has tested only that load. Cap
+                // the growth by the demand, or the next larger burst would start with an untested limit.
                 let grown = scale(load.running, self.last_factor).min(2 * (self.limit + load.waiting));
                 self.limit = self.limit.max(grown);
             }
@@ -125,24 +127,27 @@ impl ConcurrencyLimit {
         self.limit = scale(self.limit.min(load.running), self.last_factor).max(self.min);
         if self.window.is_slower {
             self.was_overloaded = true;
-            // The delay depends on the load, so a very long one was no distance.
-            self.set_baseline(baseline.min(FAR));
+            // The delay depends on the load, so a very long baseline was queueing, not network latency.
+            self.set_baseline(baseline.min(MAX_PLAUSIBLE_LATENCY));
         } else {
             self.set_baseline(self.window.slowest);
             self.window = Window::default();
         }
     }
 
-    /// Prepares for the next crowd. Only a distant server whose delay was steady keeps its limit and its
-    /// baseline. A near one gets back to its limit within a moment, and may have less capacity by then.
-    pub(super) fn end_crowd(&mut self) {
-        if self.limit == self.min || self.fastest <= NEAR || self.has_deviated {
+    /// Resets the limit and the baseline after a burst of acquisitions, because the server may have less
+    /// capacity at the next one. Both are kept for a distant server with steady latency, whose limit would
+    /// take long to grow again.
+    pub(super) fn end_burst(&mut self) {
+        if self.limit == self.min || self.fastest <= MAX_NEAR_LATENCY || self.has_deviated {
             *self = Self::new(self.min);
         } else {
             self.last_factor = 1.0;
         }
     }
 
+    /// Sets the baseline from a probe at the minimum limit. It stays capped at `trusted_baseline` until
+    /// enough consecutive probes confirm a longer one.
     fn measure_baseline(&mut self, response_time: Duration) -> Duration {
         let needs_confirmation =
             response_time > self.trusted_baseline && self.confirmations < PROBES_TO_CONFIRM;
@@ -157,8 +162,8 @@ impl ConcurrencyLimit {
         baseline
     }
 
-    /// Just after an overload, the baseline can include the rest of its queue. Faster probes near the lowest
-    /// limit take that out.
+    /// Lowers the baseline if a probe near the minimum limit is faster. A baseline that was measured just
+    /// after an overload can include the remaining queueing delay.
     fn refine_baseline(&mut self, baseline: Duration, sample: Sample, load: Load) -> Duration {
         if !self.was_overloaded || load.running > 3 * self.min {
             return baseline;
@@ -170,16 +175,17 @@ impl ConcurrencyLimit {
 
     fn set_baseline(&mut self, baseline: Duration) {
         self.baseline = Some(baseline);
-        self.trusted_baseline = baseline.max(FAR);
+        self.trusted_baseline = baseline.max(MAX_PLAUSIBLE_LATENCY);
     }
 
-    /// Each step costs a round trip, so the steps are larger for a distant server. They get there gradually,
-    /// because a small step that has caused no delay proves little.
+    /// Returns the largest factor by which one probe may raise the limit. Each step costs a round trip, so a
+    /// distant server gets larger steps. The factor grows gradually, because a small step that has caused no
+    /// delay does not show that a large one is safe.
     fn max_factor(&self) -> f64 {
         if self.was_overloaded {
             return CAUTIOUS_FACTOR;
         }
-        let distance = self.fastest.div_duration_f64(NEAR).max(1.0);
+        let distance = self.fastest.div_duration_f64(MAX_NEAR_LATENCY).max(1.0);
         let gradual = self.last_factor.powi(2).clamp(CAUTIOUS_FACTOR, MAX_FACTOR);
         gradual.min(MAX_FACTOR_IF_NEAR * distance)
     }

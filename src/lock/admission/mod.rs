@@ -1,14 +1,14 @@
-//! Admission control: acquisitions take turns, so that a crowd of them costs no holder its lease.
+//! Admission control: limits concurrent acquisitions, so that a burst of them cannot starve renewals.
 //!
 //! Renewals share the servers with acquisitions. If a thousand acquisitions began at once, each renewal would
 //! wait behind them, and each lost lease would bring one more acquisition. So an acquisition sends requests
-//! only while it has a *turn*:
+//! only while it has a *turn*, which is a permit of a semaphore:
 //!
 //! - Turns are given in the order of arrival. Renewals, releases and writes need none.
 //! - A turn lasts for a whole attempt, so that an attempt which has begun also finishes.
 //! - A waiter gives its turn up while it waits for a holder, and takes a new one for each poll.
 //!
-//! The number of turns follows the servers: see [`ConcurrencyLimit`].
+//! The number of turns adapts to the servers' latency: see [`ConcurrencyLimit`].
 
 mod concurrency_limit;
 mod probe;
@@ -32,7 +32,7 @@ use crate::{
     error::Error,
 };
 
-/// So many attempts may always run at a time, and need no probes.
+/// The minimum concurrency limit. Up to this many concurrent attempts, no probes are sent.
 pub(crate) const MIN_LIMIT: usize = 8;
 
 /// The detail of [`Error::LockServiceUnavailable`] for an acquisition that got no turn.
@@ -52,23 +52,24 @@ pub(crate) struct Admission {
 
 struct State {
     limit: ConcurrencyLimit,
-    /// The turns that exist. They exceed a limit that has just fallen, until enough attempts have ended.
+    /// The number of turns, free or in use. After the limit is lowered, this exceeds it until enough attempts
+    /// have finished.
     turns: usize,
     /// The acquisitions that have a turn, or wait for one.
     demand: usize,
     /// Whether [`Admission::regulate`] is running.
-    is_regulated: bool,
-    /// Whether an attempt has ended, so that the connections are open.
+    is_regulator_running: bool,
+    /// Whether any attempt has finished, which suggests that the connections are already open.
     is_warm: bool,
 }
 
-/// An acquisition, as the task that runs it knows it.
+/// The task-local state of one acquisition. A spawned task does not inherit it.
 struct Acquisition {
     admission: Arc<Admission>,
-    /// When it stops waiting for a holder.
-    wait_end: Moment,
-    /// When it stops waiting for a turn.
-    deadline: Moment,
+    /// When the acquisition stops waiting for the holder to release the fence.
+    wait_deadline: Moment,
+    /// When the acquisition stops waiting for a turn.
+    turn_deadline: Moment,
     turn: Mutex<Option<Turn>>,
 }
 
@@ -90,10 +91,11 @@ pub(crate) async fn take_turn() -> Result<(), Error> {
     if acquisition.turn.lock().is_none() {
         let admission = &acquisition.admission;
         let must_wait = admission.free.available_permits() == 0;
-        let time_left = acquisition.deadline.remaining();
+        let time_left = acquisition.turn_deadline.remaining();
         let queued = Instant::now();
         let turn = timeout(time_left, Turn::wait(admission)).await.ok();
-        // After a stall, the turn and the timeout come together. The whole queue would begin its attempts.
+        // After the process has stalled, the permit and the timer can both be ready, and `timeout` prefers
+        // the permit. Check the time again, or every timed-out waiter would still start its attempt.
         let is_late = must_wait && queued.elapsed() > time_left;
         let turn = turn.filter(|_| !is_late).ok_or_else(|| admission.overloaded())?;
         *acquisition.turn.lock() = Some(turn);
@@ -117,7 +119,7 @@ impl Admission {
                 limit: ConcurrencyLimit::new(min_limit),
                 turns: min_limit,
                 demand: 0,
-                is_regulated: false,
+                is_regulator_running: false,
                 is_warm: false,
             }),
         })
@@ -134,13 +136,14 @@ impl Admission {
         let context = ACQUISITION.try_with(Arc::clone).unwrap_or_else(|_| {
             Arc::new(Acquisition {
                 admission: self.clone(),
-                wait_end: Moment::now() + wait,
-                // In a gateway, this leaves the attempt a ninth of `lease_timeout`.
-                deadline: Moment::now() + wait + request_timeout() * 4 / 3,
+                wait_deadline: Moment::now() + wait,
+                // A gateway's request timeout is 2/3 of `lease_timeout`. So queueing may take 8/9 of
+                // `lease_timeout`, which leaves 1/9 for the attempt.
+                turn_deadline: Moment::now() + wait + request_timeout() * 4 / 3,
                 turn: Mutex::default(),
             })
         });
-        with_queue_deadline(context.wait_end, ACQUISITION.scope(context, acquisition))
+        with_queue_deadline(context.wait_deadline, ACQUISITION.scope(context, acquisition))
     }
 
     /// Returns the number of acquisitions that wait for a turn.
@@ -170,7 +173,7 @@ impl Admission {
     /// Probes the servers and adjusts the limit, for as long as the demand exceeds the lowest limit.
     async fn regulate(&self) {
         let is_warm = self.state.lock().is_warm;
-        // The time for connecting and logging in would make a near server look like a distant one.
+        // Discard the first probe. It includes connecting and logging in, which would inflate the baseline.
         if !is_warm {
             (self.probe)().await;
         }
@@ -187,7 +190,7 @@ impl Admission {
             self.change_limit(|limit| limit.update(sample, Load { running, waiting }));
             sleep(PROBE_PAUSE).await;
         }
-        self.change_limit(ConcurrencyLimit::end_crowd);
+        self.change_limit(ConcurrencyLimit::end_burst);
     }
 
     fn change_limit(&self, change: impl FnOnce(&mut ConcurrencyLimit)) {
@@ -205,7 +208,7 @@ impl Admission {
     /// Starts the task that adjusts the limit, if it is needed and not running.
     fn start_regulator(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        if state.demand <= self.min_limit || std::mem::replace(&mut state.is_regulated, true) {
+        if state.demand <= self.min_limit || std::mem::replace(&mut state.is_regulator_running, true) {
             return;
         }
         drop(state);
@@ -226,19 +229,19 @@ impl fmt::Debug for Admission {
     }
 }
 
-/// Marks the end of [`Admission::regulate`], also if its runtime ends.
+/// Clears `is_regulator_running` on drop, so also if the runtime shuts down during [`Admission::regulate`].
 struct Regulator(Arc<Admission>);
 
 impl Drop for Regulator {
     fn drop(&mut self) {
-        self.0.state.lock().is_regulated = false;
+        self.0.state.lock().is_regulator_running = false;
     }
 }
 
 /// A turn, or the position in the queue for one, until it is dropped.
 struct Turn {
     admission: Arc<Admission>,
-    has_begun: bool,
+    has_permit: bool,
 }
 
 impl Turn {
@@ -246,12 +249,12 @@ impl Turn {
         admission.state.lock().demand += 1;
         let mut turn = Self {
             admission: admission.clone(),
-            has_begun: false,
+            has_permit: false,
         };
         admission.start_regulator();
         let permit = admission.free.acquire().await;
         permit.expect("the semaphore is never closed").forget();
-        turn.has_begun = true;
+        turn.has_permit = true;
         turn
     }
 }
@@ -260,7 +263,7 @@ impl Drop for Turn {
     fn drop(&mut self) {
         let mut state = self.admission.state.lock();
         state.demand -= 1;
-        if self.has_begun {
+        if self.has_permit {
             state.is_warm = true;
             if state.turns > state.limit.get() {
                 state.turns -= 1;

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 /// The pause between two probes. It lets the attempts that were just admitted reach the servers first.
 pub(super) const PROBE_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often a probe checks that this process is running.
+/// How often a probe wakes up to detect a stall of this process. A late wake-up shows the stall's length.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends a request along the path of an acquisition, and returns whether it has succeeded.
@@ -18,8 +18,8 @@ pub(crate) type Probe = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sample {
     pub(super) duration: Duration,
-    /// The part of the duration that can be due to distance. Neither a timeout nor a stall of this process
-    /// is.
+    /// The estimate of the network latency: `duration` minus the longest stall of this process. Zero if the
+    /// probe has failed, so that a timeout does not raise the baseline.
     pub(super) response_time: Duration,
 }
 

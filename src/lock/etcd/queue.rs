@@ -55,7 +55,7 @@ impl EtcdLocks {
         request: &LockRequest,
         session: &EtcdSession,
     ) -> Result<(QueueKey, Option<QueueKey>), EtcdError> {
-        let queue = self.queue(&request.fence);
+        let queue = self.queue_prefix(&request.fence);
         let key = format!("{queue}{:x}", session.lease).into_bytes();
         let value = LockValue::new(request, session);
         let put = || value.put(&key, session);
@@ -190,7 +190,7 @@ impl EtcdLocks {
         let earlier = sorted(SortOrder::Descend).with_max_create_revision(key.create_revision - 1);
         let gets = [
             (key.key.clone(), Some(GetOptions::new().with_keys_only())),
-            (self.queue(fence).into_bytes(), Some(earlier)),
+            (self.queue_prefix(fence).into_bytes(), Some(earlier)),
         ];
         let [own, mut earlier] = self.reads.read(gets, Priority::Acquisition).await?;
         let exists = own
