@@ -100,7 +100,7 @@ pub(super) async fn listen(
         missed: 0,
     };
     let greeting = sse::Event::default().retry(RECONNECT_DELAY).comment("listening");
-    // With an id at once, a client can resume even if it never receives an event.
+    // Send an event id at once, so that a client can resume even if it never receives an event.
     let first_id = heartbeat(listener.position);
     let missed = last_id.filter(|id| !id.is_before(now)).map(|_| missed_event());
     let draining = gateway.closing.clone().cancelled_owned();
@@ -161,7 +161,7 @@ struct Listener {
     published: watch::Receiver<()>,
     filter: EventFilter,
     position: EventId,
-    /// Number of the last event that the client knows to have missed.
+    /// The number of the last dropped event for which the client has been sent `missed`.
     missed: u64,
 }
 

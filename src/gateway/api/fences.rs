@@ -83,7 +83,7 @@ pub(super) async fn list(
     check_names(&query.prefix, &query.after)?;
     let limit = page_limit(query.limit.as_deref())?;
     let filter = readable_names(&client, &query.prefix, &query.search)?;
-    // Both states together are all fences.
+    // Setting both `held` and `free`, or neither, lists all fences.
     let is_held = (query.held != query.free).then_some(query.held);
     // One more, to know whether there is a next page.
     let mut fences = if is_held.is_none() && query.search.is_empty() {
@@ -121,8 +121,8 @@ pub(super) fn readable_names(client: &Principal, prefix: &str, search: &str) -> 
     Ok(filter)
 }
 
-/// Returns up to `limit` fences that the client may read. The database is asked for these only, so a page
-/// takes no longer because of others.
+/// Returns up to `limit` fences that the client may read. It queries only the client's name patterns, so
+/// other fences do not slow the page down.
 async fn readable_fences(
     gateway: &Gateway,
     client: &Principal,

@@ -88,7 +88,7 @@ pub(super) fn parse_call_operation(
     client: &Principal,
 ) -> Result<FunctionCall, ApiError> {
     let fence = request.fence.parse()?;
-    // Before the function, whose name is only for clients with a right.
+    // Authorize before the lookup, so that an unauthorized client cannot learn which functions are served.
     client.require(&[Right::Write], &fence)?;
     let function = served_function(config, &request.function, &fence)?;
     let arguments = request.arguments.as_deref().map_or("{}", |json| json.get());

@@ -99,7 +99,7 @@ impl Gateway {
         }
     }
 
-    /// Returns what a client may know of the servers. An error may contain an address or a login.
+    /// Returns the servers' health. Only admins see the errors, which may contain an address or a user name.
     pub(super) fn servers_for(&self, client: &Principal, report: &HealthReport) -> Vec<ServerHealth> {
         let is_admin = client.rights().include_all_fences(Right::Admin);
         let redact = |problem: &String| {

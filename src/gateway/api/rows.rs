@@ -40,7 +40,8 @@ const JSON_LINES: [&str; 4] = [
     "application/x-jsonlines",
 ];
 
-/// JSON Lines with one row are a write of one row, and a write of many.
+/// The response to a write of one row. After an insert from JSON Lines it also has the counts of a bulk
+/// write, so that clients find them for any number of lines.
 #[derive(Serialize)]
 struct CountedRow {
     #[serde(flatten)]
@@ -79,7 +80,8 @@ impl FromRequestParts<Arc<Gateway>> for RowWriteRequest {
         }
         let client = Principal::from_request_parts(parts, gateway).await?;
         let mut preferences = Preferences::of(&parts.headers)?;
-        // A preference that is not applied is no error, and the response shows it.
+        // Returning rows needs the right to read. Without it, the preference is ignored, and the response has
+        // no `Preference-Applied` header.
         preferences.returns_rows &= client.has(Right::Read, &fence);
         let on_conflict = row_query::parse_on_conflict(parts.uri.query().unwrap_or_default())?;
         if on_conflict.is_some() && preferences.resolution.is_none() {
@@ -318,7 +320,8 @@ pub(super) async fn put(write: RowWriteRequest, PlainBody(body): PlainBody) -> R
 )]
 pub(super) async fn patch(write: RowWriteRequest, PlainBody(body): PlainBody) -> Result<Response, ApiError> {
     let (columns, permit) = write.read_columns(body).await?;
-    // RFC 7396 would keep the other members of an object. For all other values it means the same.
+    // A merge patch (RFC 7396) merges nested objects, but this route replaces whole columns. Reject an
+    // object, whose other members would be lost silently.
     if write.media_type == MERGE_PATCH
         && let Some((name, _)) = columns
             .members()
@@ -357,7 +360,7 @@ pub(super) fn parse_row_operation(
     client: &Principal,
 ) -> Result<RowOperation, ApiError> {
     let fence = request.fence.parse()?;
-    // Before the table, whose name is only for clients with a right.
+    // Authorize before the lookup, so that an unauthorized client cannot learn which tables are served.
     client.require(&[Right::Write], &fence)?;
     let value = request.value.as_deref().map(|value| value.get().as_bytes());
     if value.is_some_and(|value| value.len() > config.max_value) {
@@ -417,7 +420,7 @@ pub(super) fn json_response(json: impl IntoResponse) -> Response {
     (headers, json).into_response()
 }
 
-/// Responds with the result of a write, whose memory counts until the client has read it.
+/// Responds with the result of a write. It counts against the memory limit until the client has read it.
 pub(super) fn write_result(gateway: &Gateway, json: String) -> Response {
     json_response(Bytes::from_owner(gateway.body_memory.results.count(json)))
 }

@@ -18,7 +18,7 @@ use crate::gateway::{
 /// Authenticates the client of a request, and checks that no other web site sent it. Adds the
 /// [`AuthenticatedClient`] to the request.
 pub(super) fn authenticate(gateway: &Gateway, request: &mut Request) -> Result<Principal, ApiError> {
-    let authenticated = check(gateway, request)?;
+    let authenticated = identify_client(gateway, request)?;
     let client = authenticated.client.clone();
     // No handler needs the credential.
     request.headers_mut().remove(header::AUTHORIZATION);
@@ -26,7 +26,7 @@ pub(super) fn authenticate(gateway: &Gateway, request: &mut Request) -> Result<P
     Ok(client)
 }
 
-fn check(gateway: &Gateway, request: &Request) -> Result<AuthenticatedClient, ApiError> {
+fn identify_client(gateway: &Gateway, request: &Request) -> Result<AuthenticatedClient, ApiError> {
     let Some(authentication) = &gateway.config.authentication else {
         gateway.own_origin.check_host(request)?;
         gateway.own_origin.check_origin(request)?;
@@ -35,7 +35,8 @@ fn check(gateway: &Gateway, request: &Request) -> Result<AuthenticatedClient, Ap
     let tls = request.extensions().get::<Arc<TlsInfo>>();
     match authentication.authenticate(request.headers(), tls.map(Arc::as_ref)) {
         Ok(authenticated) => {
-            // Browsers send certificates by themselves, but never an Authorization header.
+            // Prevent cross-site request forgery. A browser attaches a client certificate automatically, but
+            // not a bearer token, so only requests without that header need the check.
             if !request.headers().contains_key(header::AUTHORIZATION) {
                 gateway.own_origin.check_origin(request)?;
             }

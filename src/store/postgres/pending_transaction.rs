@@ -1,4 +1,4 @@
-//! The writes of one request: all of them, or none.
+//! The transaction that applies the writes of one request atomically.
 //!
 //! The claim of the idempotency key comes first, then the records, then the rows and calls in the order
 //! of their operations. The first statement that writes also enters the fences.
@@ -70,7 +70,8 @@ impl Request for PendingTransaction<'_> {
             Err(error) if error.is_outcome_unknown() => return Err(error),
             Err(error) => error,
         };
-        // A request that was committed gets its answer, whatever is wrong with its token or its rows by now.
+        // If an earlier request with this idempotency key has committed, replay its response, even if the
+        // token is stale or the rows have changed by now.
         if let Some(key) = &self.key {
             if !session.roll_back().await {
                 return Err(match error.cause() {
@@ -82,7 +83,8 @@ impl Request for PendingTransaction<'_> {
                 return Ok(outcome);
             }
         }
-        // A holder that has lost its lease has to learn that first, whatever else is wrong with its request.
+        // A stale token takes precedence over other errors, because the holder must learn that it has lost
+        // its lease. These errors can hide a stale token, so check the tokens separately.
         let may_be_stale = match error.cause() {
             StoreError::Row(RowError::Absent | RowError::Condition { .. }) => false,
             cause => matches!(
@@ -99,14 +101,16 @@ impl Request for PendingTransaction<'_> {
     }
 
     async fn refusal_after_takeover(&self, pool: &PrimaryPool) -> Option<StoreError> {
-        // A stale token does not prove that no earlier request with the same key was committed.
+        // A refusal tells the client that nothing was written. Do not report one if an earlier request with
+        // the same idempotency key may have committed.
         if let Some(key) = &self.key
             && !key.is_unused(pool).await
         {
             return None;
         }
         for (fence, token) in &self.transaction.tokens {
-            // The new holder terminates the writers first, and keeps this lock until it has committed.
+            // Wait until the takeover has committed, or the old token would still look current. The new
+            // holder terminates the writers before its commit, and holds this lock until then.
             let takeover = || {
                 sqlx::query("select from pg_advisory_xact_lock(fencegate.takeover_lock($1))")
                     .bind(&token.hash[..])
@@ -191,7 +195,8 @@ impl<'a> PendingTransaction<'a> {
         Ok(())
     }
 
-    /// Returns whether the request's statement can commit by itself, because it fails unless all is right.
+    /// Returns whether the request can run in autocommit. That requires a single statement that does all its
+    /// own checks, and raises an error if one fails.
     fn is_single_statement(&self, definitions: &Definitions) -> bool {
         let operations = &self.transaction.operations[..];
         matches!(operations, [Operation::Row(row)] if definitions.is_self_contained(&row.table))
@@ -199,7 +204,8 @@ impl<'a> PendingTransaction<'a> {
 
     /// Begins a transaction, and claims the key in the same round trip.
     async fn begin(&self, session: &mut RequestSession) -> Result<(), StoreError> {
-        // The role's isolation level is for the user's SQL. Records are locked, and need none.
+        // The user's tables and functions get the role's default isolation level. Records are protected by
+        // row locks, so read committed is enough for them.
         let begin = if self.transaction.has_rows() {
             "begin"
         } else {
@@ -216,8 +222,9 @@ impl<'a> PendingTransaction<'a> {
         }
         let begun = session.begin(begin, &statements).await;
         begun.map_err(|error| match classify_own(error) {
-            // The claim waits only briefly. The search for a stored answer then waits until an upgrade has
-            // unlocked the table, and the next attempt succeeds.
+            // The claim has a short lock timeout, which a schema upgrade can exceed. Report a conflict, so
+            // that the runner retries. Before that retry, the lookup of a stored response waits until the
+            // table is unlocked.
             StoreError::Locked => DatabaseError::Conflict("the idempotency key was locked".into()).into(),
             error => error,
         })

@@ -8,7 +8,7 @@ use sqlx::{
     query::Query,
 };
 
-use super::queued_write::{Obstacle, QueuedWrite};
+use super::queued_write::{Blocker, QueuedWrite};
 use crate::{
     database::{DatabaseError, postgres::column},
     error::{Refusal, RefusalReason},
@@ -217,14 +217,14 @@ impl<'a> BatchAnswer<'a> {
     }
 
     /// Answers the writes. Returns those that cannot go on.
-    pub(super) fn send(self, batch: Batch) -> Vec<(Obstacle, QueuedWrite)> {
+    pub(super) fn send(self, batch: Batch) -> Vec<(Blocker, QueuedWrite)> {
         let mut blocked = Vec::new();
         for (index, record) in batch.records.into_iter().enumerate() {
             if self.busy.contains(&record.token) {
                 let writes = record.writes.into_iter();
                 blocked.extend(writes.map(|queued| ((queued.write.fence.clone(), None), queued)));
             } else if self.contended.contains(&index) {
-                blocked.extend(record.writes.into_iter().map(QueuedWrite::behind_lock));
+                blocked.extend(record.writes.into_iter().map(QueuedWrite::blocked_by_record));
             } else if let Some(&(reason, current)) = self.refused.get(&record.token) {
                 for queued in record.writes {
                     let Write { fence, token, .. } = &queued.write;

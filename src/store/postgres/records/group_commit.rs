@@ -1,10 +1,11 @@
-//! Group commit: writes that arrive while a commit is under way are collected, written by one statement, and
-//! answered one by one.
+//! Group commit: writes that arrive during a commit are collected, and written by one statement. Each write
+//! gets its own result.
 //!
-//! However many clients wait, Postgres makes only so many commits a second. There is no timer: a write that
-//! arrives while nothing is under way is sent at once.
+//! Batching raises the throughput, because Postgres can make only a limited number of commits a second. There
+//! is no timer: if no batch is running, a write is sent at once.
 //!
-//! Writes that cannot go on do not hold up the others. They wait in memory, and are tried again and again.
+//! A write is *blocked* if its record is locked, or its fence's token is being replaced. Blocked writes are
+//! *parked* in memory, so that they do not delay the others, and are retried until their timeout.
 
 use std::{
     collections::{BTreeMap, HashSet, VecDeque},
@@ -22,7 +23,7 @@ use tracing::Instrument;
 
 use super::{
     batch::{Batch, BatchAnswer},
-    queued_write::{Obstacle, QueuedWrite},
+    queued_write::{Blocker, QueuedWrite},
 };
 use crate::{
     SPAN_TARGET,
@@ -39,19 +40,20 @@ const MAX_BATCH_WRITES: usize = 512;
 /// The most bytes of values in a batch, unless a single value is larger.
 const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
 
-/// Writes that wait for a batch, before more are refused.
+/// The capacity of the queue. Further writes fail with [`DatabaseError::Overloaded`].
 const MAX_QUEUED_WRITES: usize = 8192;
 
-/// The shortest pause before another attempt at writes that cannot go on.
+/// The shortest pause between two retries of blocked writes.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
-/// A batch that takes longer goes on by itself, and the next one is written.
-const SLOW_BATCH: Duration = Duration::from_secs(1);
+/// A batch that takes longer moves to a background task, and the next batch starts on another connection.
+const SLOW_BATCH_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// The most slow batches, each on a separate connection. Further ones hold up the next batch.
 const MAX_SLOW_BATCHES: usize = 6;
 
-/// Sends writes to the worker. It ends after this is dropped, when its queue is empty.
+/// The handle that queues writes for the [`Worker`]. After the handle is dropped, the worker finishes the
+/// remaining writes and exits.
 pub(crate) struct GroupCommit {
     pool: PrimaryPool,
     queue: OnceLock<mpsc::Sender<QueuedWrite>>,
@@ -106,14 +108,16 @@ struct Worker {
     queue: mpsc::Receiver<QueuedWrite>,
     /// Writes that come before those of the queue.
     ready: VecDeque<QueuedWrite>,
-    /// Writes that wait for the same obstacle. The first one is tried again, the others follow when it is gone.
-    parked: BTreeMap<Obstacle, VecDeque<QueuedWrite>>,
-    /// When the parked writes are tried next, and how many obstacles to skip, because it was their turn.
+    /// Blocked writes, grouped by what blocks them. Only the first write of a group is retried. The others
+    /// follow once that write is no longer blocked.
+    parked: BTreeMap<Blocker, VecDeque<QueuedWrite>>,
+    /// When the parked writes are retried next.
     retry_at: Instant,
-    retried_obstacles: usize,
+    /// The index in `parked` at which the next retry starts, so that the groups are retried round-robin.
+    retry_cursor: usize,
 }
 
-/// Writes one batch after the other.
+/// Executes batches on one connection. A slow batch takes its writer along to the background task.
 struct BatchWriter {
     connection: PgSession,
     observer: Arc<OnceLock<BatchObserver>>,
@@ -134,7 +138,7 @@ impl Worker {
             ready: VecDeque::new(),
             parked: BTreeMap::new(),
             retry_at: Instant::now(),
-            retried_obstacles: 0,
+            retry_cursor: 0,
         };
         tokio::spawn(worker.run());
         sender
@@ -168,7 +172,7 @@ impl Worker {
         if !self.parked.is_empty() && self.retry_at <= Instant::now() {
             let started = Instant::now();
             self.retry_parked().await;
-            // Most of the time is left to the writes that can go on.
+            // Spend at most a fifth of the time on retries, so that they cannot starve the other writes.
             self.retry_at = Instant::now() + RETRY_PAUSE.max(4 * started.elapsed());
         }
         let writes = self.next_writes();
@@ -177,7 +181,7 @@ impl Worker {
         }
     }
 
-    /// The writes of the next batch. Those that have to wait are parked.
+    /// Collects the writes of the next batch. Parks a write if its fence or record is known to be blocked.
     fn next_writes(&mut self) -> Vec<QueuedWrite> {
         let (mut writes, mut bytes) = (Vec::new(), 0);
         let mut parked_writes: usize = self.parked.values().map(VecDeque::len).sum();
@@ -185,10 +189,10 @@ impl Worker {
             let Some(queued) = self.ready.pop_front().or_else(|| self.queue.try_recv().ok()) else {
                 break;
             };
-            let Some(queued) = queued.unless_late() else {
+            let Some(queued) = queued.fail_if_timed_out() else {
                 continue;
             };
-            let Some(obstacle) = self.obstacle(&queued.write) else {
+            let Some(blocker) = self.find_blocker(&queued.write) else {
                 bytes += queued.bytes();
                 writes.push(queued);
                 continue;
@@ -196,7 +200,7 @@ impl Worker {
             // The limit of the queue does not apply to parked writes, so they have their own.
             if parked_writes < MAX_QUEUED_WRITES {
                 parked_writes += 1;
-                self.parked.entry(obstacle).or_default().push_back(queued);
+                self.parked.entry(blocker).or_default().push_back(queued);
             } else {
                 queued.answer(Err(DatabaseError::Overloaded.into()));
             }
@@ -204,51 +208,54 @@ impl Worker {
         writes
     }
 
-    fn obstacle(&self, write: &Write) -> Option<Obstacle> {
+    fn find_blocker(&self, write: &Write) -> Option<Blocker> {
         if self.parked.is_empty() {
             return None;
         }
         let (fence, key) = (&write.fence, &write.key);
-        let mut obstacles = [(fence.clone(), None), (fence.clone(), Some(key.clone()))].into_iter();
-        obstacles.find(|obstacle| self.parked.contains_key(obstacle))
+        let mut blockers = [(fence.clone(), None), (fence.clone(), Some(key.clone()))].into_iter();
+        blockers.find(|blocker| self.parked.contains_key(blocker))
     }
 
-    /// Tries one write for each obstacle. Where the obstacle is gone, the others are written next.
+    /// Retries the first write of each parked group. If it is no longer blocked, the rest of its group is
+    /// written next.
     async fn retry_parked(&mut self) {
-        let first = match self.retried_obstacles {
+        let first = match self.retry_cursor {
             first if first < self.parked.len() => first,
             _ => 0,
         };
-        let (mut obstacles, mut writes, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (obstacle, parked) in self.parked.iter_mut().skip(first).take(MAX_BATCH_WRITES) {
-            obstacles.push(obstacle.clone());
-            let next = std::iter::from_fn(|| parked.pop_front()).find_map(QueuedWrite::unless_late);
+        let (mut blockers, mut writes, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (blocker, parked) in self.parked.iter_mut().skip(first).take(MAX_BATCH_WRITES) {
+            blockers.push(blocker.clone());
+            let next = std::iter::from_fn(|| parked.pop_front()).find_map(QueuedWrite::fail_if_timed_out);
             bytes += next.as_ref().map_or(0, QueuedWrite::bytes);
             writes.extend(next);
             if bytes >= MAX_BATCH_BYTES {
                 break;
             }
         }
-        self.retried_obstacles = first + obstacles.len();
+        self.retry_cursor = first + blockers.len();
         let remaining = self.write(writes, true).await;
-        obstacles.retain(|obstacle| !remaining.contains(obstacle));
-        for obstacle in obstacles {
-            let parked = self.parked.remove(&obstacle).unwrap_or_default();
-            self.write_next(parked);
+        blockers.retain(|blocker| !remaining.contains(blocker));
+        for blocker in blockers {
+            let parked = self.parked.remove(&blocker).unwrap_or_default();
+            self.requeue_at_front(parked);
         }
     }
 
     /// Puts writes before all others that are ready.
-    fn write_next(&mut self, mut writes: VecDeque<QueuedWrite>) {
+    fn requeue_at_front(&mut self, mut writes: VecDeque<QueuedWrite>) {
         writes.append(&mut self.ready);
         self.ready = writes;
     }
 
-    /// Writes a batch and answers its writes. Parks those that cannot go on, and returns their obstacles.
+    /// Writes a batch, and sends each caller its result. Parks the blocked writes, and returns their
+    /// blockers.
     ///
-    /// Its connection may be dead. The next batch does not wait for that longer than `SLOW_BATCH`.
-    async fn write(&mut self, writes: Vec<QueuedWrite>, skips_locked: bool) -> HashSet<Obstacle> {
-        let (batch, later) = Batch::new(writes, skips_locked);
+    /// The connection may be dead. So after [`SLOW_BATCH_THRESHOLD`] the batch moves to a background task, as
+    /// soon as the limit of slow batches allows it.
+    async fn write(&mut self, writes: Vec<QueuedWrite>, skips_locked: bool) -> HashSet<Blocker> {
+        let (batch, deferred) = Batch::new(writes, skips_locked);
         let mut writer = BatchWriter {
             connection: self.writer.connection.take(),
             observer: self.writer.observer.clone(),
@@ -258,7 +265,7 @@ impl Worker {
             (writer, blocked)
         });
         let is_slow = async {
-            tokio::time::sleep(SLOW_BATCH).await;
+            tokio::time::sleep(SLOW_BATCH_THRESHOLD).await;
             self.slow_batches.clone().acquire_owned().await
         };
         let blocked = tokio::select! {
@@ -271,32 +278,30 @@ impl Worker {
                     let (mut writer, mut blocked) = writing.await;
                     while !blocked.is_empty() {
                         tokio::time::sleep(RETRY_PAUSE).await;
-                        let writes = blocked.into_iter().filter_map(|(_, queued)| queued.unless_late());
-                        let (batch, later) = Batch::new(writes.collect(), true);
+                        let writes = blocked.into_iter().filter_map(|(_, queued)| queued.fail_if_timed_out());
+                        let (batch, deferred) = Batch::new(writes.collect(), true);
                         blocked = writer.write(batch).await;
-                        blocked.extend(later.into_iter().map(QueuedWrite::behind_lock));
+                        blocked.extend(deferred.into_iter().map(QueuedWrite::blocked_by_record));
                     }
                     drop(permit);
                 });
                 Vec::new()
             }
         };
-        self.write_next(later.into());
-        let mut obstacles = HashSet::new();
-        for (obstacle, queued) in blocked.into_iter().rev() {
-            self.parked
-                .entry(obstacle.clone())
-                .or_default()
-                .push_front(queued);
-            obstacles.insert(obstacle);
+        self.requeue_at_front(deferred.into());
+        let mut blockers = HashSet::new();
+        for (blocker, queued) in blocked.into_iter().rev() {
+            self.parked.entry(blocker.clone()).or_default().push_front(queued);
+            blockers.insert(blocker);
         }
-        obstacles
+        blockers
     }
 }
 
 impl BatchWriter {
-    /// Writes a batch and answers its writes. Returns those that cannot go on.
-    async fn write(&mut self, batch: Batch) -> Vec<(Obstacle, QueuedWrite)> {
+    /// Writes a batch, and sends each caller its result. Returns the blocked writes, which have no result
+    /// yet.
+    async fn write(&mut self, batch: Batch) -> Vec<(Blocker, QueuedWrite)> {
         let mut blocked = Vec::new();
         let mut batches = vec![batch];
         while let Some(mut batch) = batches.pop() {
@@ -324,12 +329,18 @@ impl BatchWriter {
                     batch.skips_locked = true;
                     batches.push(batch);
                 }
-                // Others are inserting one of the records, which cannot be skipped: find it.
+                // Another transaction is inserting one of the records, and `skip locked` cannot skip that.
+                // Split the batch to find the record.
                 Err(DatabaseError::Conflict(_)) if batch.has_several_records() => {
                     batches.extend(batch.split())
                 }
                 Err(DatabaseError::Conflict(_)) => {
-                    blocked.extend(batch.into_writes().into_iter().map(QueuedWrite::behind_lock));
+                    blocked.extend(
+                        batch
+                            .into_writes()
+                            .into_iter()
+                            .map(QueuedWrite::blocked_by_record),
+                    );
                 }
                 Err(error) => batch.fail(&error),
             }

@@ -25,8 +25,8 @@ impl QueuedWrite {
         }
     }
 
-    /// Returns the write with its record as the obstacle, because others have locked it.
-    pub(super) fn behind_lock(self) -> (Obstacle, Self) {
+    /// Returns the write with its record as the blocker, because others have locked it.
+    pub(super) fn blocked_by_record(self) -> (Blocker, Self) {
         let record = (self.write.fence.clone(), Some(self.write.key.clone()));
         (record, self)
     }
@@ -36,8 +36,8 @@ impl QueuedWrite {
         let _ = self.answer.send(result);
     }
 
-    /// Returns the write if there is time for a retry, or else answers it.
-    pub(super) fn unless_late(self) -> Option<Self> {
+    /// Sends the caller an error if the write has timed out. Otherwise returns the write.
+    pub(super) fn fail_if_timed_out(self) -> Option<Self> {
         if self.give_up > Instant::now() {
             return Some(self);
         }
@@ -47,4 +47,4 @@ impl QueuedWrite {
 }
 
 /// What a write waits for: the token of a fence is being replaced, or others have locked one of its records.
-pub(super) type Obstacle = (FenceName, Option<RecordKey>);
+pub(super) type Blocker = (FenceName, Option<RecordKey>);
