@@ -1,4 +1,4 @@
-//! The guard of a statement that is sent to the pool: a transaction of its own, which behaves as autocommit.
+//! Guards a statement that is sent to the pool, by wrapping it in a transaction that behaves like autocommit.
 
 use async_stream::try_stream;
 use futures::TryStreamExt;
@@ -7,52 +7,55 @@ use sqlx::{
     postgres::{PgQueryResult, PgRow},
 };
 
-use super::{GuardedPool, GuardedQuery, GuardedTransaction, Steps};
+use super::{GuardedPool, GuardedQuery, GuardedTransaction, ResultStream};
 use crate::{background_release, database::SqlState, error::Error, fence::claim::Claims};
 
-/// Before version 16, Postgres writes large objects even in a read-only transaction.
+/// Checks whether the transaction has written. Read-only mode is not enough: before version 16, Postgres
+/// writes large objects even in a read-only transaction.
 const HAS_WRITTEN: &str = "select pg_catalog.pg_current_xact_id_if_assigned() is not null";
 
-/// How much of a query's result is held back until the commit, because a function in the query may write.
-/// Larger results are streamed. On the bare pool, too, their first rows arrive before the commit.
-const MAX_HELD_QUERY_BYTES: usize = 256 * 1024;
+/// How much of a query's result is buffered until the commit, because a function in the query may write.
+/// Larger results are streamed, so their first rows arrive before the commit, as they do without the guard.
+const MAX_BUFFERED_QUERY_BYTES: usize = 256 * 1024;
 
 impl GuardedPool {
-    /// Runs a statement in a transaction of its own. The caller gets the rows after the commit, so it can
-    /// update them through another connection, or exit.
-    pub(super) fn run_in_transaction(self, query: GuardedQuery) -> Steps<'static> {
+    /// Runs a statement in a transaction of its own. Rows are buffered until the commit. Otherwise a caller
+    /// that updates a returned row on another connection would block, and one that exits would lose the
+    /// write.
+    pub(super) fn run_in_transaction(self, query: GuardedQuery) -> ResultStream<'static> {
         Box::pin(try_stream! {
-            let mut autocommit = self.begin_for(&query).await.map_err(|error| self.refuse(error))?;
+            let mut autocommit =
+                self.begin_autocommit(&query).await.map_err(|error| self.report_error(error))?;
             let retry = query.commands.may_need_autocommit.then(|| query.clone());
-            let max_bytes = if query.commands.only_read { MAX_HELD_QUERY_BYTES } else { usize::MAX };
-            let (mut held, mut bytes) = (Vec::new(), 0);
-            let mut steps = autocommit.transaction().run(query);
+            let max_bytes = if query.commands.look_read_only { MAX_BUFFERED_QUERY_BYTES } else { usize::MAX };
+            let (mut buffered, mut bytes) = (Vec::new(), 0);
+            let mut stream = autocommit.transaction().run(query);
             let failure = loop {
-                match steps.try_next().await {
-                    Ok(Some(step)) => {
-                        bytes += size_of_step(&step);
-                        held.push(step);
+                match stream.try_next().await {
+                    Ok(Some(item)) => {
+                        bytes += estimate_size(&item);
+                        buffered.push(item);
                     }
                     ended => break ended.err(),
                 }
                 if bytes > max_bytes {
-                    for step in held.drain(..) {
-                        yield step;
+                    for item in buffered.drain(..) {
+                        yield item;
                     }
                 }
             };
-            drop(steps);
+            drop(stream);
             if let Some(loss) = autocommit.end(failure.as_ref()).await? {
-                Err(self.refuse(loss))?;
+                Err(self.report_error(loss))?;
             }
-            for step in held {
-                yield step;
+            for item in buffered {
+                yield item;
             }
             match (failure, retry) {
                 (None, _) => {}
                 (Some(error), Some(query)) if bytes == 0 && needs_autocommit(&error) => {
-                    for await step in self.run_in_session(query) {
-                        yield step?;
+                    for await item in self.run_in_session(query) {
+                        yield item?;
                     }
                 }
                 (Some(error), _) => Err(error)?,
@@ -60,8 +63,9 @@ impl GuardedPool {
         })
     }
 
-    /// Begins the transaction of one statement. After a loss, a query gets a read-only one.
-    async fn begin_for(&self, query: &GuardedQuery) -> Result<Autocommit, Error> {
+    /// Begins the transaction of one statement. If a lease is lost, a query gets a read-only transaction, and
+    /// any other statement fails.
+    async fn begin_autocommit(&self, query: &GuardedQuery) -> Result<Autocommit, Error> {
         let (transaction, loss) = match GuardedTransaction::begin(&self.pool, &self.claims, "begin").await {
             Err(loss) if loss.needs_new_lease() && query.commands.are_queries => {
                 let unfenced = Claims::default();
@@ -79,7 +83,7 @@ impl GuardedPool {
 /// pool does.
 struct Autocommit {
     transaction: Option<GuardedTransaction>,
-    /// Why the transaction is read-only, if it is.
+    /// The error of the lost lease, if the transaction is read-only for that reason.
     loss: Option<Error>,
 }
 
@@ -88,8 +92,8 @@ impl Autocommit {
         self.transaction.as_mut().expect("the transaction is open")
     }
 
-    /// Commits unless the statement has failed. Rolls back, and returns the loss, if the statement has tried
-    /// to write after a loss.
+    /// Commits, or rolls back if the statement has failed. If the statement has tried to write under a lost
+    /// lease, rolls back and returns that lease's error.
     async fn end(mut self, failure: Option<&sqlx::Error>) -> sqlx::Result<Option<Error>> {
         let mut transaction = self.transaction.take().expect("the transaction is open");
         if let Some(error) = failure {
@@ -125,9 +129,9 @@ fn needs_autocommit(error: &sqlx::Error) -> bool {
 }
 
 /// Returns roughly how many bytes the server has sent for a row or a result. Never zero.
-fn size_of_step(step: &Either<PgQueryResult, PgRow>) -> usize {
+fn estimate_size(item: &Either<PgQueryResult, PgRow>) -> usize {
     const HEADER_BYTES: usize = 8;
-    let Either::Right(row) = step else {
+    let Either::Right(row) = item else {
         return HEADER_BYTES;
     };
     let length = |column| Some(row.try_get_raw(column).ok()?.as_bytes().ok()?.len());

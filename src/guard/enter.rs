@@ -8,9 +8,11 @@ use crate::{
     fence::{claim::Claims, postgres::refusal_of},
 };
 
-/// A transaction on a standby needs no token. It is read-only, and stays so if the server is promoted.
+/// Enters a fence, and returns whether the token may write. Returns null on a standby, where a transaction
+/// needs no token: it is read-only, and stays so if the server is promoted.
 ///
-/// Aurora's replicas can forward writes. Naming a catalog makes Pgpool-II send this query to where writes go.
+/// The query also checks `transaction_read_only`, because Aurora's replicas can forward writes. It mentions
+/// `pg_am` only for Pgpool-II, which routes queries on system catalogs to the primary.
 const ENTER: &str = "
     select case when pg_catalog.pg_is_in_recovery() and current_setting('transaction_read_only') = 'on'
                      and (true or exists (select from pg_catalog.pg_am)) then null
@@ -20,10 +22,7 @@ const ENTER: &str = "
 pub(super) async fn enter(connection: &mut PgConnection, claims: &Claims) -> Result<(), Error> {
     for (fence, token) in claims.tokens() {
         let query = sqlx::query(ENTER).bind(fence.as_str()).bind(token.expose());
-        let row = query
-            .fetch_one(&mut *connection)
-            .await
-            .map_err(with_missing_grant)?;
+        let row = query.fetch_one(&mut *connection).await.map_err(add_grant_hint)?;
         if let Some(false) = row.try_get(0)? {
             return Err(refusal_of(connection, fence, &token.digest()).await?);
         }
@@ -31,7 +30,7 @@ pub(super) async fn enter(connection: &mut PgConnection, claims: &Claims) -> Res
     Ok(())
 }
 
-fn with_missing_grant(error: sqlx::Error) -> DatabaseError {
+fn add_grant_hint(error: sqlx::Error) -> DatabaseError {
     match error.into() {
         DatabaseError::NotPermitted(cause) => DatabaseError::NotPermitted(format!(
             "{cause}. The guard checks the token as the session's current role, also after `set role`: \

@@ -1,12 +1,13 @@
-//! The guard of a statement that spans transactions or allows none: a script with `commit`, a procedure that
-//! commits, `create index concurrently`. The session holds the tokens' locks, so a successor disconnects it.
+//! Guards a statement that commits, or cannot run in a transaction: a script with `commit`, a procedure that
+//! commits, `create index concurrently`. The whole session enters the fences, so the next holder terminates
+//! it.
 
 use async_stream::try_stream;
 use futures::TryStreamExt;
 use sqlx::{Connection, Executor, PgConnection, Postgres, Row, pool::PoolConnection};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{GuardedPool, GuardedQuery, Steps};
+use super::{GuardedPool, GuardedQuery, ResultStream};
 use crate::{
     background_release,
     database::postgres::{direct_session::is_direct, is_usable_after, replicated},
@@ -23,11 +24,13 @@ const IS_STANDBY: &str = "select pg_catalog.pg_is_in_recovery()";
 
 const IS_IN_TRANSACTION: &str = "select transaction_timestamp() <> statement_timestamp()";
 
-/// A connection that may have entered fences. It is closed when this is dropped, unless it was taken out: the
-/// next user of the pool would write with its tokens.
+/// A connection that may have entered fences. Dropping this closes the connection, because the pool's next
+/// user would otherwise write with its tokens. Once the session has left the fences, take `connection` out to
+/// return it to the pool.
 struct FencedSession {
     connection: Option<PoolConnection<Postgres>>,
-    delays: Vec<TaskTrackerToken>,
+    /// Makes the release of each lease wait for this session.
+    release_delays: Vec<TaskTrackerToken>,
 }
 
 impl FencedSession {
@@ -42,46 +45,49 @@ impl Drop for FencedSession {
             return;
         };
         connection.close_on_drop();
-        let delays = std::mem::take(&mut self.delays);
+        let release_delays = std::mem::take(&mut self.release_delays);
         // As on the bare pool, a script runs to its end even if the caller has stopped reading.
         background_release::spawn(async move {
             let _ = connection.ping().await;
-            drop(delays);
+            drop(release_delays);
         });
     }
 }
 
 impl GuardedPool {
     /// Runs a statement that needs a session of its own.
-    pub(super) fn run_in_session(self, query: GuardedQuery) -> Steps<'static> {
+    pub(super) fn run_in_session(self, query: GuardedQuery) -> ResultStream<'static> {
         Box::pin(try_stream! {
             let session = self.enter_session(false).await?;
             let session = session.ok_or_else(|| sqlx::Error::InvalidArgument(BEHIND_POOLER.into()))?;
-            for await step in self.run_on(session, query) {
-                yield step?;
+            for await item in self.run_and_leave(session, query) {
+                yield item?;
             }
         })
     }
 
-    /// Runs a procedure, which may commit. Trying it in a transaction first would run its beginning twice, so
-    /// that is done only behind a pooler and on a standby, where there is no second attempt.
-    pub(super) fn run_procedure(self, query: GuardedQuery) -> Steps<'static> {
+    /// Runs a procedure in a fenced session, because it may commit. Trying a transaction first would run the
+    /// part before its first commit twice. Behind a pooler and on a standby, no session can be fenced, so the
+    /// procedure runs in a transaction, and fails if it commits.
+    pub(super) fn run_procedure(self, query: GuardedQuery) -> ResultStream<'static> {
         Box::pin(try_stream! {
-            let steps = match self.enter_session(true).await? {
-                Some(session) => self.run_on(session, query),
+            let stream = match self.enter_session(true).await? {
+                Some(session) => self.run_and_leave(session, query),
                 None => self.run_in_transaction(query),
             };
-            for await step in steps {
-                yield step?;
+            for await item in stream {
+                yield item?;
             }
         })
     }
 
-    /// Returns a session that has entered the fences, or `None` behind a pooler. On a standby it fails, or
-    /// returns `None` if the caller `can_use_transaction`: a session that is let in could outlast a promotion.
+    /// Returns a session that has entered the fences, or `None` behind a pooler.
+    ///
+    /// A session on a standby cannot skip the token check as a transaction does, because it could write after
+    /// a promotion. So on a standby this returns `None` with `can_use_transaction`, and fails without.
     async fn enter_session(&self, can_use_transaction: bool) -> sqlx::Result<Option<FencedSession>> {
         let enter = || async {
-            let delays = self.claims.delay_releases();
+            let release_delays = self.claims.delay_releases();
             let mut connection = self.pool.acquire().await.map_err(Error::Sql)?;
             if !is_direct(&mut connection, &self.pool).await.map_err(Error::Sql)? {
                 return Ok(None);
@@ -96,24 +102,31 @@ impl GuardedPool {
                 return Ok(None);
             }
             let connection = Some(connection);
-            let mut entered = FencedSession { connection, delays };
+            let mut entered = FencedSession {
+                connection,
+                release_delays,
+            };
             enter_session::enter(entered.connection(), &self.claims, true).await?;
             Ok(Some(entered))
         };
-        self.claims.admit(enter).await.map_err(|error| self.refuse(error))
+        self.claims
+            .admit(enter)
+            .await
+            .map_err(|error| self.report_error(error))
     }
 
-    fn run_on(self, mut session: FencedSession, query: GuardedQuery) -> Steps<'static> {
+    /// Runs a statement in a session that has entered the fences, and leaves them afterwards.
+    fn run_and_leave(self, mut session: FencedSession, query: GuardedQuery) -> ResultStream<'static> {
         Box::pin(try_stream! {
             let may_stay_open = query.commands.control_transaction();
-            let mut steps = session.connection().fetch_many(query);
+            let mut stream = session.connection().fetch_many(query);
             let failure = loop {
-                match replicated(steps.try_next()).await {
-                    Ok(Some(step)) => yield step,
+                match replicated(stream.try_next()).await {
+                    Ok(Some(item)) => yield item,
                     ended => break ended.err(),
                 }
             };
-            drop(steps);
+            drop(stream);
             match failure {
                 None => self.leave_session(session, may_stay_open).await?,
                 Some(error) => {
@@ -138,7 +151,8 @@ impl GuardedPool {
                 ));
             }
         }
-        // The statement is over, so a failure here only costs the connection.
+        // The statement has finished, so do not fail it. If the session cannot leave the fences, dropping
+        // `entered` closes the connection.
         let left = enter_session::leave(entered.connection(), &self.claims).await;
         entered.connection.take_if(|_| left.is_ok());
         Ok(())

@@ -14,7 +14,7 @@ use sqlx::{
     postgres::{PgConnectOptions, PgRow, PgStatement, PgTypeInfo},
 };
 
-use super::{GuardedQuery, Steps, enter::enter, failed, first_row, statement::Preamble};
+use super::{GuardedQuery, ResultStream, enter::enter, error_stream, first_row, statement::Preamble};
 use crate::{
     database::postgres as database,
     error::{Error, before_commit},
@@ -32,26 +32,29 @@ use crate::{
 #[must_use = "dropping a transaction rolls it back"]
 pub struct GuardedTransaction(GuardedConnection);
 
-/// The connection of a [`GuardedTransaction`], an sqlx [`Executor`]. It refuses statements that would end the
-/// transaction, and reports the loss if a successor has ended it.
+/// The connection of a [`GuardedTransaction`], an sqlx [`Executor`]. It rejects statements that would end the
+/// transaction. If the next holder has terminated the session, it reports the lease as lost.
 ///
 /// It derefs to sqlx's connection, for savepoints, `copy`, and functions that take a `&mut PgConnection`. If
-/// such a function ends the transaction, this executor refuses all further statements. It cannot stop those
-/// that are sent on sqlx's connection: [`Lease::pool`](crate::Lease::pool) fences them, too.
+/// such a function ends the transaction, this executor rejects all further statements. It cannot stop
+/// statements that are sent directly on sqlx's connection. To fence those too, use
+/// [`Lease::pool`](crate::Lease::pool).
 pub struct GuardedConnection {
     transaction: PgTransaction<'static>,
     claims: Claims,
     server: Arc<PgConnectOptions>,
     pending: PendingCommit,
-    /// Whether the fenced transaction may be over, for example because the application has had sqlx's own
-    /// connection.
-    may_be_over: bool,
-    /// The application's statements so far, as long as none of them has taken a snapshot.
+    /// Whether the fenced transaction may have ended unnoticed, for example because the application has
+    /// borrowed the raw connection. The next statement then checks that first.
+    may_have_ended: bool,
+    /// The application's `set` and `lock` statements so far, which `lock_before_snapshot` may have to replay.
+    /// `None` once another statement may have run.
     preamble: Option<String>,
 }
 
 impl GuardedTransaction {
-    /// Errors of the pool stay as they are, in [`Error::Sql`].
+    /// Begins a transaction with `statement`, and enters the fences. The pool's errors are returned
+    /// unchanged, in [`Error::Sql`].
     pub(super) async fn begin(pool: &PgPool, claims: &Claims, statement: &str) -> Result<Self, Error> {
         let pending = claims.pending_commit();
         let begin = || async {
@@ -67,7 +70,7 @@ impl GuardedTransaction {
             claims: claims.clone(),
             server: pool.connect_options(),
             pending,
-            may_be_over: false,
+            may_have_ended: false,
             preamble: Some(String::new()),
         }))
     }
@@ -75,9 +78,9 @@ impl GuardedTransaction {
     /// Commits, unless a lease is lost.
     ///
     /// # Errors
-    /// Those of the server, or the loss. Unlike sqlx's own commit it also fails if an earlier statement did.
-    /// If the answer was lost, the SQLSTATE is `08007`, and `?` gives
-    /// [`DatabaseError::OutcomeUnknown`](crate::DatabaseError::OutcomeUnknown).
+    /// The server's errors, or the SQLSTATE `ZF001` if a lease is lost. Unlike sqlx's own commit, this also
+    /// fails if an earlier statement has failed. If the response was lost, the SQLSTATE is `08007`, and `?`
+    /// gives [`DatabaseError::OutcomeUnknown`](crate::DatabaseError::OutcomeUnknown).
     ///
     /// # Cancel safety
     /// The transaction may or may not be committed.
@@ -95,7 +98,7 @@ impl GuardedTransaction {
     /// Rolls back. Dropping the transaction does so too, a little later.
     ///
     /// # Errors
-    /// If the connection broke, with the same outcome.
+    /// Fails if the connection broke. The server then rolls the transaction back anyway.
     ///
     /// # Cancel safety
     /// The transaction is rolled back in any case.
@@ -105,24 +108,25 @@ impl GuardedTransaction {
 }
 
 impl GuardedConnection {
-    fn lend(&mut self) -> &mut PgTransaction<'static> {
-        self.may_be_over = true;
+    /// Hands sqlx's own transaction to the application. The guard cannot see the statements that run on it.
+    fn expose_raw(&mut self) -> &mut PgTransaction<'static> {
+        self.may_have_ended = true;
         self.preamble = None;
         &mut self.transaction
     }
 
-    /// Fails if a helper that had sqlx's own connection has ended the transaction.
+    /// Fails if the application has ended the transaction through the raw connection.
     async fn require_open(&mut self) -> sqlx::Result<()> {
-        if self.may_be_over {
+        if self.may_have_ended {
             match require_open(&mut self.transaction).await {
-                Ok(is_certain) => self.may_be_over = !is_certain,
+                Ok(is_certain) => self.may_have_ended = !is_certain,
                 Err(error) => return Err(explain(error, &self.claims, &self.server).await),
             }
         }
         Ok(())
     }
 
-    pub(super) fn run(&mut self, query: GuardedQuery) -> Steps<'_> {
+    pub(super) fn run(&mut self, query: GuardedQuery) -> ResultStream<'_> {
         Box::pin(try_stream! {
             self.require_open().await?;
             if let Err(error) = self.lock_before_snapshot(query.sql.as_str()).await {
@@ -132,59 +136,60 @@ impl GuardedConnection {
             if commands.rolls_back {
                 self.pending.forget_writes();
             }
-            let mut steps = self.transaction.fetch_many(query);
+            let mut stream = self.transaction.fetch_many(query);
             loop {
-                match steps.try_next().await {
-                    Ok(Some(step)) => {
-                        let has_count = matches!(&step, Either::Left(result) if result.rows_affected() > 0);
+                match stream.try_next().await {
+                    Ok(Some(item)) => {
+                        let has_count = matches!(&item, Either::Left(result) if result.rows_affected() > 0);
                         if has_count && commands.count_changed_rows {
                             self.pending.note_write();
                         }
-                        yield step;
+                        yield item;
                     }
                     Ok(None) => break,
                     Err(error) => Err(explain(error, &self.claims, &self.server).await)?,
                 }
             }
-            drop(steps);
+            drop(stream);
             if commands.resets_settings {
                 self.enter_again().await?;
             }
         })
     }
 
-    /// Entering the fences has taken the transaction's snapshot. An application that begins with `lock table`
-    /// relies on a snapshot from after that lock, so the transaction starts over, with the lock first.
+    /// Restarts the transaction if the application begins it with `lock table`, above read committed. The
+    /// application relies on a snapshot from after that lock, but entering the fences has already taken the
+    /// snapshot. So the new transaction locks the table first, and then enters the fences.
     async fn lock_before_snapshot(&mut self, statement: &str) -> sqlx::Result<()> {
         let Some(earlier) = self.preamble.take() else {
             return Ok(());
         };
         let preamble = Preamble::of(statement);
         if let Some(locks) = preamble.locks
-            && self.keeps_its_snapshot().await?
+            && self.is_above_read_committed().await?
         {
-            // Until the last step, the transaction counts as over, in case this future is dropped.
-            self.may_be_over = true;
-            let first_role = self.role_after("rollback and chain").await?;
-            let role = self.role_after(&format!("{earlier}{locks}")).await?;
-            // The application's new role may not be allowed to enter.
-            if role != first_role {
-                self.set_role(&first_role).await?;
+            // If this future is dropped halfway, the next statement must not run in an unfenced transaction.
+            self.may_have_ended = true;
+            let original_role = self.run_and_get_role("rollback and chain").await?;
+            let role = self.run_and_get_role(&format!("{earlier}{locks}")).await?;
+            // Enter as the original role. A role that the application has set may lack the privilege.
+            if role != original_role {
+                self.set_role(&original_role).await?;
             }
             self.enter_again().await?;
             self.transaction.execute(BLOCK_COMMITS).await?;
-            if role != first_role {
+            if role != original_role {
                 self.set_role(&role).await?;
             }
-            self.may_be_over = false;
+            self.may_have_ended = false;
         }
-        // The line break ends a comment.
+        // The line break keeps a trailing `--` comment from swallowing the semicolon.
         self.preamble = (preamble.text == statement).then(|| format!("{earlier}{statement}\n;"));
         Ok(())
     }
 
-    /// Runs commands that return no rows.
-    async fn role_after(&mut self, commands: &str) -> sqlx::Result<String> {
+    /// Runs `commands`, which must return no rows, and returns the session's role afterwards.
+    async fn run_and_get_role(&mut self, commands: &str) -> sqlx::Result<String> {
         let script = AssertSqlSafe(format!("{commands}\n; show role"));
         self.transaction.fetch_one(script).await?.try_get(0)
     }
@@ -194,12 +199,13 @@ impl GuardedConnection {
         self.transaction.execute(set).await.map(drop)
     }
 
-    async fn keeps_its_snapshot(&mut self) -> sqlx::Result<bool> {
+    async fn is_above_read_committed(&mut self) -> sqlx::Result<bool> {
         let level = self.transaction.fetch_one("show transaction_isolation").await?;
         Ok(matches!(level.try_get(0)?, "repeatable read" | "serializable"))
     }
 
-    /// A refusal aborts the transaction.
+    /// Enters the fences again. If that fails, aborts the transaction, so that the application cannot ignore
+    /// the error and commit.
     async fn enter_again(&mut self) -> sqlx::Result<()> {
         let Err(error) = enter(&mut self.transaction, &self.claims).await else {
             return Ok(());
@@ -213,13 +219,13 @@ impl GuardedConnection {
 impl<'c> Executor<'c> for &'c mut GuardedConnection {
     type Database = Postgres;
 
-    fn fetch_many<'e, 'q: 'e, E: 'q + Execute<'q, Postgres>>(self, query: E) -> Steps<'e>
+    fn fetch_many<'e, 'q: 'e, E: 'q + Execute<'q, Postgres>>(self, query: E) -> ResultStream<'e>
     where
         'c: 'e,
     {
         match GuardedQuery::new(query) {
-            Err(error) => failed(error),
-            Ok(query) if query.commands.ends_transaction => failed(sqlx::Error::InvalidArgument(
+            Err(error) => error_stream(error),
+            Ok(query) if query.commands.ends_transaction => error_stream(sqlx::Error::InvalidArgument(
                 "a statement cannot end a guarded transaction: call its method commit or rollback, or send \
                  the script to the guarded pool"
                     .into(),
@@ -265,14 +271,14 @@ impl<'c> Acquire<'c> for &'c mut GuardedTransaction {
     fn acquire(self) -> BoxFuture<'c, sqlx::Result<Self::Connection>> {
         Box::pin(async move {
             self.0.require_open().await?;
-            Ok(&mut **self.0.lend())
+            Ok(&mut **self.0.expose_raw())
         })
     }
 
     fn begin(self) -> BoxFuture<'c, sqlx::Result<PgTransaction<'c>>> {
         Box::pin(async move {
             self.0.require_open().await?;
-            self.0.lend().begin().await
+            self.0.expose_raw().begin().await
         })
     }
 }
@@ -308,6 +314,6 @@ impl Deref for GuardedConnection {
 
 impl DerefMut for GuardedConnection {
     fn deref_mut(&mut self) -> &mut PgConnection {
-        self.lend()
+        self.expose_raw()
     }
 }

@@ -5,7 +5,7 @@
 //! | is sent to the pool | begins a transaction for it, enters the fences, and commits: `autocommit.rs` |
 //! | is a query, and a lease is lost | runs it in a read-only transaction |
 //! | runs on a standby | checks no token, because its transaction cannot write: `enter.rs` |
-//! | may span transactions, or allows none | lets the session enter the fences: `fenced_session.rs` |
+//! | may commit, or cannot run in a transaction | fences the whole session: `fenced_session.rs` |
 //! | is part of a transaction | refuses it if it would end the transaction: `guarded_transaction.rs` |
 
 mod autocommit;
@@ -32,8 +32,8 @@ use crate::{
     token::Token,
 };
 
-/// The rows of a query, and the results of its commands.
-type Steps<'a> = BoxStream<'a, sqlx::Result<Either<PgQueryResult, PgRow>>>;
+/// The stream of sqlx's `fetch_many`: the rows of each command, followed by that command's result.
+type ResultStream<'a> = BoxStream<'a, sqlx::Result<Either<PgQueryResult, PgRow>>>;
 
 /// A pool that writes only while its leases last. `&db` is an sqlx [`Executor`], and clones can be moved into
 /// tasks. It does not keep the leases from being released.
@@ -82,7 +82,7 @@ impl LeaseGroup {
 }
 
 impl GuardedPool {
-    /// Guards a pool by a token that another process renews. Programs with a lease use [`Lease::guard`].
+    /// Guards a pool with a token that another process renews. If you have the lease, use [`Lease::guard`].
     pub fn new(pool: &PgPool, fence: &FenceName, token: &Token) -> Self {
         let (pool, claims) = (pool.clone(), Claims::of_token(fence, token));
         Self { pool, claims }
@@ -92,12 +92,12 @@ impl GuardedPool {
     /// level.
     ///
     /// # Errors
-    /// Those of the pool, or the loss.
+    /// The pool's errors, or the SQLSTATE `ZF001` if a lease is lost.
     ///
     /// # Cancel safety
     /// Yes: the transaction is rolled back.
     pub async fn begin(&self) -> sqlx::Result<GuardedTransaction> {
-        self.begin_by("begin").await
+        self.begin_with_statement("begin").await
     }
 
     /// Like [`GuardedPool::begin`], at this isolation level. A later `set transaction` cannot change it,
@@ -109,16 +109,17 @@ impl GuardedPool {
     /// # Cancel safety
     /// Yes: the transaction is rolled back.
     pub async fn begin_with(&self, isolation: Isolation) -> sqlx::Result<GuardedTransaction> {
-        self.begin_by(isolation.begin_statement()).await
+        self.begin_with_statement(isolation.begin_statement()).await
     }
 
-    async fn begin_by(&self, statement: &str) -> sqlx::Result<GuardedTransaction> {
+    async fn begin_with_statement(&self, statement: &str) -> sqlx::Result<GuardedTransaction> {
         let begun = GuardedTransaction::begin(&self.pool, &self.claims, statement).await;
-        begun.map_err(|error| self.refuse(error))
+        begun.map_err(|error| self.report_error(error))
     }
 
-    /// Reports why a statement was not run, or was rolled back.
-    fn refuse(&self, error: Error) -> sqlx::Error {
+    /// Converts the error of a statement that was not run, or was rolled back, to an sqlx error. If a token
+    /// was refused, also reports that to its lease.
+    fn report_error(&self, error: Error) -> sqlx::Error {
         self.claims.report(&error);
         match error {
             Error::Sql(error) => before_commit(error),
@@ -130,12 +131,12 @@ impl GuardedPool {
 impl<'p> Executor<'p> for &GuardedPool {
     type Database = Postgres;
 
-    fn fetch_many<'e, 'q: 'e, E: 'q + Execute<'q, Postgres>>(self, query: E) -> Steps<'e>
+    fn fetch_many<'e, 'q: 'e, E: 'q + Execute<'q, Postgres>>(self, query: E) -> ResultStream<'e>
     where
         'p: 'e,
     {
         match GuardedQuery::new(query) {
-            Err(error) => failed(error),
+            Err(error) => error_stream(error),
             Ok(query) if query.commands.control_transaction() => self.clone().run_in_session(query),
             Ok(query) if query.commands.is_procedure => self.clone().run_procedure(query),
             Ok(query) => self.clone().run_in_transaction(query),
@@ -171,15 +172,15 @@ impl<'p> Executor<'p> for &GuardedPool {
     }
 }
 
-fn failed(error: sqlx::Error) -> Steps<'static> {
+fn error_stream(error: sqlx::Error) -> ResultStream<'static> {
     futures::stream::iter([Err(error)]).boxed()
 }
 
-/// Reads all steps, because the commit and its errors come last.
-async fn first_row(mut steps: Steps<'_>) -> sqlx::Result<Option<PgRow>> {
+/// Returns the first row. Drains the stream, because the commit and its errors come last.
+async fn first_row(mut stream: ResultStream<'_>) -> sqlx::Result<Option<PgRow>> {
     let mut first = None;
-    while let Some(step) = steps.try_next().await? {
-        first = first.or(step.right());
+    while let Some(item) = stream.try_next().await? {
+        first = first.or(item.right());
     }
     Ok(first)
 }

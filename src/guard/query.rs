@@ -1,4 +1,4 @@
-//! A query of the program, taken apart so that the guard can read its text, and send it a second time.
+//! An owned copy of the application's query, so that the guard can read its SQL text and retry it.
 
 use sqlx::{
     Execute, Postgres, SqlStr,

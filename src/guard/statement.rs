@@ -1,4 +1,5 @@
-//! The little that the guard reads from the text of a statement. Text never decides what may write.
+//! Classifies SQL text, so that the guard can choose how to run it. The server, not this classification,
+//! decides whether a statement may write.
 
 /// Commands that a read-only transaction keeps from writing.
 const QUERIES: &[&str] = &["select", "with", "values", "table", "("];
@@ -9,13 +10,16 @@ const WRITES: &[&str] = &["insert", "update", "delete", "merge"];
 /// Commands that take no snapshot, and can be repeated.
 const PREAMBLES: &[&str] = &["set", "lock"];
 
-/// How a text has to be guarded.
+/// What the guard must know about the commands in one SQL string.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Commands {
+    /// Whether all commands begin with one of [`QUERIES`].
     pub(super) are_queries: bool,
-    /// Whether they are queries that name no write and no `for update`. A function in them may still write.
-    pub(super) only_read: bool,
-    /// Whether the row counts of their results are changed rows. sqlx does not pass the command tags on.
+    /// Whether all commands are queries without a keyword of [`WRITES`], which also rules out `for update`. A
+    /// function that they call may still write.
+    pub(super) look_read_only: bool,
+    /// Whether a nonzero `rows_affected` means that rows were changed. A `select` also has a count, and sqlx
+    /// does not expose the command tag that would tell them apart.
     pub(super) count_changed_rows: bool,
     /// Whether one of them is a `rollback`, also to a savepoint.
     pub(super) rolls_back: bool,
@@ -25,14 +29,15 @@ pub(super) struct Commands {
     pub(super) may_need_autocommit: bool,
     pub(super) begins_transaction: bool,
     pub(super) ends_transaction: bool,
-    /// Whether one of them is `reset all`, which takes the tokens from protected tables.
+    /// Whether a command is `reset all`, which clears the settings from which protected tables read the
+    /// tokens.
     pub(super) resets_settings: bool,
 }
 
 /// The `set` and `lock` commands with which a text begins. They precede the transaction's snapshot.
 pub(super) struct Preamble<'a> {
     pub(super) text: &'a str,
-    /// The same up to the end of the last `lock`, if there is one.
+    /// The prefix of `text` that ends with its last `lock` command, if it has one.
     pub(super) locks: Option<&'a str>,
 }
 
@@ -44,7 +49,7 @@ impl<'a> Preamble<'a> {
         };
         let starts = command_starts(script);
         for (index, start) in starts.iter().enumerate() {
-            let first = Tokens(start).next().unwrap_or(";").to_ascii_lowercase();
+            let first = Lexer(start).next().unwrap_or(";").to_ascii_lowercase();
             if first != ";" && !PREAMBLES.contains(&first.as_str()) {
                 break;
             }
@@ -67,7 +72,7 @@ impl Commands {
         };
         let mut count = 0;
         for start in command_starts(text) {
-            let mut tokens = Tokens(start).map(str::to_ascii_lowercase);
+            let mut tokens = Lexer(start).map(str::to_ascii_lowercase);
             let mut next = || tokens.next().unwrap_or_default();
             let first = next();
             match first.as_str() {
@@ -94,7 +99,7 @@ impl Commands {
             commands.rolls_back |= first == "rollback";
         }
         let is_write = |token: &str| WRITES.iter().any(|write| token.eq_ignore_ascii_case(write));
-        commands.only_read = commands.are_queries && !Tokens(text).any(is_write);
+        commands.look_read_only = commands.are_queries && !Lexer(text).any(is_write);
         commands
     }
 
@@ -104,9 +109,9 @@ impl Commands {
     }
 }
 
-/// Returns the text from each place on where a command may begin.
+/// Returns the suffixes of `text` at which a command may begin.
 fn command_starts(text: &str) -> Vec<&str> {
-    let (mut starts, mut tokens) = (vec![text], Tokens(text));
+    let (mut starts, mut tokens) = (vec![text], Lexer(text));
     if !text.contains(';') {
         return starts;
     }
@@ -127,9 +132,10 @@ fn command_starts(text: &str) -> Vec<&str> {
             let command = starts[starts.len() - 1];
             is_in_body |= parentheses == 0 && creates_routine(command) && !begins_with(tokens.0, "end");
         } else if token.starts_with('\'') && token.ends_with("\\'") {
-            // Where this string ends depends on a setting of the server, so every later semicolon counts.
+            // Where this string ends depends on `standard_conforming_strings`. Assume that a command may
+            // begin after every later semicolon, so that no `commit` is missed.
             let rest = tokens.0;
-            starts.extend(rest.match_indices(';').map(|(place, _)| &rest[place + 1..]));
+            starts.extend(rest.match_indices(';').map(|(index, _)| &rest[index + 1..]));
             break;
         }
         previous = token;
@@ -148,7 +154,7 @@ fn creates_routine(command: &str) -> bool {
 }
 
 fn begins_with(text: &str, words: &str) -> bool {
-    let mut tokens = Tokens(text);
+    let mut tokens = Lexer(text);
     let is_next = |word| {
         tokens
             .next()
@@ -157,10 +163,10 @@ fn begins_with(text: &str, words: &str) -> bool {
     words.split(' ').all(is_next)
 }
 
-/// The words, strings and signs of a text, without its comments.
-struct Tokens<'a>(&'a str);
+/// A lexer that yields the words, quoted strings and punctuation of SQL text, and skips comments.
+struct Lexer<'a>(&'a str);
 
-impl<'a> Iterator for Tokens<'a> {
+impl<'a> Iterator for Lexer<'a> {
     type Item = &'a str;
 
     fn next(&mut self) -> Option<&'a str> {
@@ -173,7 +179,9 @@ impl<'a> Iterator for Tokens<'a> {
                 [b'e' | b'E', b'\'', ..] => escape_string_length(text.as_bytes()),
                 [quote @ (b'\'' | b'"'), ..] => text[1..].find(char::from(*quote)).map(|end| end + 2),
                 [b'$', ..] => dollar_string_length(text),
-                _ if text.starts_with(is_letter) => text.find(|sign| !is_letter(sign) && sign != '$'),
+                _ if text.starts_with(is_identifier_char) => {
+                    text.find(|character| !is_identifier_char(character) && character != '$')
+                }
                 _ => Some(1),
             };
             let (token, rest) = text.split_at(length.unwrap_or(text.len()));
@@ -185,38 +193,38 @@ impl<'a> Iterator for Tokens<'a> {
     }
 }
 
-fn is_letter(sign: char) -> bool {
-    sign.is_ascii_alphanumeric() || sign == '_' || !sign.is_ascii()
+fn is_identifier_char(character: char) -> bool {
+    character.is_ascii_alphanumeric() || character == '_' || !character.is_ascii()
 }
 
-/// Comments nest.
+/// Returns the length of the block comment at the start of `text`, including nested comments.
 fn comment_length(text: &[u8]) -> Option<usize> {
-    let (mut place, mut depth) = (2, 1);
+    let (mut index, mut depth) = (2, 1);
     while depth > 0 {
-        match text.get(place..place + 2)? {
-            b"/*" => (place, depth) = (place + 2, depth + 1),
-            b"*/" => (place, depth) = (place + 2, depth - 1),
-            _ => place += 1,
+        match text.get(index..index + 2)? {
+            b"/*" => (index, depth) = (index + 2, depth + 1),
+            b"*/" => (index, depth) = (index + 2, depth - 1),
+            _ => index += 1,
         }
     }
-    Some(place)
+    Some(index)
 }
 
 fn escape_string_length(text: &[u8]) -> Option<usize> {
-    let mut place = 2;
+    let mut index = 2;
     loop {
-        match text.get(place..)? {
-            [b'\\', ..] | [b'\'', b'\'', ..] => place += 2,
-            [b'\'', ..] => return Some(place + 1),
-            _ => place += 1,
+        match text.get(index..)? {
+            [b'\\', ..] | [b'\'', b'\'', ..] => index += 2,
+            [b'\'', ..] => return Some(index + 1),
+            _ => index += 1,
         }
     }
 }
 
-/// The length of `$tag$ ... $tag$`, or 1 for the sign of a parameter.
+/// Returns the length of `$tag$ ... $tag$`, or 1 if the `$` begins no string, as in the parameter `$1`.
 fn dollar_string_length(text: &str) -> Option<usize> {
-    let after_name = text[1..].trim_start_matches(is_letter);
-    if !after_name.starts_with('$') || text[1..].starts_with(|sign: char| sign.is_ascii_digit()) {
+    let after_name = text[1..].trim_start_matches(is_identifier_char);
+    if !after_name.starts_with('$') || text[1..].starts_with(|character: char| character.is_ascii_digit()) {
         return Some(1);
     }
     let (tag, body) = text.split_at(text.len() - after_name.len() + 1);
