@@ -60,7 +60,7 @@ impl Backend {
         let Self::Servers { locks, .. } = self else {
             return Ok(Vec::new());
         };
-        self.answer(locks.fences().protected_tables()).await
+        self.run_request(locks.fences().protected_tables()).await
     }
 
     /// Acquires a lease. If the run of a job is skipped, the error is a [`fencegate::Skip`]. `is_retry`: an
@@ -78,7 +78,7 @@ impl Backend {
                 granted.map_err(|error| error.skip().map_or_else(|| error.into(), anyhow::Error::from))
             }
             Self::Servers { locks, .. } => Ok(self
-                .answer(locks.acquire_grant_as(fence, kind, options))
+                .run_request(locks.acquire_grant_as(fence, kind, options))
                 .await??),
         }
     }
@@ -106,7 +106,7 @@ impl Backend {
         match self {
             Self::Gateway(client) => Ok(client.renew(fence, token).await?.term.ttl),
             Self::Servers { locks, .. } => Ok(self
-                .answer_to_token(fence, token, locks.renew(fence, token))
+                .run_fenced_request(fence, token, locks.renew(fence, token))
                 .await?
                 .ttl),
         }
@@ -121,7 +121,7 @@ impl Backend {
                 client.release(fence, token).await?;
                 Ok(is_current.unwrap_or(true))
             }
-            Self::Servers { locks, .. } => self.answer(locks.release(fence, token)).await,
+            Self::Servers { locks, .. } => self.run_request(locks.release(fence, token)).await,
         }
     }
 
@@ -147,7 +147,8 @@ impl Backend {
                     by: crate::user_and_host(),
                     reason: reason.map(str::to_owned),
                 };
-                self.answer(locks.force_release_with(fence, None, note)).await
+                self.run_request(locks.force_release_with(fence, None, note))
+                    .await
             }
         }
     }
@@ -160,7 +161,7 @@ impl Backend {
                 self.describe()
             )
         };
-        self.answer(locks.fences().reopen(fence, time)).await
+        self.run_request(locks.fences().reopen(fence, time)).await
     }
 
     /// Deletes free fences that were last acquired longer ago than `idle`, and returns their number.
@@ -173,7 +174,7 @@ impl Backend {
         };
         let mut total = 0;
         loop {
-            match self.answer(locks.fences().delete_idle(idle)).await? {
+            match self.run_request(locks.fences().delete_idle(idle)).await? {
                 0 => return Ok(total),
                 deleted => total += deleted,
             }
@@ -184,7 +185,7 @@ impl Backend {
     pub async fn is_current(&self, fence: &FenceName, token: &Token) -> anyhow::Result<bool> {
         match self {
             Self::Gateway(client) => Ok(client.is_current(fence, token).await?),
-            Self::Servers { locks, .. } => self.answer(locks.is_current(fence, token)).await,
+            Self::Servers { locks, .. } => self.run_request(locks.is_current(fence, token)).await,
         }
     }
 
@@ -194,7 +195,7 @@ impl Backend {
             Self::Gateway(client) => Ok(client.check(fence, token).await?),
             Self::Servers { locks, .. } => {
                 let digest = token.digest();
-                self.answer_to_token(fence, token, locks.fences().check(fence, &digest))
+                self.run_fenced_request(fence, token, locks.fences().check(fence, &digest))
                     .await
             }
         }
@@ -231,7 +232,7 @@ impl Backend {
         match self {
             Self::Gateway(client) => Ok(client.fence(fence).await?),
             Self::Servers { locks, .. } => {
-                let stored = self.answer(locks.fences().fence(fence)).await?;
+                let stored = self.run_request(locks.fences().fence(fence)).await?;
                 // The lock service has its own timeouts.
                 let described = locks.describe_fence(fence, stored, Duration::MAX).await;
                 let exists = |status: &FenceStatus| status.info.granted_at.is_some() || status.info.held;
@@ -261,7 +262,7 @@ impl Backend {
                 true => locks.fences().fences(prefix, &last, PAGE_SIZE),
                 false => locks.fences().fences_in_use(prefix, &last, PAGE_SIZE),
             };
-            let mut page = self.answer(page).await?;
+            let mut page = self.run_request(page).await?;
             let Some(end) = page.last() else {
                 break;
             };
@@ -285,13 +286,13 @@ impl Backend {
             async { describe_servers(locks, None, check_lock_service(locks, HEALTH_CHECK_TIMEOUT).await) };
         let mut overview = match Overview::read(locks, &NameFilter::prefix(prefix), limit, servers).await {
             Err(Error::Database(DatabaseError::NotMigrated(_))) => return Ok(None),
-            overview => self.answer(ready(overview)).await?,
+            overview => self.run_request(ready(overview)).await?,
         };
         overview.lost_protections = match locks.fences().lost_protections().await {
             Err(Error::Database(DatabaseError::NotPermitted(_) | DatabaseError::NotMigrated(_))) => {
                 Vec::new()
             }
-            lost => self.answer(ready(lost)).await?.unwrap_or_default(),
+            lost => self.run_request(ready(lost)).await?.unwrap_or_default(),
         };
         Ok(Some(overview))
     }
@@ -307,7 +308,7 @@ impl Backend {
             (Self::Gateway(client), None) => Ok(client.read(fence, key).await?),
             (Self::Gateway(client), Some(token)) => Ok(client.read_with(fence, token, key).await?),
             (Self::Servers { store, .. }, token) => {
-                let record = self.answer(store.read(fence, key)).await?;
+                let record = self.run_request(store.read(fence, key)).await?;
                 if let Some(token) = token {
                     // If it is still current after the read, no other holder had written.
                     self.check(fence, token).await?;
@@ -328,7 +329,7 @@ impl Backend {
                 .map(|record| record.key.clone())
                 .unwrap_or_default();
             let page = self
-                .answer(store.records(fence, prefix, &last, PAGE_SIZE))
+                .run_request(store.records(fence, prefix, &last, PAGE_SIZE))
                 .await?;
             if page.is_empty() {
                 return Ok(records);
@@ -385,7 +386,7 @@ impl Backend {
             StoreError::Operation { error, .. } => *error,
             error => error,
         });
-        let outcome = self.answer_to_token(fence, token, written).await?;
+        let outcome = self.run_fenced_request(fence, token, written).await?;
         Ok(outcome.written.first().and_then(|written| written.version))
     }
 
@@ -402,7 +403,9 @@ impl Backend {
                 .try_collect()
                 .await?),
             Self::Servers { locks, .. } => {
-                let rejections = self.answer(locks.fences().rejections(fence, None, limit)).await?;
+                let rejections = self
+                    .run_request(locks.fences().rejections(fence, None, limit))
+                    .await?;
                 Ok(rejections.into_iter().map(RejectionInfo::from).collect())
             }
         }
@@ -413,7 +416,7 @@ impl Backend {
         match self {
             Self::Gateway(client) => Ok(client.history(fence).take(limit as usize).try_collect().await?),
             Self::Servers { locks, .. } => {
-                let history = self.answer(locks.history(fence, limit)).await?;
+                let history = self.run_request(locks.history(fence, limit)).await?;
                 Ok(history.into_iter().map(HistoryEntry::from).collect())
             }
         }
@@ -424,7 +427,7 @@ impl Backend {
         match self {
             Self::Gateway(client) => Ok(client.scheduled_times(fence).await?),
             Self::Servers { locks, .. } => {
-                let times = self.answer(locks.fences().recent_times(fence)).await?;
+                let times = self.run_request(locks.fences().recent_times(fence)).await?;
                 Ok(times.into_iter().map(ScheduledTimeInfo::from).collect())
             }
         }
@@ -434,7 +437,7 @@ impl Backend {
     pub async fn last_success(&self, fence: &FenceName) -> anyhow::Result<Option<Duration>> {
         match self {
             Self::Gateway(client) => Ok(client.last_success(fence).await?),
-            Self::Servers { locks, .. } => self.answer(locks.fences().last_success(fence)).await,
+            Self::Servers { locks, .. } => self.run_request(locks.fences().last_success(fence)).await,
         }
     }
 
@@ -446,23 +449,24 @@ impl Backend {
         MisplacedToken::find(&**locks.fences(), fence, &token.digest()).await
     }
 
-    /// Returns what the servers answer.
-    async fn answer<T, E: Into<anyhow::Error>>(
+    /// Awaits a request to the servers, and adds the database's address to a database error.
+    async fn run_request<T, E: Into<anyhow::Error>>(
         &self,
-        answer: impl Future<Output = Result<T, E>>,
+        request: impl Future<Output = Result<T, E>>,
     ) -> anyhow::Result<T> {
-        answer.await.map_err(|error| self.name_database(error.into()))
+        request.await.map_err(|error| self.name_database(error.into()))
     }
 
-    /// The same for a request with a token. Explains and stores a refusal, as a gateway would.
-    async fn answer_to_token<T, E: Into<anyhow::Error>>(
+    /// Like [`Self::run_request`], for a request with a token. Explains a refusal, and records it in the
+    /// rejection log, as a gateway would.
+    async fn run_fenced_request<T, E: Into<anyhow::Error>>(
         &self,
         fence: &FenceName,
         token: &Token,
-        answer: impl Future<Output = Result<T, E>>,
+        request: impl Future<Output = Result<T, E>>,
     ) -> anyhow::Result<T> {
-        let error = match self.answer(answer).await {
-            Ok(answer) => return Ok(answer),
+        let error = match self.run_request(request).await {
+            Ok(response) => return Ok(response),
             Err(error) => error,
         };
         let status = ExitStatus::of(&error);
