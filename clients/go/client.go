@@ -43,8 +43,7 @@ type Client struct {
 }
 
 // New returns a client that keeps up to five connections of its own, so that a busy pool cannot delay a
-// renewal. It briefly opens a sixth if acquisitions hold up a release. It connects at its first call.
-// The connector is that of the driver: pgx's stdlib, or lib/pq.
+// renewal. It connects at its first call. The connector is that of the driver: pgx's stdlib, or lib/pq.
 func New(connector driver.Connector) *Client {
 	c := &Client{connector: connector}
 	c.service = service.New(connector, c.logger)
