@@ -3,6 +3,7 @@
 import inspect
 import os
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
 from typing import Any
 
@@ -160,6 +161,15 @@ def test_refusal_is_logged(text: str, sql: Sql, caplog: pytest.LogCaptureFixture
         connection.exec_driver_sql(text)
     assert caplog.messages.count(str(refusal.value)) == 1
     assert sql(PAID) == []
+
+
+def test_warning_shows_the_writer_and_the_way_out(caplog: pytest.LogCaptureFixture) -> None:
+    engine = make_engine()
+    Client(engine, require_lease=True)
+    with ThreadPoolExecutor() as threads:
+        threads.submit(pay, engine)
+    assert ", in pay\n" in caplog.text
+    assert "remove require_lease: writes under a lock stay guarded" in caplog.text
 
 
 def test_option_applies_to_a_pool_that_has_another_client(sql: Sql) -> None:

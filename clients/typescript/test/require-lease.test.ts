@@ -122,6 +122,33 @@ test('a stream that writes a temporary table is rolled back', async (t) => {
   assert.equal((await worker.client.query('table staged')).rowCount, 0)
 })
 
+test('the warning shows each writer of a busy pool, and the way out', async (t) => {
+  const pool = new pg.Pool({ connectionString: url, max: 1 })
+  const locks = new Client(pool, { requireLease: true })
+  t.after(() => Promise.all([pool.end(), locks.close()]))
+  const warnings: string[] = []
+  const listen = (warning: Error & { detail?: string }) => warnings.push(warning.message + warning.detail)
+  process.on('warning', listen)
+  t.after(() => process.off('warning', listen))
+  const limit = Error.stackTraceLimit
+
+  const storeReceipt = () => pool.query(PAY)
+  const storeRefund = () => pool.query(PAY)
+  async function storeInTransaction() {
+    const client = await pool.connect()
+    await client.query('begin')
+    await client.query(PAY)
+    await client.query('commit').finally(() => client.release())
+  }
+  await Promise.allSettled([storeReceipt(), storeRefund(), storeInTransaction()])
+
+  await until(() => warnings.length === 3)
+  const writers = warnings.map((warning) => warning.match(/(?<=at )store\w+/g))
+  assert.deepEqual(writers, [['storeReceipt'], ['storeRefund'], ['storeInTransaction']])
+  assert.match(warnings.join(), /remove requireLease: writes under a lock stay guarded/)
+  assert.equal(Error.stackTraceLimit, limit)
+})
+
 test('under a lease, the option sends nothing more', async () => {
   const name = fence()
   const bytesSent = async (requireLease: boolean) => {

@@ -1,9 +1,10 @@
 /** Finds the connections of a pool, and guards each. */
 import type { EventEmitter } from 'node:events'
 import type { PgPool } from '../drivers.ts'
-import { bindLeases } from '../lease/context.ts'
+import { bindLeases, currentLeases } from '../lease/context.ts'
 import { surviveErrors } from '../lease/errors.ts'
 import { noteLogin } from '../lease/logins.ts'
+import { captureCallSite, withCallSite } from './call-site.ts'
 import {
   guardConnection,
   markGuarded,
@@ -12,6 +13,7 @@ import {
   refuseNative,
   type PgClient,
 } from './pg-client.ts'
+import { requiresLease } from './require-lease.ts'
 
 type Callback = (error: unknown, ...results: unknown[]) => void
 
@@ -48,11 +50,14 @@ function watchConnects(pool: PgPool & { ending?: boolean; totalCount?: number })
         throw error
       })
     }
+    // `pool.query` sends its statement in the callback, whose stack lacks the caller.
+    const lacksLease = requiresLease(pool) && !currentLeases().some((lease) => lease.database === pool)
+    const callSite = lacksLease ? captureCallSite() : undefined
     // A busy pool calls back from the code that returned a connection, which may hold other leases.
     return connect(
       bindLeases((error, ...results) => {
         if (error) note(error)
-        callback(error, ...results)
+        withCallSite(callSite, () => callback(error, ...results))
       }),
     )
   }

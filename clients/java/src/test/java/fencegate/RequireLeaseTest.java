@@ -11,6 +11,8 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.List;
+import java.util.logging.Logger;
+import java.util.logging.SimpleFormatter;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
@@ -102,6 +104,22 @@ class RequireLeaseTest {
       execute(next, "commit");
     }
     assertEquals(List.of(2), paid(table));
+  }
+
+  @Test
+  void warningShowsTheWriterAndTheWayOut() {
+    var jdbc = new JdbcTemplate(STRICT_LOCKS.guard(pool));
+    var logged = new StringBuffer();
+    Logger log = Logger.getLogger("fencegate");
+    log.setFilter(record -> logged.append(new SimpleFormatter().format(record)).isEmpty());
+    try {
+      assertThrows(NoLeaseException.class, () -> jdbc.execute("delete from " + table));
+    } finally {
+      log.setFilter(null);
+    }
+    for (String part : List.of("warningShowsTheWriter", "remove requireLease()", "stay guarded")) {
+      assertTrue(logged.toString().contains(part), logged.toString());
+    }
   }
 
   @Test
