@@ -141,6 +141,7 @@ def test_wrap_keeps_the_lease_for_a_returned_coroutine(fence: str, steal: Steal,
     assert sql(PAID) == [1]
     with pytest.raises(TypeError, match="generator"):
         lease.wrap(decorated(generator))()
+    lease.release()
 
 
 @pytest.mark.skipif(not hasattr(View, "view_is_async"), reason="async classes need Django 4.1")
@@ -162,6 +163,7 @@ def test_async_class_based_view_is_guarded(place: str, fence: str, steal: Steal,
     assert [asyncio.run(view(request, number=number)).status_code for number in (1, 2, 3)] == [200, 412, 412]
     assert asyncio.run(view(RequestFactory().post("/"), number=4)).status_code == 428
     assert sql(PAID) == [1]
+    lease.release()
 
 
 def test_stream_gets_a_warning_whose_remedy_works(fence: str, steal: Steal, sql: Sql, caplog: Log) -> None:
@@ -182,6 +184,7 @@ def test_stream_gets_a_warning_whose_remedy_works(fence: str, steal: Steal, sql:
     with pytest.raises(LeaseLost):
         seen.extend(view(request))
     assert (seen, sql(PAID), caplog.text.count("StreamingHttpResponse")) == ([b"0"], [1], 1)
+    lease.release()
 
 
 @pytest.mark.parametrize(("way", "warnings"), [("context", 1), ("enter", 0), ("wrap", 0)])
@@ -203,3 +206,21 @@ def test_lock_in_a_synchronous_dependency(way: str, warnings: int, fence: str, c
 
     assert [TestClient(app).post("/").status_code for _ in range(2)] == [200, 200]
     assert caplog.text.count("make the dependency or generator `async`") == warnings
+
+
+@pytest.mark.parametrize("suffix", ["", ":{number}"])
+def test_decorator_that_changes_the_arguments_names_the_remedy(suffix: str, fence: str) -> None:
+    lock = Client(URL).lock(fence + suffix)
+    remedy = r"use `with locks\.lock\(\.\.\.\)` inside the function"
+
+    class Pay(View):
+        def post(self, request: Any, number: int) -> None:
+            pass
+
+    def bill(session: object, number: int) -> None:
+        pass
+
+    with pytest.raises(TypeError, match=remedy):
+        method_decorator(lock, "post")(Pay).as_view()(RequestFactory().post("/"), number=7)
+    with pytest.raises(TypeError, match=f"bill: missing a required argument.*{remedy}"):
+        lock(functools.wraps(bill)(lambda number: bill("session", number)))(7)
