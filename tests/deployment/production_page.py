@@ -5,6 +5,7 @@ python3 tests/deployment/production_page.py etcd      # or zookeeper
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -12,6 +13,7 @@ import subprocess
 import sys
 from pathlib import Path
 from urllib.parse import urlsplit
+from urllib.request import urlopen
 
 from testbed.production import SHIPPED, replace, start_empty_database
 from testbed.servers import ROOT, Servers, fencegate, program
@@ -47,15 +49,12 @@ def commands(service: str) -> str:
     return "".join(re.findall(r"```sh\n(.*?)```", text, flags=re.S))
 
 
-def follow_the_page(servers: Servers, service: str) -> str:
+def follow_the_page(servers: Servers, service: str, gateways: dict[str, str]) -> str:
     """Returns what the commands have printed, and leaves the gateways running."""
     start = servers.etcd if service == "etcd" else servers.zookeeper
     locks = start(is_quick=False)["LOCKS_URL"]
     database = start_empty_database(servers)["DATABASE_URL"]
     servers.psql(database, "-c", MAIN_USER)
-    gateways = {
-        address: f"127.0.0.1:{servers.free_port()}" for address in ("127.0.0.1:7411", "127.0.0.1:7412")
-    }
     proxy = servers.free_port()
 
     nginx = shutil.copytree(ROOT / "deploy", servers.folder / "deploy") / "production/nginx.conf"
@@ -85,8 +84,40 @@ def follow_the_page(servers: Servers, service: str) -> str:
     return printed
 
 
+def scrape(servers: Servers, gateways: dict[str, str]) -> None:
+    """Starts Prometheus with the page's configuration, and waits until it has scraped both gateways."""
+    (shown,) = re.findall(r"```yaml\n(.*?)```", PAGE, flags=re.S)
+    file = servers.folder / "fencegate-deploy/production/prometheus.yml"
+    file.write_text(replace(shown, gateways | {"15s": "2s"}))
+    address = f"127.0.0.1:{servers.free_port()}"
+
+    def get(path: str) -> str:
+        with urlopen(f"http://{address}/api/v1/{path}", timeout=60) as response:
+            return str(response.read().decode())
+
+    def has_scraped() -> bool:
+        try:
+            series = json.loads(get("query?query=fencegate_store_up"))["data"]["result"]
+        except OSError:
+            return False
+        return [each["metric"]["job"] for each in series] == ["fencegate"] * len(gateways)
+
+    command = [
+        program("prometheus"),
+        f"--config.file={file}",
+        f"--storage.tsdb.path={servers.folder / 'metrics'}",
+        f"--web.listen-address={address}",
+    ]
+    servers.start("prometheus", command, has_scraped)
+    assert "FencegateDown" in get("rules")
+
+
 def test(servers: Servers, service: str) -> None:
-    printed = follow_the_page(servers, service)
+    gateways = {
+        address: f"127.0.0.1:{servers.free_port()}" for address in ("127.0.0.1:7411", "127.0.0.1:7412")
+    }
+    printed = follow_the_page(servers, service, gateways)
+    scrape(servers, gateways)
     payment, invoice = re.findall(r"```text\n(.*?)```", PAGE, flags=re.S)
     for shown in (payment, invoice):
         assert " ".join(shown.split()) in " ".join(printed.split()), printed
