@@ -16,14 +16,14 @@ CONFTEST, PYTEST_TESTS, SETTINGS, DJANGO_TESTS = re.findall(
 SQLALCHEMY_SHOP = """
 import os, fencegate, sqlalchemy
 engine = sqlalchemy.create_engine(os.environ["DATABASE_URL"].replace("postgres:", "postgresql+psycopg2:"))
-locks = fencegate.Client(engine)
+locks = fencegate.Client(engine, require_lease=True)
 
 def execute(sql):
     with engine.begin() as connection:
         connection.exec_driver_sql(sql)
 
-def create_tables():
-    execute("create table invoice (id int, paid bool); select fencegate.protect('invoice', 'billing')")
+def create_tables(admin):
+    admin.execute("create table invoice (id int, paid bool); select fencegate.protect('invoice', 'billing')")
 
 def bill(day, charge):
     return locks.once_for("billing", day, lambda: (charge(), execute("update invoice set paid = true")))
@@ -54,9 +54,10 @@ class Migration(migrations.Migration):
 """,
     "shop/jobs.py": """
 import fencegate
+from django.conf import settings
 from django.db import connection
 from shop.models import Invoice
-locks = fencegate.Client(connection)
+locks = fencegate.Client(connection, require_lease=settings.REQUIRE_LEASE)
 
 def bill(day, charge):
     return locks.once_for("billing", day, lambda: (charge(), Invoice.objects.update(paid=True)))
@@ -116,5 +117,6 @@ def test_django_recipe(tmp_path: Path, fence: str) -> None:
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": fence, "USER": address.username}
     database |= {"HOST": address.hostname, "PORT": str(address.port)}
     settings = f"SECRET_KEY = 'x'\nINSTALLED_APPS = ['shop']\nDATABASES = {{'default': {database!r}}}\n"
+    settings += "REQUIRE_LEASE = True\n"
     files = DJANGO_SHOP | {"settings.py": settings + SETTINGS, "tests.py": DJANGO_TESTS + MORE_DJANGO_TESTS}
     assert "Ran 5 tests" in run_project(tmp_path, files, "django test --noinput --settings=settings")

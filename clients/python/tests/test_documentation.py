@@ -21,7 +21,7 @@ from django.http import HttpResponse
 from django.test import RequestFactory
 from fastapi.testclient import TestClient
 from sqlalchemy.orm import sessionmaker
-from support import Sql
+from support import Sql, pay
 
 import fencegate
 
@@ -41,11 +41,14 @@ def blocks(page):
     }
 
 
-def run(code, **names):
+def with_test_servers(code):
     code = code.replace("postgresql+psycopg://localhost/app", URL.replace("postgres:", "postgresql+psycopg:"))
-    code = code.replace("postgres://localhost/app", URL)
+    return code.replace("postgres://localhost/app", URL)
+
+
+def run(code, **names):
     names |= {"fencegate": fencegate, "__name__": "page"}
-    exec(compile(code, "the manual", "exec"), names)
+    exec(compile(with_test_servers(code), "the manual", "exec"), names)
     return names
 
 
@@ -226,15 +229,31 @@ def test_routes(sql) -> None:
 
 
 def test_fastapi(sql: Sql, unpaid: None) -> None:
-    names = run(FASTAPI["FastAPI"] + FASTAPI["An async engine"])
+    names = run("\n".join(FASTAPI.values()))
     names["app"].post("/without-lock/{number}")(names["pay"])
     with TestClient(names["app"]) as client:
         assert client.post("/invoices/7/pay").status_code == 200
         assert sql("select paid from invoice where id = 7")
         assert client.post("/invoices/7/refund").status_code == 200
-        with pytest.raises(fencegate.NoLease):
-            client.post("/without-lock/7")
-    assert not sql("select paid from invoice where id = 7")
+        assert client.post("/invoices/7/settle").status_code == 428
+        assert client.post("/without-lock/8").status_code == 200
+        eventually(lambda: names["locks"].holder("scheduler"))
+    assert sql("select array(select id from invoice where paid)") == [8]
+
+
+@pytest.mark.parametrize("page", ["README.md", "clients/python/README.md"])
+def test_readme_leaves_writes_without_a_lock_alone(page: str, sql: Sql, unpaid: None) -> None:
+    engine = sqlalchemy.create_engine(ENGINE.url)
+    code = "\n".join(blocks(page).values())
+    run(code, Invoice=test_sqlalchemy.Invoice, engine=engine, Session=sessionmaker(engine))
+    pay(engine, 8)
+    assert sql("select array(select id from invoice where paid order by id)") == [7, 8]
+
+
+def test_first_worker_takes_over_from_a_run_that_has_died(fence: str, sql: Sql, unpaid: None) -> None:
+    sql("select fencegate.acquire_once_for(%s, date_trunc('day', now(), 'UTC'), ttl => '3 s')", fence)
+    assert run(PAGE["Python"].replace('"billing"', repr(fence)))["run"].ran
+    assert sql("select paid from invoice where id = 7")
 
 
 def test_first_worker_bills_once_and_only_with_its_lease(fence: str, sql: Sql, unpaid: None) -> None:

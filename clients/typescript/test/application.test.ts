@@ -11,9 +11,9 @@ import { Client } from 'fencegate'
 import pg from 'pg'
 
 export const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
-export const locks = new Client(pool)
-export const createTables = () =>
-  pool.query("create table invoice (id int, paid bool); select fencegate.protect('invoice', 'billing')")
+export const locks = new Client(pool, { requireLease: true })
+export const createTables = (admin) =>
+  admin.query("create table invoice (id int, paid bool); select fencegate.protect('invoice', 'billing')")
 export const bill = (day, charge) =>
   locks.onceFor('billing', day, async () => {
     await charge()
@@ -51,6 +51,8 @@ test('the first worker of the manual bills once, and only with its lease', async
     spawnSync(process.execPath, ['--input-type=module'], { cwd, env, input, encoding: 'utf8' })
   await other.query(`create table "${name}" as select 7 as id, false as paid`)
 
+  // A run whose machine has died.
+  await other.query(`select fencegate.acquire_once_for($1, '2026-12-26T00:00Z', ttl => '3 s')`, [name])
   const first = run(worker)
   assert.deepEqual([first.status, first.stdout, first.stderr], [0, 'billed\n', ''])
   const second = run(worker.replace('pool.end()', `pool.query('delete from "${name}"')`))

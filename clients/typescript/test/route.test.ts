@@ -1,10 +1,13 @@
 /** Handlers of `route` that read their body by events, or hold a lock of their own. */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
+import { readFile } from 'node:fs/promises'
 import { createServer, request, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { finished, PassThrough } from 'node:stream'
 import { after, beforeEach, test, type TestContext } from 'node:test'
+import { runInNewContext } from 'node:vm'
+import express from 'express'
 import { Client, LeaseLost, unguarded } from 'fencegate'
 import pg from 'pg'
 import { fence, isPaid, other, steal, until, url } from './setup.js'
@@ -84,6 +87,24 @@ test("a middleware's listener on the response gets no token from a late body", a
   const respond: Reader = (request, _onEnd, response) => listen(request, () => response.end(), response)
   const audit: Reader = (_request, onEnd, response) => response.on('finish', onEnd)
   assert.equal(await postSlowly(t, true, respond, audit), true)
+})
+
+test("the manual's audit middleware keeps its row after the caller's release", async (t) => {
+  const page = await readFile(new URL('../../../../docs/passing-a-token.md', import.meta.url), 'utf8')
+  const recipe = /^app\.use\(.*?(?=```)/ms.exec(page)?.[0] ?? assert.fail('the page has no middleware')
+  const withoutRemedy = (work: () => unknown) => work()
+  for (const wrapper of [withoutRemedy, unguarded]) {
+    const lease = await locks.lock(fence())
+    const app = express()
+    let write: Promise<unknown> | undefined
+    const audit = () => (write = lease.release().then(pay))
+    runInNewContext(recipe, { app, audit, unguarded: wrapper })
+    app.use(locks.route(lease.name, (_request, response) => response.end()))
+    await fetch(await serve(t, app), { headers: lease.headers })
+    await until(() => write !== undefined)
+    await write?.catch((error) => assert.ok(error instanceof LeaseLost))
+    assert.equal(await isPaid(1), wrapper === unguarded)
+  }
 })
 
 test("the loss of a handler's own lock is a 412 only if the request's token is stale, too", async (t) => {

@@ -29,6 +29,14 @@ with fencegate.Client(os.environ["DATABASE_URL"]).lock("billing"):
     os.system('fencegate lease release billing --force --store "$DATABASE_URL"')
 END
 
+/usr/bin/python3 -B - <<'END'
+import os, fencegate, sqlalchemy
+engine = sqlalchemy.create_engine("postgresql+psycopg2:" + os.environ["DATABASE_URL"].partition(":")[2])
+fencegate.Client(engine, require_lease=True)
+with engine.begin() as connection:
+    connection.exec_driver_sql("insert into invoice values (1)")
+END
+
 run hourly --once 1h -- true
 run hourly --wait 0s -- true
 sql -c "select fencegate.take('external')" -c "select fencegate.acquire('external')"

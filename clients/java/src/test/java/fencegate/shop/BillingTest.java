@@ -8,16 +8,20 @@ import fencegate.LeaseLostException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.SQLException;
-import java.util.concurrent.CompletableFuture;
+import javax.sql.DataSource;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.jdbc.DataSourceBuilder;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.SimpleDriverDataSource;
 import org.springframework.test.annotation.DirtiesContext;
 import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
@@ -26,12 +30,14 @@ import org.springframework.test.context.DynamicPropertySource;
 @SpringBootTest(properties = {"spring.main.banner-mode=off", "spring.flyway.enabled=false"})
 @DirtiesContext
 class BillingTest {
-  @Autowired JdbcTemplate jdbc;
   @Autowired BillingJob job;
+  JdbcTemplate admin;
 
   @BeforeEach
-  void reset() {
-    jdbc.execute(
+  void reset(@Autowired DataSource guarded) {
+    var unguarded = DataSourceBuilder.derivedFrom(guarded).type(SimpleDriverDataSource.class);
+    admin = new JdbcTemplate(unguarded.build());
+    admin.execute(
         """
         select fencegate.reset_for_tests(); select fencegate.lift_protection('invoice');
         truncate invoice; insert into invoice values (7, false)""");
@@ -39,11 +45,9 @@ class BillingTest {
 
   @Test
   void staleJobPaysNothing() {
-    Runnable release = () -> jdbc.execute("select fencegate.force_release('billing')");
-    // Another thread has neither the job's lease nor its transaction.
-    Runnable loseLease = () -> CompletableFuture.runAsync(release).join();
+    Runnable loseLease = () -> admin.execute("select fencegate.force_release('billing')");
     assertThrows(LeaseLostException.class, () -> job.bill("2026-03-01", loseLease));
-    assertFalse(jdbc.queryForObject("select paid from invoice", Boolean.class));
+    assertFalse(admin.queryForObject("select paid from invoice", Boolean.class));
   }
 
   @Test
@@ -60,10 +64,12 @@ class BillingTest {
     Fixtures.sql("create database \"" + name + "\"");
     var url = Fixtures.URL.replace("/postgres?", "/" + name + "?");
     properties.add("spring.datasource.url", () -> url);
+    properties.add("fencegate.require-lease", () -> true);
   }
 
   @BeforeAll
-  static void createTables(@Autowired JdbcTemplate jdbc) {
+  static void createTables(@Value("${spring.datasource.url}") String url) {
+    var jdbc = new JdbcTemplate(new DriverManagerDataSource(url));
     jdbc.execute("create table invoice (id int, paid bool)");
     jdbc.execute("select fencegate.protect('invoice', 'billing')");
   }
