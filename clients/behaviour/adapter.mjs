@@ -29,6 +29,8 @@ pool.on('release', (_error, client) => leftOpen.delete(client))
 let guardedConnection
 /** @type {Promise<string>} */
 let endOfLead
+/** @type {Promise<string>} */
+let endOfCrowd
 let lastError = ''
 let leaderState = 'stopped'
 // A leader keeps the process alive until it is told to stop.
@@ -206,6 +208,16 @@ const commands = {
   async nest(ttl, wait, name) {
     await lease.wrap(() => locks.lock(name, { ttl: Number(ttl), wait: Number(wait) }))()
     return 'held'
+  },
+
+  async crowd(...names) {
+    const arrivals = names.map((name) => locks.lock(name).then((own) => own.release()))
+    endOfCrowd = Promise.all(arrivals).then(() => 'released', answerTo)
+    return 'started'
+  },
+
+  gather() {
+    return endOfCrowd
   },
 
   async why() {

@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Any, NoReturn
@@ -29,6 +30,7 @@ locks = fencegate.Client(
 block: AbstractContextManager[fencegate.Lease]
 lease: fencegate.Lease
 open_connection: psycopg.Connection[Any]
+arrivals: list[Future[None]] = []
 resigning = threading.Event()
 work_state, last_error = "stopped", ""
 
@@ -75,6 +77,22 @@ def lock(*words: str) -> str:
 def nest(*words: str) -> str:
     with request(*words):
         return "held"
+
+
+def crowd(*names: str) -> str:
+    def lock_and_release(name: str) -> None:
+        with locks.lock(name):
+            pass
+
+    threads = ThreadPoolExecutor(len(names))
+    arrivals.extend(threads.submit(lock_and_release, name) for name in names)
+    return "started"
+
+
+def gather() -> str:
+    for arrival in arrivals:
+        arrival.result()
+    return "released"
 
 
 def holder(name: str) -> str:
@@ -374,7 +392,7 @@ def work() -> str:
 
 
 COMMANDS: list[Callable[..., str]] = [
-    *(lock, nest, holder, why, take, signal_, token, adopt),
+    *(lock, nest, crowd, gather, holder, why, take, signal_, token, adopt),
     *(write, begin, commit, guarded, release, once, once_for, lead, resign, work),
 ]
 

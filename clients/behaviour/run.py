@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests clients of fencegate: whether they do what situations.txt, outcomes.txt and guards.txt say.
+"""Tests clients of fencegate: whether they do what situations.txt and the tables beside it say.
 
     clients/servers.py clients/behaviour/run.py                      # Rust, Python, TypeScript, CLI, HTTP
     clients/servers.py clients/behaviour/run.py --only lead python   # some situations, one client
@@ -9,12 +9,16 @@
 The adapter is started as process A, B and so on. It reads commands from its standard input, one in each line,
 and answers each with one line. At the end of its input it exits in order, without calling `release`. The
 database is at DATABASE_URL, Redis at REDIS_URL. If GATEWAY_URL is set, it locks through that gateway, with
-GATEWAY_API_KEY and GATEWAY_CA if they are set. Times are in milliseconds.
+GATEWAY_API_KEY and GATEWAY_CA if they are set. If the size of the client's pool is a setting, the adapter
+takes it from POOL_SIZE, if that is set. Times are in milliseconds.
 
     lock TTL WAIT FENCE...   acquires all of these locks: `held` or `LockHeld`. Options may follow:
                              label=TEXT, limit=N, max_hold=TIME, and deadline=TIME for the caller's own time
                              limit, such as that of a context. SIGUSR2 cancels it: `interrupted`
     nest TTL WAIT FENCE      as `lock`, but inside the block of the held lock
+    crowd FENCE...           starts a thread or task for each lock, which waits for it, and then releases it:
+                             `started`
+    gather                   waits for those threads or tasks: `released`, or the error of one of them
     holder FENCE             answers `none`, or the holder's label, number, lock service, time of the grant in
                              seconds since 1970, and time until the expiry or `never`
     why                      answers with the message of the last error, or with the reason of the last skip:
@@ -119,13 +123,15 @@ CLIENTS = {
 JOB_ADAPTERS = {name: [sys.executable, str(FOLDER / "job_adapter.py"), name] for name in ("cli", "http")}
 OUTCOMES = FOLDER / "outcomes.txt"
 TABLES = [OUTCOMES, FOLDER / "situations.txt", FOLDER / "guards.txt"]
+if "GATEWAY_URL" not in os.environ:  # Otherwise the client's own connections carry no acquisitions.
+    TABLES.insert(0, FOLDER / "connections.txt")
 # Situations mostly wait.
 SIDE_BY_SIDE = 6
 # Begins a line that names the clients to which a situation does not apply, and the reason.
 EXCEPTION = "except "
 # Begins a line that names the calls for which a situation is repeated, each in place of `once_for`.
 OTHER_CALLS = "also for "
-# Ends the title of a situation in which the client only waits for its own timeout.
+# Ends the title of a situation in which the client only waits for a timeout.
 IDLE = "(idle)"
 DISTURBING_STEPS = ("operator restarts Postgres", "operator requires a standby", "answer lost in a restart")
 
@@ -192,7 +198,7 @@ def start_rows_gateway(stack: ExitStack) -> None:
 
 
 def run_side_by_side(tests: list[Test]) -> list[bool]:
-    """The idle situations of all clients begin at once, and take no turn from the others."""
+    """The idle situations have threads of their own, and take no turn from the others."""
     with ThreadPoolExecutor(SIDE_BY_SIDE) as busy, ThreadPoolExecutor(2 * len(CLIENTS)) as idle:
         runs = [(idle if test.title.endswith(IDLE) else busy).submit(test.run) for test in tests]
     return [run.result() for run in runs]

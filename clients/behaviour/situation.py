@@ -10,11 +10,13 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from fnmatch import fnmatchcase
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
@@ -23,6 +25,9 @@ from network import fatal_error
 from process import TIMEOUT, Failure, Process, eventually
 from psql import Psql, application_url
 from standby import Standby
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+import servers
 
 SIGNALS = {
     "pause": signal.SIGSTOP,
@@ -55,6 +60,9 @@ class Situation:
         self.sql = Psql()
         # The session in which the operator keeps a transaction open.
         self.operator: Psql | None = None
+        # The requests that waited for the operator's transaction when the present round began.
+        self.round: set[str] = set()
+        self.servers = ExitStack()
         self.replica: Standby | None = None
         # The name of the synchronous standby that the server waits for.
         self.standby = ""
@@ -264,7 +272,21 @@ class Situation:
                 waiters = f"fence = {self.name(fence)}"
                 self.sql(f"update fencegate.waiter set expires_at = now() + '1 min' where {waiters}")
             case ["operator", "sets", setting]:
-                self.use_login_with(setting)
+                self.use_login_with(f"set {setting}")
+            case [who, "has", "a", "role", "of", limit]:
+                self.use_login_with(f"connection limit {limit}")
+                self.process(who, POOL_SIZE=limit)
+            case [who, "has", "a", "PgBouncer", "of", "3" as limit]:
+                self.process(who, self.start_pgbouncer(), POOL_SIZE=limit)
+            case [who, "starts", count, "acquisitions"]:
+                self.check(f"{who} crowd {self.crowd(int(count))} -> started")
+            case [who, "starts", count, "blocked", "acquisitions"]:
+                self.start_blocked_acquisitions(who, int(count))
+            case [fence, "stays", "held", "for", "a", "round"]:
+                self.await_next_round(fence)
+            case [who, *command, "within", "this", "round"]:
+                answer = self.act([who, *command])
+                return answer if self.round <= self.blocked_requests() else f"{answer}, in a later round"
             case [who, "guards", "a", "standby"]:
                 self.replica = Standby()
                 self.process(who, GUARDED_URL=self.replica.url_like(self.database))
@@ -410,12 +432,45 @@ class Situation:
         process.network.loses_answer = loses_answer
         return process.ask("commit")
 
-    def use_login_with(self, setting: str) -> None:
-        """Later processes have a new login with this setting, which assumes the role that owns the table."""
+    def start_pgbouncer(self) -> str:
+        """Returns its URL. Blocked requests in the shared PgBouncer would hold up other situations."""
+        return self.servers.enter_context(servers.Servers()).pgbouncer(self.database)["PGBOUNCER_URL"]
+
+    def crowd(self, count: int) -> str:
+        return " ".join(f"{self.prefix}crowd-{number}" for number in range(count))
+
+    def start_blocked_acquisitions(self, who: str, count: int) -> None:
+        fences = f"string_to_array('{self.crowd(count)}', ' ')"
+        self.sql(f"select fencegate.release(fence, fencegate.acquire(fence)) from unnest({fences}) fence")
+        self.operator = Psql()
+        self.operator(f"begin; select from fencegate.current_token where name = any ({fences}) for update")
+        self.check(f"{who} starts {count} acquisitions")
+        self.await_next_round()
+
+    def blocked_requests(self) -> set[str]:
+        """The session and the start time of each request that waits for the operator's transaction."""
+        assert self.operator
+        waits = "pg_locks where waitstart is not null and transactionid = pg_current_xact_id()::xid"
+        return set(self.operator(f"select pid, waitstart from {waits}").splitlines())
+
+    def await_next_round(self, held_fence: str | None = None) -> None:
+        """Waits until the blocked requests have ended, and at least two new ones are blocked."""
+        earlier = self.round
+
+        def has_begun() -> str:
+            if held_fence and not self.is_held(held_fence):
+                raise Failure("the lease has expired")
+            self.round = self.blocked_requests()
+            return "t" if len(self.round) >= 2 and self.round.isdisjoint(earlier) else "f"
+
+        eventually(has_begun)
+
+    def use_login_with(self, option: str) -> None:
+        """Later processes have a new login with this option, which assumes the role that owns the table."""
         login, password = self.prefix + "login", secrets.token_hex(8)
         owner = self.table_owner()
         self.sql(f"""create role "{login}" login password '{password}' in role {owner}""")
-        self.sql(f'alter role "{login}" set role {owner}; alter role "{login}" set {setting}')
+        self.sql(f'alter role "{login}" set role {owner}; alter role "{login}" {option}')
         self.database = re.sub("//.*@", f"//{login}:{password}@", self.database)
 
     def require_standby(self, name: str) -> None:
@@ -486,6 +541,7 @@ class Situation:
             self.operator.close()
         if self.replica:
             self.replica.close()
+        self.servers.close()
         if self.standby:
             self.require_standby("")
         self.sql.close()

@@ -42,6 +42,8 @@ type adapter struct {
 	// Ends that work with an error, and returns the result of the call that ran it.
 	release                 func(error) error
 	isLeading, hasLeadEnded atomic.Bool
+	// The results of the command `crowd`.
+	arrivals chan error
 	// From the command `begin`.
 	tx *sql.Tx
 	// The latest error, or the reason for the latest skip.
@@ -104,6 +106,18 @@ func (a *adapter) run(command string, args []string) (string, error) {
 		names, options, _ := parseLock(args)
 		nothing := func(context.Context) error { return nil }
 		return "held", a.locks.DoAll(*a.held.Load(), names, nothing, options...)
+	case "crowd":
+		a.arrivals = make(chan error, len(args))
+		for _, name := range args {
+			go func() { a.arrivals <- a.locks.Do(context.Background(), name, context.Cause) }()
+		}
+		return "started", nil
+	case "gather":
+		var err error
+		for range cap(a.arrivals) {
+			err = errors.Join(err, <-a.arrivals)
+		}
+		return "released", err
 	case "holder":
 		return a.holder(args[0])
 	case "why":

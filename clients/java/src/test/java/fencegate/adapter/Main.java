@@ -43,6 +43,7 @@ public final class Main {
 
   private final Fencegate locks = new Fencegate(URL);
   private final DataSource database = locks.guard(source(URL));
+  private final List<FutureTask<Boolean>> arrivals = new ArrayList<>();
   private volatile Lease lease;
   private volatile boolean isWorking;
   private Thread leader;
@@ -91,6 +92,8 @@ public final class Main {
   private String run(List<String> words) throws Exception {
     return switch (words.get(0)) {
       case "lock", "nest" -> lock(words);
+      case "crowd" -> crowd(words.subList(1, words.size()));
+      case "gather" -> gather();
       case "holder" -> locks.holder(words.get(1)).map(Main::describe).orElse("none");
       case "why" -> why;
       case "begin" -> begin(words);
@@ -148,6 +151,24 @@ public final class Main {
     }
     lease = locks.lock(names, options);
     return "held";
+  }
+
+  private String crowd(List<String> names) {
+    for (String name : names) {
+      var arrival = new FutureTask<>(() -> locks.lock(name).release());
+      arrivals.add(arrival);
+      new Thread(arrival).start();
+    }
+    return "started";
+  }
+
+  private String gather() throws Exception {
+    for (FutureTask<Boolean> arrival : arrivals) {
+      if (!arrival.get()) {
+        return "LeaseLost";
+      }
+    }
+    return "released";
   }
 
   private String take(String name, String ttl, boolean hangs) throws Exception {
