@@ -218,7 +218,8 @@ async fn stalls_of_this_process_do_not_raise_the_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn probes_that_time_out_do_not_raise_the_limit() {
-    let probe = || sleep(5 * SECOND).map(|()| false).boxed();
+    // A successful probe of this duration would count as network latency.
+    let probe = || sleep(2 * SECOND).map(|()| false).boxed();
     let admission = Admission::new(None, MIN_LIMIT, Box::new(probe));
     let crowd = join_all((0..=MIN_LIMIT).map(|_| Turn::wait(&admission)));
     assert!(timeout(100 * SECOND, crowd).await.is_err());

@@ -161,7 +161,7 @@ async fn daemon_that_exits_between_two_terms_is_reaped() {
     let mut terminal = Terminal::new();
     terminal.set_database(&backend.url);
     let work = "if [ -e daemon ]; then kill -0 $(cat daemon) && exit 1; exit 7; fi
-        setsid -f sh -c 'echo $$ > daemon; while [ -e daemon ]; do sleep 0.1; done'
+        setsid -f sh -c 'echo $$ > daemon; exec sleep 120'
         until [ -s daemon ]; do sleep 0.1; done; touch begun; exec sleep 600";
     std::fs::write(terminal.file("work.sh"), work).unwrap();
     let mut leader = terminal.start("fencegate run scheduler --lead -- sh work.sh");
