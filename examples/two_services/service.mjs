@@ -4,7 +4,7 @@ import { Client } from 'fencegate'
 import pg from 'pg'
 
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
-const locks = new Client(pool, { requireLease: true })
+const locks = new Client(pool)
 
 /**
  * @param {express.Request} request
