@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import psycopg
 import pytest
 import sqlalchemy as sa
 from conftest import URL, eventually
@@ -93,6 +94,30 @@ def test_connection_that_breaks_costs_no_slot(engine: Any, pool: ConnectionPool,
     eventually(lambda: pool.get_stats()["pool_available"] == SIZE)
     assert locks.lock(fence).acquire().release()
     locks.close()
+
+
+def test_connection_whose_close_returns_it_is_returned_once(fence: str) -> None:
+    """Before `close_returns`, SQLAlchemy needed such a class. A second return would grow the pool."""
+    returned = []
+
+    class ReturningConnection(psycopg.Connection):
+        def close(self) -> None:
+            if getattr(self, "_pool", None):
+                self._pool.putconn(self)
+            else:
+                super().close()
+
+    class RecordingPool(ConnectionPool):
+        def putconn(self, connection: Any) -> None:
+            if connection.closed:
+                returned.append(connection)
+            super().putconn(connection)
+
+    with RecordingPool(URL, connection_class=ReturningConnection) as pool:
+        locks = Client(sa.create_engine(DIALECT, poolclass=NullPool, creator=pool.getconn))
+        assert locks.lock(fence).acquire().release()
+        locks.close()
+        assert len(returned) == len(set(returned)) > 0
 
 
 def test_require_lease_does_not_refuse_the_clients_requests(engine: Any, fence: str, sql: Sql) -> None:
