@@ -447,10 +447,11 @@ class Situation:
         self.check(f"{who} starts {count} acquisitions")
         self.await_next_round()
 
-    def blocked_requests(self) -> set[str]:
+    def blocked_requests(self, max_age: str = "1 hour") -> set[str]:
         """The session and the start time of each request that waits for the operator's transaction."""
         assert self.operator
-        waits = "pg_locks where waitstart is not null and transactionid = pg_current_xact_id()::xid"
+        is_recent = f"clock_timestamp() - waitstart < '{max_age}'"
+        waits = f"pg_locks where transactionid = pg_current_xact_id()::xid and {is_recent}"
         return set(self.operator(f"select pid, waitstart from {waits}").splitlines())
 
     def await_next_round(self, held_fence: str | None = None) -> None:
@@ -460,8 +461,10 @@ class Situation:
         def has_begun() -> str:
             if held_fence and not self.is_held(held_fence):
                 raise Failure("the lease has expired")
-            self.round = self.blocked_requests()
-            return "t" if len(self.round) >= 2 and self.round.isdisjoint(earlier) else "f"
+            if earlier & self.blocked_requests():
+                return "f"
+            self.round = self.blocked_requests(max_age="2.5 s")  # Older ones belong to the last round.
+            return "t" if len(self.round) >= 2 else "f"
 
         eventually(has_begun)
 
