@@ -17,8 +17,9 @@ use crate::{
 };
 
 /// A cell says what happens to the job's last write. `row`: it is stored. `refused`: Postgres refuses it.
-/// `none`: it is never sent. `+daemon`: the daemon outlives `run`, which no other process may. `?`: undefined,
-/// because a process in its own session looks like a daemon if its parent dies before `run` has seen it.
+/// `none`: it is never sent. `+daemon`: the daemon outlives `run`, which no other process may. `?`:
+/// undefined, because a process in its own session looks like a daemon if its parent dies before `run` has
+/// seen it.
 ///
 /// A command without `exec` runs under a shell that dies of SIGTERM at once, as `npm start` does.
 const TABLE: &str = "

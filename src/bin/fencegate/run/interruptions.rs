@@ -2,8 +2,8 @@
 //!
 //! systemd can signal `run` and its command together. If the command then exits with 0 before `run` has seen
 //! its own signal, the job would count as done. So the signal handler itself records the signal, and only the
-//! main thread may run that handler. Another thread could take the signal, and then wait for a processor until
-//! the main thread has reported a success.
+//! main thread may run that handler. Another thread could take the signal, and then wait for a processor
+//! until the main thread has reported a success.
 
 use std::{
     future::poll_fn,
@@ -42,8 +42,8 @@ pub fn block() {
     let _ = signal_set().thread_block();
 }
 
-/// Runs the main thread's future, and handles interruptions only while it waits. So the threads that the future
-/// starts block them, such as those of SQLite and of the gateway's client.
+/// Runs the main thread's future, and handles interruptions only while it waits. So the threads that the
+/// future starts block them, such as those of SQLite and of the gateway's client.
 pub async fn block_in_new_threads<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     poll_fn(|context| {

@@ -1,8 +1,8 @@
 //! When the rest of a job gets SIGTERM and SIGKILL, after a signal has ended its command.
 //!
-//! The lease is still held, so a parent may let its steps finish. For example, a queue's worker runs each task
-//! in a process group of its own, and waits for that task after SIGTERM. Such a group gets SIGTERM when its
-//! parent is gone or has run out of time, and then has a whole grace period.
+//! The lease is still held, so a parent may let its steps finish. For example, a queue's worker runs each
+//! task in a process group of its own, and waits for that task after SIGTERM. Such a group gets SIGTERM when
+//! its parent is gone or has run out of time, and then has a whole grace period.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::process_tree::ProcessTree;
 
 pub struct Shutdown {
-    /// The groups that were running when the command exited, and have not got SIGTERM yet. A group that starts
-    /// later belongs to a cleanup, and gets none.
+    /// The groups that were running when the command exited, and have not got SIGTERM yet. A group that
+    /// starts later belongs to a cleanup, and gets none.
     pending_groups: HashSet<Pid>,
     /// How long parents have to stop these groups themselves.
     parent_timeout: Duration,
