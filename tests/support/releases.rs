@@ -1,12 +1,16 @@
 //! Waiting for background releases.
 
-use super::eventually::in_time;
+use super::eventually::CONDITION_TIMEOUT;
 
 /// As [`fencegate::wait_for_releases`], but a release that hangs fails the test.
 ///
-/// Without nextest, all tests share one process, and this also waits for the releases of the others. So a
-/// test that uses fencegate's own thread must not stop its server while a request is still being undone.
-#[track_caller]
-pub fn wait_for_releases() -> impl Future<Output = ()> {
-    in_time(fencegate::wait_for_releases())
+/// That needs a process for each test, as nextest starts. In a shared process, the release may be that of an
+/// earlier test whose server is gone, which is retried until its TTL is over.
+pub async fn wait_for_releases() {
+    let waited = tokio::time::timeout(CONDITION_TIMEOUT, fencegate::wait_for_releases()).await;
+    let shares_process = !std::env::args().any(|argument| argument == "--exact");
+    assert!(
+        waited.is_ok() || shares_process,
+        "a background release did not end within {CONDITION_TIMEOUT:?}"
+    );
 }
