@@ -55,11 +55,15 @@ const SCRIPTS: [(&str, &str); 10] = [
         "nested-run",
         r#"exec fencegate run $JOB.inner --ttl 10m --grace 1h -- "$@""#,
     ),
-    // After SIGTERM, runs its argument when `run` has long noticed the end of the command.
+    // After SIGTERM, runs its argument when `run` has handled the end of the command. That is so once `run`
+    // has reaped the command, and has then forwarded another signal.
     (
         "cleanup",
-        r#"after_command() { while kill -0 $(cat command); do sleep 0.2; done; sleep 1; sleep 1; }
-        trap 'trap : TERM; after_command; eval "$1"; exit' TERM; . ./idle"#,
+        r#"await_run() {
+            read pid < command; while kill -0 $pid; do sleep 0.2; done; sleep 0.5
+            trap ': > handled' USR1; kill -s USR1 $RUN; until [ -e handled ]; do sleep 0.2; done
+        }
+        trap 'trap : TERM; await_run; eval "$1"; exit' TERM; . ./idle"#,
     ),
     // Like RQ, it runs a task in another process group, and lets that finish after SIGTERM.
     (
@@ -115,7 +119,7 @@ impl RunningJob {
             std::fs::write(terminal.file(file), text).unwrap();
         }
         let mut run = terminal.command(&format!(
-            "ulimit -Sn 50
+            "ulimit -Sn 50; export RUN=$$
              exec fencegate run $JOB --once-for 2026-12-26 --ttl 10m --grace {grace} -- sh job >log 2>&1"
         ));
         let run = run.stdin(Stdio::null()).spawn().unwrap();
@@ -136,6 +140,8 @@ impl RunningJob {
                 send(Signal::CONT, [self.run.id()]);
             }
             Ending::LostLease => {
+                // After a loss, `run` sends all SIGTERMs at once, and forwards no signal to a cleanup.
+                std::fs::write(self.terminal.file("handled"), "").unwrap();
                 let fence = self.terminal.variable("JOB").parse().unwrap();
                 backend.locks.force_release(&fence).await.unwrap();
             }

@@ -128,7 +128,7 @@ async fn forward_one_way(
     is_silent: impl Fn(&NetworkState, &[u8]) -> bool,
     mut see: impl FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
-    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut chunk = vec![0; traffic.and_then(Traffic::max_piece).unwrap_or(CHUNK_BYTES)];
     loop {
         let length = from.read(&mut chunk).await?;
         let delay = network.borrow().delay;

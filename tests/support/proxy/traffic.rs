@@ -13,6 +13,7 @@ struct State {
     pieces: usize,
     bytes: usize,
     bytes_per_second: Option<usize>,
+    max_piece: Option<usize>,
     free_at: Option<Instant>,
 }
 
@@ -29,6 +30,15 @@ impl Traffic {
     /// Makes all requests wait in one queue, as in a server of limited capacity.
     pub fn limit(&self, bytes_per_second: usize) {
         self.0.lock().unwrap().bytes_per_second = Some(bytes_per_second);
+    }
+
+    /// New connections pass requests on in pieces of at most this size, so that a limit causes no long gaps.
+    pub fn split(&self, bytes: usize) {
+        self.0.lock().unwrap().max_piece = Some(bytes);
+    }
+
+    pub(super) fn max_piece(&self) -> Option<usize> {
+        self.0.lock().unwrap().max_piece
     }
 
     /// Waits until a piece of data may pass, and counts it.
