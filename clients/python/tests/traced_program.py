@@ -21,6 +21,12 @@ DRIVERS = ["psycopg", "psycopg_async", "psycopg2", "asyncpg"]
 spans = []
 
 
+def record(statement, details):
+    """Leaves out the statements of other threads, which report an earlier case's refusal at any time."""
+    is_of_job = threading.current_thread() is threading.main_thread()
+    spans.append((statement if is_of_job else None, str(details)))
+
+
 class Collector(http.server.BaseHTTPRequestHandler):
     """Takes whatever a tracer sends, so that none looks for its agent elsewhere."""
 
@@ -41,7 +47,7 @@ def opentelemetry(_collector):
 
     class Recorder(SpanProcessor):
         def on_end(self, span):
-            spans.append((span.attributes.get("db.statement"), str(span.attributes)))
+            record(span.attributes.get("db.statement"), span.attributes)
 
     provider = TracerProvider()
     provider.add_span_processor(Recorder())
@@ -60,7 +66,9 @@ def datadog(collector):
 
     class Recorder(TraceFilter):
         def process_trace(self, trace):
-            spans.extend((span.resource, str(span.get_tags())) for span in trace if span.span_type == "sql")
+            for span in trace:
+                if span.span_type == "sql":
+                    record(span.resource, span.get_tags())
 
     tracer.configure(trace_processors=[Recorder()])
     ddtrace.patch(psycopg=True, asyncpg=True)
@@ -73,7 +81,7 @@ def elastic(collector):
     class Recorder(elasticapm.Client):
         def queue(self, kind, event, flush=False):
             if kind == "span":
-                spans.append((event.get("context", {}).get("db", {}).get("statement"), str(event)))
+                record(event.get("context", {}).get("db", {}).get("statement"), event)
 
     offline = {"cloud_provider": "none", "central_config": False, "disable_send": True}
     quiet = {"metrics_interval": "0s", "span_compression_enabled": False, "span_stack_trace_min_duration": -1}
