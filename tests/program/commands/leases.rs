@@ -238,23 +238,28 @@ async fn holder_of_another_database_is_shown(locks: &str) {
     .await;
 
     let gateway = Terminal::with_gateway_on(&production, &["--locks", locks]).await;
-    let acquire = |fence: &str, body: &str| {
+    let token = gateway.acquire("own");
+    let acquire = |fence: &str, options: &str| {
         let url = format!("$FENCEGATE_GATEWAY/v1/fences/{fence}/lease");
         gateway.run(&format!(
-            "curl -s {url} -H 'Content-Type: application/json' -d '{body}'"
+            "curl -s {url} -H 'Content-Type: application/json' {options}"
         ))
     };
-    for body in ["{}", r#"{"once": "1h"}"#, r#"{"once_for": "2026-01-01"}"#] {
+    for options in [
+        "-d {}",
+        r#"-d '{"once": "1h"}'"#,
+        r#"-d '{"once_for": "2026-01-01"}'"#,
+        &format!("-d {{}} -H 'Fencing-Token: {token}'"),
+    ] {
         // A slow lock service costs the response this explanation.
         eventually(CONDITION_TIMEOUT, async || {
-            let problem = acquire("known", body);
+            let problem = acquire("known", options);
             assert!(problem.contains("lock-held"), "{problem}");
             problem.contains("a client of another database. Both databases")
         })
         .await;
     }
-    gateway.acquire("own");
-    let problem = acquire("own", "{}");
+    let problem = acquire("own", "-d {}");
     assert!(
         problem.contains("lock-held") && !problem.contains("database"),
         "{problem}"
