@@ -40,10 +40,12 @@ sh cleanup 'timeout 1h sh save &'      | 1h    | row         | row         | ref
 exec sh with-daemon                    | 1h    | row+daemon  | row         | refused+daemon | none+daemon
 sh nested-run sh with-daemon           | 1h    | row+daemon  | row         | refused+daemon | row+daemon
 sh cleanup 'sh start-daemon'           | 1h    | none+daemon | none+daemon | none+daemon    | none+daemon
+. ./reload; sh worker                  | 1h    | row         | row         | refused        | row
+. ./reload; sh queue                   | 1h    | row         | none        | none           | row
 sh crowd; timeout 1h sh worker         | 1h    | row         | row         | refused        | row
 ";
 
-const SCRIPTS: [(&str, &str); 10] = [
+const SCRIPTS: [(&str, &str); 11] = [
     ("idle", ": > ready; while :; do sleep 0.2; done"),
     // The pause lets a wrong signal or an early release arrive first.
     (
@@ -80,6 +82,11 @@ const SCRIPTS: [(&str, &str); 10] = [
         "setsid sh -c 'echo $$ > daemon; exec sleep 600' & until [ -s daemon ]; do sleep 0.2; done",
     ),
     ("with-daemon", "sh start-daemon; exec sh worker"),
+    // SIGHUP through `run`, which a service takes as a request to reload its settings.
+    (
+        "reload",
+        "trap ': > reloaded' HUP; kill -s HUP $RUN; until [ -e reloaded ]; do sleep 0.2; done",
+    ),
     // More processes than `run` may have open files.
     ("crowd", "for _ in $(seq $(ulimit -n)); do sleep 600 & done"),
 ];
