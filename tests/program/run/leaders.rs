@@ -155,14 +155,13 @@ async fn leader_that_was_asked_to_end_does_not_stand_again() {
 #[tokio::test]
 async fn leader_that_is_asked_to_end_after_its_command_was_killed_does_not_stand_again() {
     let terminal = Terminal::new();
-    // The worker's first SIGTERM follows the kill, and its second one comes from this test.
+    // The worker's first SIGTERM follows the kill. It then asks `run` to stop, until that is forwarded.
     let work = "test -e stopping && exit 7
-        depose() { fencegate lease release scheduler --force; exit; }
-        (trap 'trap depose TERM; : > stopping' TERM; kill -s KILL $$; while :; do sleep 0.2; done) & wait";
+        depose() { trap '' TERM; fencegate lease release scheduler --force; exit; }
+        (trap 'trap depose TERM; : > stopping' TERM; kill -s KILL $$
+         while :; do sleep 0.2; test -e stopping && kill $PPID; done) & wait";
     std::fs::write(terminal.file("work.sh"), work).unwrap();
     let mut leader = terminal.start("fencegate run scheduler --lead --grace 1h -- sh work.sh");
-    terminal.until("stopping").await;
-    leader.signal(Signal::TERM);
     assert_eq!(exit_status(&mut leader).await, 76, "{}", leader.log());
 }
 

@@ -131,3 +131,20 @@ async fn child_from_before_the_run_is_no_part_of_the_job() {
     terminal.until("worker").await;
     assert!(is_alive(pid_in(&terminal, "worker")) && !terminal.file("terms").exists());
 }
+
+#[tokio::test]
+async fn worker_of_a_killed_command_gets_no_second_sigterm_from_a_stop_or_a_loss() {
+    let loss = "fencegate lease release nightly --force; until grep -q 'is lost' log; do sleep 0.2; done";
+    for (event, status) in [("kill $PPID", 137), (loss, 76)] {
+        let terminal = Terminal::new();
+        // As with `process.once` in Node.js, a second SIGTERM ends the worker.
+        let work = format!(
+            "save() {{ trap - TERM; {event}; sleep 1; : > saved; exit; }}
+            (trap save TERM; kill -s KILL $$; while :; do sleep 0.2; done) & wait"
+        );
+        std::fs::write(terminal.file("work.sh"), work).unwrap();
+        let mut run = terminal.start("fencegate run nightly --grace 1h -- sh work.sh 2> log");
+        assert_eq!(exit_status(&mut run).await, status, "{event}");
+        assert!(terminal.file("saved").exists(), "{event}");
+    }
+}
