@@ -21,7 +21,7 @@ const MAX_BUFFERED_QUERY_BYTES: usize = 256 * 1024;
 impl GuardedPool {
     /// Runs a statement in a transaction of its own. Rows are buffered until the commit. Otherwise a caller
     /// that updates a returned row on another connection would block, and one that exits would lose the
-    /// write.
+    /// write. For the exception, see [`MAX_BUFFERED_QUERY_BYTES`].
     pub(super) fn run_in_transaction(self, query: GuardedQuery) -> ResultStream<'static> {
         Box::pin(try_stream! {
             let mut autocommit =

@@ -141,7 +141,7 @@ impl GuardedConnection {
                 match stream.try_next().await {
                     Ok(Some(item)) => {
                         let has_count = matches!(&item, Either::Left(result) if result.rows_affected() > 0);
-                        if has_count && commands.count_changed_rows {
+                        if has_count && commands.counts_changed_rows {
                             self.pending.note_write();
                         }
                         yield item;

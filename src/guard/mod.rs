@@ -50,7 +50,8 @@ type ResultStream<'a> = BoxStream<'a, sqlx::Result<Either<PgQueryResult, PgRow>>
 /// ```
 ///
 /// Its errors are sqlx's. A loss is a database error with the SQLSTATE `ZF001`. `?` turns it into an
-/// [`Error`] for which [`Error::needs_new_lease`] is true. Queries that only read go on working after a loss.
+/// [`Error`] for which [`Error::needs_new_lease`] is true. After a loss, a `select` that only reads still
+/// works if it is sent to the pool itself.
 #[derive(Debug, Clone)]
 pub struct GuardedPool {
     pool: PgPool,

@@ -20,7 +20,7 @@ pub(super) struct Commands {
     pub(super) look_read_only: bool,
     /// Whether a nonzero `rows_affected` means that rows were changed. A `select` also has a count, and sqlx
     /// does not expose the command tag that would tell them apart.
-    pub(super) count_changed_rows: bool,
+    pub(super) counts_changed_rows: bool,
     /// Whether one of them is a `rollback`, also to a savepoint.
     pub(super) rolls_back: bool,
     /// Whether the text is a single `call` or `do`, which may commit.
@@ -67,7 +67,7 @@ impl Commands {
     pub(super) fn of(text: &str) -> Self {
         let mut commands = Self {
             are_queries: true,
-            count_changed_rows: true,
+            counts_changed_rows: true,
             ..Self::default()
         };
         let mut count = 0;
@@ -95,7 +95,7 @@ impl Commands {
             commands.are_queries &= is_query;
             let is_write = WRITES.contains(&first.as_str());
             commands.may_need_autocommit |= !is_query && !is_write;
-            commands.count_changed_rows &= is_write || PREAMBLES.contains(&first.as_str());
+            commands.counts_changed_rows &= is_write || PREAMBLES.contains(&first.as_str());
             commands.rolls_back |= first == "rollback";
         }
         let is_write = |token: &str| WRITES.iter().any(|write| token.eq_ignore_ascii_case(write));
@@ -235,7 +235,7 @@ fn dollar_string_length(text: &str) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// The guard does not send control statements by themselves, so it needs fewer kinds than other clients.
+    /// `statements.txt` has more kinds of statement than this guard distinguishes, so some match loosely.
     #[test]
     fn cases_of_all_clients() {
         let cases = include_str!("../../clients/behaviour/statements.txt").lines();
@@ -247,7 +247,7 @@ mod tests {
             let fits = |kind| match kind {
                 "control" => text.contains("--") || text.is_empty() || !commands.are_queries,
                 "commit" => commands.ends_transaction,
-                // The fences are entered before every savepoint.
+                // `rollback to` cannot leave the fences, because they are entered before any savepoint.
                 "spanning" => is_boundary || text.starts_with("rollback to"),
                 "procedure" => commands.may_need_autocommit && !is_boundary,
                 "query" => commands.are_queries && !is_boundary,

@@ -128,7 +128,7 @@ impl Poll {
         self.0.notify_one();
     }
 
-    /// Ends the pause when another client's lock expires, if it expires before the pause would end.
+    /// Ends the pause when another client's lock expires, if it expires within `LONGEST_POLL_PAUSE`.
     #[cfg(feature = "redis")]
     pub fn end_pause_after(&self, expires_in: Option<Duration>) {
         if let Some(expires_in) = expires_in.filter(|expires_in| *expires_in < LONGEST_POLL_PAUSE) {
