@@ -21,7 +21,8 @@ groups:
       - alert: FencegateRequestsFail
         expr: |
           sum by (type) (rate(fencegate_problems_total{type=~"store-unavailable|lock-service-unavailable|not-ready|internal"}[3m])) > 0
-        for: 1m
+        # Twice the range of the rate, because each failure keeps the rate above zero for that long.
+        for: 6m
         labels: { severity: critical }
         annotations: { summary: "Requests fail with {{ $labels.type }}" }
       - alert: FencegateProtectionLost
@@ -67,8 +68,9 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.server }} takes {{ $value | humanizeDuration }} to answer" }
       # For the jobs in --monitor-job. It fits daily jobs: copy it with another limit for other schedules.
+      # The limit allows for the day of 25 hours at the end of summer time.
       - alert: FencegateJobOverdue
-        expr: time() - max by (fence) (fencegate_job_last_success_timestamp_seconds) > 25 * 3600
+        expr: time() - max by (fence) (fencegate_job_last_success_timestamp_seconds) > 26 * 3600
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "The job {{ $labels.fence }} has not succeeded for 25 hours" }
+        annotations: { summary: "The job {{ $labels.fence }} has not succeeded for 26 hours" }
