@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 72;
+    revision constant int := 73;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1193,7 +1193,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 72$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 73$$;
 
 
 -- sql/fences/clock.sql
@@ -1533,15 +1533,22 @@ $file$;
 
 -- sql/handovers/end_writers.sql
 execute $file$
--- Waits until no transaction writes under a token any more, and keeps new ones out until this transaction ends. The token's lease is
--- over, so sessions that still write after half a second are disconnected. For two seconds, a gateway's short transactions are
--- not: they write for other fences too. After four seconds it gives up, before the callers' own timeouts. A statement_timeout below four
--- seconds shortens all of these times.
+-- Waits until no transaction writes under the token whose hash is `holder`, and returns true. It then holds
+-- the token's advisory lock exclusively, which blocks new writers until this transaction ends.
 --
--- With `seen`, the row of a lease that had expired, it returns false if the holder has renewed the lease since, and leaves its writers alone.
+-- The token is about to be replaced, so the wait is short:
+-- 1. A writer that is still in the same transaction after half a second has its session terminated.
+-- 2. After two seconds, every writer's session is terminated. Until then, sessions that run one short
+--    transaction after another are spared, because a gateway's sessions also write for other fences.
+-- 3. After about four seconds, it raises lock_not_available, before the callers' own timeouts.
+-- A statement_timeout below four seconds shortens all of these times in proportion.
 --
--- The owner of the schema may not be allowed to disconnect them. If the caller is, by its own role, the error names the token's advisory lock at
--- once, for fencegate.end_own_sessions.
+-- For a takeover, pass the fence's row as `seen`. If the holder has renewed its lease since, or the token has
+-- changed, the function returns false, and terminates no further sessions.
+--
+-- The function runs as the owner of the schema, who may lack the right to terminate a session. If the
+-- caller's login role has that right, it raises lock_not_available at once, with the key of the advisory lock
+-- as the error's detail. The caller passes that key to fencegate.end_own_sessions, and retries.
 create or replace function fencegate.end_writers(holder bytea, seen fencegate.current_token default null) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '500ms'
 as $$
@@ -1570,7 +1577,8 @@ begin
             transactions := transactions || transaction;
             continue when transaction <> all (earlier_transactions) and clock_timestamp() < end_all;
             begin
-                -- The holder answers the lost connection with a release, which has to come after this call.
+                -- The old holder reacts to its broken connection with a release. This lock makes that release
+                -- wait for the takeover, so that it reports the lease as lost.
                 perform pg_try_advisory_xact_lock_shared(fencegate.takeover_lock(holder));
                 if pg_terminate_backend(writer) then
                     raise log 'fencegate: ended session %, which still wrote under a lease that is over', writer;
@@ -1696,11 +1704,15 @@ $file$;
 
 -- sql/handovers/replace_token.sql
 execute $file$
--- Replaces the token of a fence, if its row still is what the caller has seen. When it returns true, no
--- transaction under the old token can commit any more.
+-- Compare-and-swap of a fence's token. `seen` is the row as the caller has read it, and `next` has the new
+-- values. For a release, next.holder is null. Returns false if the token has changed since `seen`, or if
+-- `next` would take over a lease that was renewed since.
 --
--- Every change of hands takes these steps. fencegate.acquire_free, fencegate.release_idle and
--- fencegate.replace_tokens take them faster, for the cases in which there is no writer to wait for.
+-- It first waits for the old token's transactions, or terminates them, and only then updates the row. So once
+-- it returns true and the caller commits, no transaction under the old token can commit.
+--
+-- Every handover takes these steps. fencegate.acquire_free, fencegate.release_idle and
+-- fencegate.replace_tokens are fast paths for the cases in which there is no writer to wait for.
 create or replace function fencegate.replace_token(seen fencegate.current_token, next fencegate.current_token) returns boolean
     language plpgsql volatile
 as $$
@@ -6479,25 +6491,31 @@ $file$;
 
 -- sql/tokens/admits.sql
 execute $file$
--- Returns whether the token with this SHA-256 may write under the fence. If so, that stays true until the
--- transaction ends: a client that replaces the token waits for this transaction, or disconnects it.
+-- Returns whether the token with this SHA-256 hash may write under the fence. It must be the fence's current
+-- token, and must have been granted or renewed since the server started. If so, that stays true until the
+-- transaction ends: a client that replaces the token waits for this transaction, or terminates its session.
 --
--- The order matters. First the token's advisory lock, shared. Then, in a later statement with a new snapshot,
--- the row: it shows the changes that were committed while this transaction waited for the lock.
+-- The order of the steps matters:
+-- 1. Take the token's advisory lock in shared mode. A handover needs that lock exclusively.
+-- 2. Read the fence's row in a later statement. At read committed, that statement has a new snapshot, so it
+--    sees a handover that committed while this transaction waited for the lock.
 --
--- Above read committed the snapshot may be older than the lock. There the row lock fails with 40001 if the
--- token was replaced since, and not after a renewal: see the index current_token_holder. Transactions that
--- only read cannot lock the row.
+-- At repeatable read and serializable, the snapshot may be older than the lock, so the function also locks
+-- the row. That fails with 40001 if the token was replaced after the snapshot. A renewal does not make it
+-- fail: see the index current_token_holder. A read-only transaction cannot lock rows, and skips this check.
+--
+-- If the token is admitted, the function also makes the commit synchronous, so that a crash cannot lose it.
 create or replace function fencegate.admits(fence text, hash bytea) returns boolean
-    -- A plan from the time when the table had one page would read all rows, until the next analyze.
+    -- Otherwise a plan that was cached while the table was tiny would scan all rows, until the next analyze.
     language plpgsql volatile set enable_seqscan = off
 as $$
 begin
-    -- Few expressions, because each transaction prepares them anew. The lock is null only if `hash` is.
+    -- One combined condition is faster, because PL/pgSQL prepares each expression again in every transaction.
+    -- `is not null` only serves to take the lock here: it is true unless `hash` is null.
     if pg_advisory_xact_lock_shared(fencegate.token_lock(hash)) is not null
        and current_setting('transaction_isolation') not like 'read %'
        and current_setting('transaction_read_only') = 'off' then
-        -- A stale token locks no row, which would keep the next holder waiting.
+        -- Matching on the hash keeps a stale token from locking the row, which would block the next holder.
         perform from fencegate.current_token t
           where t.holder = hash and t.name = fence collate "POSIX" for key share;
         if not found then

@@ -1,12 +1,19 @@
--- Waits until no transaction writes under a token any more, and keeps new ones out until this transaction ends. The token's lease is
--- over, so sessions that still write after half a second are disconnected. For two seconds, a gateway's short transactions are
--- not: they write for other fences too. After four seconds it gives up, before the callers' own timeouts. A statement_timeout below four
--- seconds shortens all of these times.
+-- Waits until no transaction writes under the token whose hash is `holder`, and returns true. It then holds
+-- the token's advisory lock exclusively, which blocks new writers until this transaction ends.
 --
--- With `seen`, the row of a lease that had expired, it returns false if the holder has renewed the lease since, and leaves its writers alone.
+-- The token is about to be replaced, so the wait is short:
+-- 1. A writer that is still in the same transaction after half a second has its session terminated.
+-- 2. After two seconds, every writer's session is terminated. Until then, sessions that run one short
+--    transaction after another are spared, because a gateway's sessions also write for other fences.
+-- 3. After about four seconds, it raises lock_not_available, before the callers' own timeouts.
+-- A statement_timeout below four seconds shortens all of these times in proportion.
 --
--- The owner of the schema may not be allowed to disconnect them. If the caller is, by its own role, the error names the token's advisory lock at
--- once, for fencegate.end_own_sessions.
+-- For a takeover, pass the fence's row as `seen`. If the holder has renewed its lease since, or the token has
+-- changed, the function returns false, and terminates no further sessions.
+--
+-- The function runs as the owner of the schema, who may lack the right to terminate a session. If the
+-- caller's login role has that right, it raises lock_not_available at once, with the key of the advisory lock
+-- as the error's detail. The caller passes that key to fencegate.end_own_sessions, and retries.
 create or replace function fencegate.end_writers(holder bytea, seen fencegate.current_token default null) returns boolean
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp set lock_timeout = '500ms'
 as $$
@@ -35,7 +42,8 @@ begin
             transactions := transactions || transaction;
             continue when transaction <> all (earlier_transactions) and clock_timestamp() < end_all;
             begin
-                -- The holder answers the lost connection with a release, which has to come after this call.
+                -- The old holder reacts to its broken connection with a release. This lock makes that release
+                -- wait for the takeover, so that it reports the lease as lost.
                 perform pg_try_advisory_xact_lock_shared(fencegate.takeover_lock(holder));
                 if pg_terminate_backend(writer) then
                     raise log 'fencegate: ended session %, which still wrote under a lease that is over', writer;

@@ -1,8 +1,12 @@
--- Replaces the token of a fence, if its row still is what the caller has seen. When it returns true, no
--- transaction under the old token can commit any more.
+-- Compare-and-swap of a fence's token. `seen` is the row as the caller has read it, and `next` has the new
+-- values. For a release, next.holder is null. Returns false if the token has changed since `seen`, or if
+-- `next` would take over a lease that was renewed since.
 --
--- Every change of hands takes these steps. fencegate.acquire_free, fencegate.release_idle and
--- fencegate.replace_tokens take them faster, for the cases in which there is no writer to wait for.
+-- It first waits for the old token's transactions, or terminates them, and only then updates the row. So once
+-- it returns true and the caller commits, no transaction under the old token can commit.
+--
+-- Every handover takes these steps. fencegate.acquire_free, fencegate.release_idle and
+-- fencegate.replace_tokens are fast paths for the cases in which there is no writer to wait for.
 create or replace function fencegate.replace_token(seen fencegate.current_token, next fencegate.current_token) returns boolean
     language plpgsql volatile
 as $$
