@@ -2,7 +2,7 @@
 
 use super::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
-    V0_1_10,
+    V0_1_10, V0_1_11,
 };
 use crate::{
     support::{Postgres, Session},
@@ -56,6 +56,7 @@ fn sqlite_file_is_opened() {
         (V0_1_8, [1798738565670949, 1798738565690507]),
         (V0_1_9, [1798835453780212, 1798835453803797]),
         (V0_1_10, [1798889503241006, 1798889503264922]),
+        (V0_1_11, [1798935514086273, 1798935514096864]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -126,6 +127,11 @@ async fn tenth_postgres_database_is_opened() {
 #[tokio::test]
 async fn eleventh_postgres_database_is_opened() {
     check_database(V0_1_10, "nightly", 1, [1798889499742268, 1798889499777616]).await;
+}
+
+#[tokio::test]
+async fn twelfth_postgres_database_is_opened() {
+    check_database(V0_1_11, "nightly", 1, [1798935511892324, 1798935511905599]).await;
 }
 
 #[tokio::test]
