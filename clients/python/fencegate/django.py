@@ -29,7 +29,8 @@ View = TypeVar("View", bound=Callable[..., Any])
 class PrimaryRouter:
     """Sends reads to the primary while a lock is held. Put it first in DATABASE_ROUTERS.
 
-    A replica may lack the writes of the last holder, and an update that rests on it would undo them.
+    A replica may not have the previous holder's writes yet. An update that you compute from its data would
+    overwrite them.
     """
 
     def db_for_read(self, model: Any, **hints: Any) -> str | None:
@@ -39,9 +40,12 @@ class PrimaryRouter:
 
 
 def require_token(client: Client, name: str) -> Callable[[View], View]:
-    """Decorates a view that writes under the lease of its caller, whose token is in `Fencing-Token`.
+    """Returns a decorator that runs a view under its caller's lease, from the header `Fencing-Token`.
 
-    The fence's name may have the view's keyword arguments: "invoice:{number}".
+    The response is 428 without a token, 400 for a malformed one, and 412 for a stale one. It is 409 if the
+    holder must first renew its lease, after a restart of Postgres.
+
+    name: the fence. It can contain the view's keyword arguments, as in "invoice:{number}".
     """
     route = Route(client, name)
 

@@ -38,9 +38,10 @@ _NO_BLOCK = _Block()
 
 
 def held() -> tuple[Lease, ...]:
-    """The leases of this thread or task: from its `with` blocks, and from a leader with `all_threads`.
+    """Returns the leases of the current thread or task.
 
-    Threads that it starts inherit no block.
+    They come from the enclosing `with` blocks, and from a leader with `all_threads`. A new task inherits the
+    leases of those blocks, but a new thread does not.
     """
     leases = _of_blocks()
     if not is_subject_to_leaders():
@@ -79,7 +80,11 @@ def _replaces(newer: Lease, older: Lease) -> bool:
 
 @contextmanager
 def unguarded() -> Iterator[None]:
-    """Runs a block without the current locks. Start schedulers and workers that outlive a lock in it."""
+    """Runs a `with` block without the current leases. The locks stay held.
+
+    Use it to start a scheduler or a worker that outlives the lock. Otherwise its tasks would inherit the
+    lease, and their writes would be refused after the release.
+    """
     before = _is_unguarded.set(True)
     try:
         with holding(()):

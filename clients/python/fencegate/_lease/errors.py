@@ -32,11 +32,11 @@ SkipReason = Literal["done", "superseded", "running", "failed"]
 
 
 class Error(Exception):
-    """The base class of fencegate's errors. Errors of your database driver keep their class."""
+    """Base class of fencegate's errors. Driver exceptions pass through unless the lock was lost."""
 
 
 class LockHeld(Error, TimeoutError):
-    """Another client held the lock during all of `wait`."""
+    """Another client still held the lock when `wait` ran out, or the caller already holds the lock itself."""
 
 
 class Skipped(LockHeld):
@@ -57,9 +57,11 @@ class BadTime(Error, ValueError):
 
 
 class LeaseLost(Error):
-    """The lock was lost. Begin again: acquire the lock, then read, then write.
+    """The lock was lost. Acquire it again, and reread your data before you repeat the work.
 
-    The transaction that has failed has changed nothing, unless the error is also an OutcomeUnknown.
+    If a statement raised this error, its transaction was not committed, unless the error is also an
+    OutcomeUnknown. Earlier commits stay. The end of a lock's block can raise it too, after all your writes
+    have committed. `fences` has the names of the lost locks.
     """
 
     # The names of the locks that were lost.
@@ -78,14 +80,18 @@ class NoLease(Error):
 
 
 class AlreadyCompleted(Error):
-    """An earlier transaction of this run has committed `complete`, so the job has succeeded.
+    """The job has already succeeded: an earlier transaction of this run called `complete`, and committed.
 
-    Let the error roll the present transaction back, and do not retry it.
+    Let the error roll the current transaction back, and do not retry that transaction.
     """
 
 
 class OpenTransaction(Error, RuntimeError):
-    """A transaction has written under a lock and has not committed, or a run has committed no `complete`."""
+    """A lock, a job or a leader ended without a commit that it needed.
+
+    Either a transaction that had written was still open, or a run of `once_for` had to commit a transaction
+    with `Lease.complete`, and did not. Earlier commits stay.
+    """
 
 
 class NoAnswer(Error, ConnectionError):
@@ -97,7 +103,11 @@ class NotSent(NoAnswer):
 
 
 class OutcomeUnknown(NoAnswer):
-    """A write or a job may have succeeded or not: no server has told which."""
+    """The client could not find out whether a write, a commit or a job has succeeded.
+
+    Read your data before you repeat the write. If `may_still_commit` is true, the write may still be running,
+    so release the lock and acquire it again before you read. In a scheduled job, let the error fail the run.
+    """
 
     # If false, the write is over, so a read shows whether it has happened. If true, only a read under a
     # new lease does.
@@ -105,7 +115,10 @@ class OutcomeUnknown(NoAnswer):
 
 
 class GatewayError(Error):
-    """A gateway has rejected a request. If that was a write, nothing was written."""
+    """A gateway has rejected a request. Nothing was written, unless `problem` is "internal".
+
+    `problem` is the name of the error, and `details` has fields such as "column" and "constraint".
+    """
 
     status = 0
     # The name of the problem, such as "row-refused". None for the response of a proxy.

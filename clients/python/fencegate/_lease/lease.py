@@ -44,7 +44,11 @@ def without_gateway(lease: Lease, _request: RowRequest) -> RowResponse:
 
 
 class Lease:
-    """The ownership of a lock, or of several, from `Lock.acquire` or `with`, until it is released or lost."""
+    """The right to write under a lock, or under several, until it is released or lost.
+
+    You get it from `with` or from `Lock.acquire`. `token` is a secret: any process that has it can write
+    under this lease. `tokens` has the token of each lock, by the lock's name.
+    """
 
     def __init__(
         self,
@@ -86,13 +90,17 @@ class Lease:
 
     @property
     def lost(self) -> bool:
-        """Whether another client may have the lock. Answers at once. In a forked process, use `check`."""
+        """Whether another client may have the lock, as far as this process knows. It sends no request.
+
+        Under `adopt` or `fencegate run`, and in a forked process, it can stay false after a takeover. Use
+        `check` there.
+        """
         is_lost = self._is_lost()
         self._was_seen_lost |= is_lost
         return is_lost
 
     def check(self) -> None:
-        """Raises LeaseLost if another client may have the lock. Call it before effects such as an email."""
+        """Raises LeaseLost if another client may have the lock. Call it before a side effect."""
         self._grant.refresh()
         if self.lost:
             raise self._loss()
@@ -110,7 +118,10 @@ class Lease:
         return True
 
     def table(self, name: str, *, fence: str | None = None) -> Table:
-        """A table that the gateway serves. If the lease has several locks, `fence` names that of the rows."""
+        """Returns a table that the gateway serves. The lease must come from a gateway.
+
+        fence: which lock guards the table. Required if the lease has several locks.
+        """
         return Table(self._send, self._choose_fence(fence), name)
 
     def async_table(self, name: str, *, fence: str | None = None) -> AsyncTable:
@@ -118,7 +129,10 @@ class Lease:
         return AsyncTable(self._send, self._choose_fence(fence), name)
 
     def call(self, function: str, arguments: Columns | None = None, *, fence: str | None = None) -> Any:
-        """Calls a function that the gateway serves, and returns its result. It fails as a write does."""
+        """Calls an SQL function that the gateway serves, and returns its result.
+
+        It raises the same errors as a write to a `Table`. `fence` is as for `table`.
+        """
         return self._send(self._call_request(function, arguments, fence)).value
 
     async def async_call(
@@ -129,7 +143,10 @@ class Lease:
         return await without_blocking(self._send, lambda send: send(request).value)
 
     def transaction(self) -> RowTransaction:
-        """For `with` and `async with`: writes to the gateway's tables that commit together, or not at all."""
+        """Returns a transaction on the gateway's tables, to use in `with` or `async with`.
+
+        Its writes are sent at the end of the block, and commit together or not at all.
+        """
         # The leases of another client may be for another database.
         return RowTransaction(self, [lease for lease in held() if lease._request_rows == self._request_rows])
 
@@ -192,10 +209,13 @@ class Lease:
     def enter(self, connection: object) -> None: ...
 
     def enter(self, connection: Any) -> Any:
-        """Lets the open transaction of `connection` write under this lease, and keeps successors waiting.
+        """Guards the open transaction of `connection`. Call it before the first write or savepoint.
 
-        Raises LeaseLost if another client has had the lock since. `connection` comes from psycopg, psycopg2,
-        asyncpg, SQLAlchemy (a session, too) or Django. With an async connection, await the call.
+        Raises LeaseLost if the token is stale. Otherwise the transaction cannot commit after a takeover: the
+        next holder waits for it, or terminates its session.
+
+        `connection` comes from psycopg, psycopg2, asyncpg, SQLAlchemy (a session, too) or Django. With an
+        async connection, await the call.
         """
         if hasattr(connection, "run_sync"):  # SQLAlchemy: AsyncConnection, AsyncSession
             return connection.run_sync(self.enter)
@@ -217,7 +237,7 @@ class Lease:
         Call it in the job's last transaction. If that commits, the scheduled time is done, even if the
         process dies before the release. If it does not commit, the run fails. `connection` is as for `enter`.
 
-        Raises AlreadyCompleted if an earlier transaction of this run has committed its call.
+        Raises AlreadyCompleted if an earlier transaction of this run called `complete`, and committed.
         """
         self._has_called_complete = True
         if is_in_test_case(connection):
@@ -278,12 +298,13 @@ class Lease:
             self._observe(connection)
 
     def release(self, *, failed: bool = False) -> bool:
-        """Gives the lock back. Returns false if another client has had it since.
+        """Releases the lock. Returns False if the lease was lost.
 
-        failed: the history of the fence shows that the work has failed.
+        failed: records the work as failed in the fence's history, which `fencegate history` shows.
 
-        Raises RuntimeError if a transaction that has written under the lock is still open. Commit it, and
-        release again. If an open transaction has only read, the lock is free when that transaction ends.
+        Raises OpenTransaction if a transaction that has written under the lock is still open. Commit it, and
+        release again. A client without a database cannot check that. If an open transaction has only read,
+        the call returns, and the lock is released when that transaction ends.
         """
         return self._release(failed=failed)
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class PendingCall:
-    """The call of a function in a transaction."""
+    """A function call that `RowTransaction.call` has queued. It has a result after the commit."""
 
     def __init__(self) -> None:
         self._response: Mapping[str, Any] | None = None
@@ -31,8 +31,12 @@ class PendingCall:
 class RowTransaction:
     """Collects writes, and sends them at the end of its `with` or `async with`. Made by `Lease.transaction`.
 
-    If the block raises an error, nothing is sent. The arguments are those of `Table`, after the table's name.
-    `fence` may also name the lock of an enclosing block of the same client.
+    If the block raises an error, nothing is sent. The methods take the table's name, and then the same
+    arguments as those of `Table`, except `returning`. After the commit, `results` has the key and version of
+    each written row.
+
+    To write under another lock, pass its name as `fence`. That lock must belong to this lease, or to an
+    enclosing block of the same client.
     """
 
     def __init__(self, lease: Lease, enclosing: Sequence[Lease]) -> None:
@@ -86,15 +90,16 @@ class RowTransaction:
     def call(
         self, function: str, arguments: Columns | None = None, *, fence: str | None = None
     ) -> PendingCall:
-        """Calls a function that the gateway serves. It sees the writes before it."""
+        """Queues a call of an SQL function that the gateway serves. The function sees the earlier writes."""
         self._add("call", fence, function=function, arguments=arguments)
         call = self._calls[len(self._operations) - 1] = PendingCall()
         return call
 
     def complete(self) -> None:
-        """Stores the success of a run of `once_for` with the writes. Without their commit, the run fails.
+        """Stores the success of a run of `once_for` in the same commit as the writes.
 
-        The run is that of the transaction's lease, or else the innermost one around the transaction.
+        If the transaction does not commit, the run fails. If the transaction's own lease is not that of a
+        job, the call applies to the innermost job around the transaction.
         """
         job = next((lease for lease in reversed(self._leases) if lease._may_be_job()), self._lease)
         self._add("complete", job._choose_fence(None))

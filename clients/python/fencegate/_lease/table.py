@@ -36,7 +36,7 @@ class Written:
 
 @dataclass(frozen=True)
 class WrittenRows:
-    """The result of a write of many rows: the counts, or else the rows that `returning=True` asks for."""
+    """The result of a bulk write: `inserted` and `updated`, or with `returning=True`, only `rows`."""
 
     inserted: int | None = None
     updated: int | None = None
@@ -79,9 +79,9 @@ class Table:
     ) -> Iterator[Row]:
         """Yields the rows that match all filters, such as `paid="eq.false"`, and requests pages as needed.
 
-        where: filters for columns whose names cannot be keywords.
-        select: the columns to return: "id,amount".
-        order: "amount.desc,due". By default, the key.
+        where: more filters, for columns whose names you cannot pass as keyword arguments.
+        select: the columns to return, such as "id,amount".
+        order: the sort order, such as "amount.desc,due". By default, rows are sorted by their key.
         """
         query: str | None = _list_query(where, filters, select=select, order=order, limit=page_size)
         while query is not None:
@@ -100,7 +100,12 @@ class Table:
         if_absent: bool = False,
         returning: bool = False,
     ) -> Written:
-        """Inserts or replaces the row. The columns that are omitted get their defaults."""
+        """Inserts or replaces the row. The columns that are omitted get their defaults.
+
+        if_match: writes only if the row has this version, from `get_versioned` or an earlier write.
+        if_absent: writes only if there is no such row.
+        returning: also returns the stored row. That needs the `read` right.
+        """
         headers = _conditions(if_match, if_absent) | _prefer(returning)
         return self._write("PUT", key_values(key), columns, headers)
 
@@ -111,7 +116,7 @@ class Table:
         return self._write("PATCH", key_values(key), columns, _conditions(if_match) | _prefer(returning))
 
     def delete(self, key: object, *, if_match: str | None = None) -> None:
-        """Succeeds even if there is no such row."""
+        """Deletes the row, if it exists."""
         path = self._path(*key_values(key))
         self._send(RowRequest("DELETE", path, self._fence, headers=_conditions(if_match)))
 

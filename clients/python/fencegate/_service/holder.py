@@ -20,9 +20,10 @@ class Holder:
     """The result of `Client.holder`.
 
     label: the holder's description of itself.
-    number: the number of its token. None if it has a lock, but no token.
-    lock_service: where its lock is from, such as "postgres" or "etcd".
-    granted_at: when it got that token.
+    number: the number of the holder's token. None if the holder has no token, for example because it holds
+        the lock in etcd without fencegate.
+    lock_service: the service that granted the lock, such as "postgres" or "etcd".
+    granted_at: when the holder got its token. None if it has no token.
     expires_in: the seconds until the lock expires unless it is renewed. None if that is not known.
     """
 

@@ -30,7 +30,7 @@ def reset(using: str = DEFAULT_DB_ALIAS) -> None:
 
 
 def lift_protections(using: str = DEFAULT_DB_ALIAS) -> None:
-    """Lets the open transaction write to this role's protected tables without a lock."""
+    """Lets the open transaction write without a lock to the protected tables that your role owns."""
     if connections[using].get_autocommit():
         raise RuntimeError("the connection is in autocommit: call lift_protections inside atomic()")
     with connections[using].cursor() as cursor:
