@@ -10,7 +10,10 @@ import { OUTAGE_PAUSE } from '../service/verdict.ts'
 
 const log = debuglog('fencegate')
 
-/** The result of `once` and `onceFor`. An older schema or gateway gives no `reason` for a skip. */
+/**
+ * The result of `once` and `onceFor`. If the work ran here, `value` is what it returned. Otherwise `reason`
+ * says why the job was skipped, unless the server is too old to tell.
+ */
 export type Once<T> =
   { ran: true; value: T; reason?: undefined } | { ran: false; value?: undefined; reason?: SkipReason }
 

@@ -3,7 +3,10 @@ import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 
 export interface CredentialOptions {
-  /** An API key or a JWT, or a function that returns the current one. It is called for each request. */
+  /**
+   * An API key or a JWT for the gateway, or a function that returns the current one. The function is called
+   * for each request.
+   */
   apiKey?: string | (() => string | Promise<string>) | undefined
   /** A file with the key or JWT, such as a projected token of Kubernetes. It is read for each request. */
   apiKeyFile?: string | undefined

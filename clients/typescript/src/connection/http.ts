@@ -38,7 +38,7 @@ export interface GatewayOptions extends CredentialOptions {
    * The URL of a gateway, or of several. Leases then come from its lock service, such as etcd or ZooKeeper.
    */
   gateway?: string | URL | readonly (string | URL)[] | undefined
-  /** For `https`: the authority of the gateway's certificate, and the client's own certificate, as PEM. */
+  /** For `https`, as PEM: the CA certificate that verifies the gateway, and a client certificate and key. */
   tls?:
     { ca?: string | Buffer; cert?: string | Buffer; key?: string | Buffer; passphrase?: string } | undefined
 }
@@ -67,11 +67,11 @@ export interface Response {
   headers: http.IncomingHttpHeaders
 }
 
-/** A gateway refused a request, or did not answer. */
+/** A gateway has rejected a request, or did not respond. */
 export class GatewayError extends Error {
   override readonly name = 'GatewayError'
   readonly code = 'GATEWAY_ERROR'
-  /** The name of the problem, such as `unauthenticated`. Undefined if no gateway answered. */
+  /** The name of the error, such as `unauthenticated`. Undefined if no gateway responded. */
   readonly problem: string | undefined
   /** Whether the same request may succeed later. */
   readonly retryable: boolean

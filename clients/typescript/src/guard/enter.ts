@@ -3,17 +3,22 @@ import type { Transaction } from '../drivers.ts'
 import { surviveErrors } from '../lease/errors.ts'
 import { arraysOf, type Fence } from '../lease/token.ts'
 
-// These statements return only nulls: other values would pass through the application's type parsers.
+// These statements select only nulls, so that the application's custom type parsers never see a value.
 const HELD = 'unnest($1::text::text[], $2::text::text[]) held(fence, token)'
 const ENTER = `select null as done from ${HELD} where fencegate.enter(fence, token)`
 const COMPLETE = `select null as done from ${HELD} where fencegate.complete(fence, token)`
 /**
- * Outside a transaction block, the end of `enter` has given the fence up. Postgres cannot tell before that.
+ * Returns a row if the connection is still in the transaction that has entered the fences. In autocommit
+ * mode, that transaction ends with ENTER, which then guards nothing. Postgres cannot detect this during
+ * ENTER, so a second query must check, unless the driver reports its transaction status.
  */
 const IS_ENTERED = `select null as entered
   where string_to_array(current_setting('fencegate.token', true), ' ') && string_to_array($1, ' ')`
 
-/** Shows the tokens in the open transaction `tx`. */
+/**
+ * Guards the open transaction `tx`: Postgres checks each token, and makes a takeover wait for `tx` or
+ * terminate it. Throws the driver's error if a token is refused, and a TypeError if no transaction is open.
+ */
 export async function enter(tx: Transaction, fences: readonly Fence[]): Promise<void> {
   surviveErrors(tx)
   await run(tx, ENTER, arraysOf(fences))
@@ -26,7 +31,7 @@ export async function enter(tx: Transaction, fences: readonly Fence[]): Promise<
 
 /** Stores the success of a scheduled run in the open transaction `tx`. */
 export async function complete(tx: Transaction, fences: readonly Fence[]): Promise<void> {
-  // Outside a transaction, the success would be stored apart from the job's writes. `enter` refuses that.
+  // `enter` throws if no transaction is open. The success would otherwise commit without the job's writes.
   await enter(tx, fences)
   await run(tx, COMPLETE, arraysOf(fences))
 }

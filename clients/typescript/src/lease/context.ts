@@ -76,8 +76,10 @@ export function warnIfContextGetsLost(): void {
 }
 
 /**
- * Runs `work` without the current locks, and returns its result. Use it to start a scheduler or a worker that
- * outlives the lock.
+ * Runs `work` without the current leases, and returns its result. The locks stay held.
+ *
+ * Use it to start a scheduler or a worker that outlives the lock. Otherwise it would inherit the lease, and
+ * its writes would be refused after the release.
  */
 export function unguarded<T>(work: () => T): Started<T> {
   return withLeases([], () => start(work()))

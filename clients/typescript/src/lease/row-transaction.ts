@@ -12,7 +12,7 @@ export interface FenceOption {
 type PutOptions = FenceOption & Omit<WriteOptions, 'returning'>
 type ChangeOptions = Omit<PutOptions, 'ifAbsent'>
 
-/** The call of a function in a transaction. */
+/** A function call that `RowTransaction.call` has queued. It has a result after the commit. */
 export interface PendingCall<Result = unknown> {
   /** What the function has returned. Read it after you have awaited the transaction. */
   readonly result: Result
@@ -26,8 +26,11 @@ interface TransactionResponse {
 const RESULT_DEPTH = 3
 
 /**
- * Collects the writes of `lease.transaction`. The arguments are those of `Table`, after the table's name. The
- * option `fence` may also name an enclosing lock of the same client.
+ * Collects the writes of `lease.transaction`. The methods take the table's name, and then the same arguments
+ * as those of `Table`, except `returning`.
+ *
+ * To write under another lock, pass its name as `fence`. That must be a lock of this lease, or an enclosing
+ * lock of the same client.
  */
 export class RowTransaction {
   readonly #send: Send
@@ -66,7 +69,7 @@ export class RowTransaction {
     this.#add({ op: 'delete', table, key: keyValues(key) }, options)
   }
 
-  /** Calls a function that the gateway serves. It sees the writes before it. */
+  /** Queues a call of an SQL function that the gateway serves. The function sees the earlier writes. */
   call<Result = unknown>(name: string, values: object = {}, options: FenceOption = {}): PendingCall<Result> {
     const index = this.#operations.length
     this.#add({ op: 'call', function: name, arguments: values }, options)
@@ -82,8 +85,9 @@ export class RowTransaction {
   }
 
   /**
-   * Stores the success of a run of `onceFor` with the writes. Without their commit, the run fails. The run is
-   * that of the transaction's lease, or else the innermost one around the transaction.
+   * Stores the success of a run of `onceFor` in the same commit as the writes. If the transaction does not
+   * commit, the run fails. If the transaction's own lease is not that of a job, the call applies to the
+   * innermost job around the transaction.
    */
   complete(): void {
     const job = this.#leases.find((lease) => lease.mayBeRun) ?? this.#lease

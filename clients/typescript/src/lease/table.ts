@@ -3,10 +3,12 @@ import { fencePath, type RowRequest, type RowResponse, type Send } from './row-r
 import type { Fence } from './token.ts'
 import { toJson, toText, type Decimal, type KeyValue } from './values.ts'
 
-/** An array for a composite key. */
+/** The primary key of a row. A composite key is an array. */
 export type Key = KeyValue | readonly KeyValue[]
 
-/** A column also takes a string with the text that one would type in psql. */
+/**
+ * The values to write, by column. Any value can also be a string, in the form that you would type in psql.
+ */
 export type Columns<Row> = {
   [Name in keyof Row]?: Row[Name] | string | (Decimal extends Row[Name] ? number : never)
 }
@@ -15,9 +17,9 @@ export type Columns<Row> = {
 export type Filters<Row> = { [Name in keyof Row]?: string | readonly string[] }
 
 export interface ListOptions {
-  /** The columns to return: `id,amount`. */
+  /** The columns to return, such as `id,amount`. */
   select?: string
-  /** `amount.desc,due`. By default, the key. */
+  /** The sort order, such as `amount.desc,due`. By default, rows are sorted by their key. */
   order?: string
   pageSize?: number
 }
@@ -27,7 +29,7 @@ export interface WriteOptions {
   ifMatch?: string
   /** Writes only if there is no such row. */
   ifAbsent?: boolean
-  /** Asks for the rows as they are stored. That needs the right to read. */
+  /** Also returns the stored rows. That needs the `read` right. */
   returning?: boolean
 }
 
@@ -39,15 +41,15 @@ export interface UpsertOptions extends Pick<WriteOptions, 'returning'> {
 }
 
 export interface Written<Row = never> {
-  /** As text. An array for a composite key. */
+  /** The row's key, as text. A composite key is an array. */
   key: string | string[]
-  /** For `ifMatch`. Empty after a delete. */
+  /** The row's new version, which you can pass as `ifMatch`. Empty after a delete. */
   version: string
-  /** With `returning`. */
+  /** The stored row, if you passed `returning`. */
   row?: Row
 }
 
-/** The counts, or else the rows that `returning` asks for. */
+/** The result of a bulk write: `inserted` and `updated`, or with `returning`, only `rows`. */
 export interface WrittenRows<Row> {
   inserted?: number
   updated?: number
@@ -55,6 +57,8 @@ export interface WrittenRows<Row> {
 }
 
 /**
+ * A table that the gateway serves. Made by `lease.table`.
+ *
  * Each call throws LeaseLost if the token is stale. A write happens at most once, however often the client
  * retries it. If the client cannot find out whether it has happened, the call throws OutcomeUnknown.
  */
@@ -116,7 +120,7 @@ export class Table<Row extends object = Record<string, unknown>> {
     return this.#write('PATCH', keyValues(key), columns, options)
   }
 
-  /** Succeeds even if there is no such row. */
+  /** Deletes the row, if it exists. */
   async delete(key: Key, options: Pick<WriteOptions, 'ifMatch'> = {}): Promise<void> {
     await this.#send({ method: 'DELETE', path: this.#path(keyValues(key)), headers: headersFor(options) })
   }

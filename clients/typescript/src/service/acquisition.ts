@@ -18,8 +18,12 @@ export interface LeaseRequest {
 }
 
 /**
- * Why a job did not run: it has succeeded already, only a run for a later time has, it is running elsewhere,
- * or the run that used the period of `once` has failed.
+ * Why a job was skipped:
+ *
+ * - `done`: a run has succeeded for this time, or in this period.
+ * - `superseded`: a later time has succeeded, and this time has not.
+ * - `running`: another client holds the lock.
+ * - `failed`: the run of `once` that started in this period did not succeed.
  */
 export type SkipReason = 'done' | 'superseded' | 'running' | 'failed'
 

@@ -4,11 +4,14 @@
 export interface Holder {
   /** The holder's description of itself. */
   label: string
-  /** The digits of its token's number. Undefined if it has a lock, but no token. */
+  /**
+   * The number of the holder's token, as text. Undefined if the holder has no token, for example because it
+   * holds the lock in etcd without fencegate.
+   */
   number: string | undefined
-  /** Where its lock is from, such as `postgres` or `etcd`. */
+  /** The service that granted the lock, such as `postgres` or `etcd`. */
   lockService: string
-  /** When it got its token. */
+  /** When the holder got its token. Undefined if it has no token. */
   grantedAt: Date | undefined
   /** The milliseconds until the lock expires, unless it is renewed. Undefined if that is not known. */
   expiresIn: number | undefined
