@@ -1,8 +1,9 @@
 package fencegate;
 
 /**
- * An earlier transaction of this run has committed {@link Lease#complete}, so the job has
- * succeeded. Let the exception roll the present transaction back, and do not retry it.
+ * The job has already succeeded: an earlier transaction of this run called {@link Lease#complete},
+ * and committed. Let the exception roll the current transaction back, and do not retry that
+ * transaction.
  */
 public final class AlreadyCompletedException extends FencegateException {
   private static final long serialVersionUID = 1;

@@ -36,17 +36,17 @@ public final class Holder {
     return label;
   }
 
-  /** The number of its token. */
+  /** The number of the holder's token. */
   public long number() {
     return number;
   }
 
-  /** Where its lock is from, such as {@code postgres} or {@code etcd}. */
+  /** The service that granted the lock, such as {@code postgres} or {@code etcd}. */
   public String lockService() {
     return lockService;
   }
 
-  /** When it got its token. */
+  /** When the holder got its token. */
   public Instant grantedAt() {
     return grantedAt;
   }

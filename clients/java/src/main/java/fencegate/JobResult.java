@@ -4,20 +4,20 @@ package fencegate;
 // Do not add a constant: that breaks the exhaustive switches of applications.
 public enum JobResult {
   /**
-   * The job ran here. Inside a transaction of the caller, its success depends on that commit, as
-   * the result of any statement does.
+   * The job ran here, and no failure is known. If you called it inside a transaction, the run
+   * succeeds only if that transaction commits.
    */
   RAN,
   /**
-   * The job ran here and threw nothing, but has not succeeded: its lease was broken, it was
+   * The job ran here and threw nothing, but has not succeeded. Its lease was lost, its thread was
    * interrupted, or its writes or its call of {@link Lease#complete} were not committed.
    */
   RAN_AND_FAILED,
-  /** A run has succeeded: in the period, or for this very scheduled time. */
+  /** A run has succeeded for this time, or in this period. */
   ALREADY_DONE,
   /** Another caller has the lock. Its run may still fail. */
   RUNNING_ELSEWHERE,
-  /** The run that has used the period of {@link Fencegate#oncePer} did not succeed. */
+  /** The run of {@link Fencegate#oncePer} that started in this period did not succeed. */
   LAST_RUN_FAILED,
   /**
    * The job was skipped for another reason, which the log has as a warning. Either its time {@link

@@ -16,8 +16,9 @@ import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
 
 /**
- * The ownership of a lock, or of several. It guards the statements of the thread that acquired it,
- * until it is closed. Its methods work in any thread.
+ * The right to write under a lock, or under several. It guards the statements of the thread that
+ * acquired it, until you close it. You can call its methods from any thread, but to guard another
+ * thread you need {@link #wrap}.
  */
 public final class Lease implements AutoCloseable {
   /** The HTTP header that carries a token. */
@@ -29,7 +30,10 @@ public final class Lease implements AutoCloseable {
   private final ManagedTransaction transaction;
   private final Thread owner = Thread.currentThread();
 
-  /** Inherited leases that had been released when this one began. It stands in for them. */
+  /**
+   * Leases that this thread inherited, and that were already released when this lease began. The
+   * guard uses this lease instead, because their stale tokens would fail its statements.
+   */
   private final List<Lease> outlived;
 
   private final AtomicBoolean isOpen = new AtomicBoolean(true);
@@ -54,14 +58,17 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Returns the innermost lease that guards this thread, for code that did not acquire it: a method
-   * with {@code @SchedulerLock}, a handler behind the filter, or a task of {@link #wrap}.
+   * Returns the innermost lease that guards this thread. Use it in code that did not acquire the
+   * lease itself, such as a method with {@code @SchedulerLock}, a handler behind {@code
+   * FencingTokenFilter}, or a task from {@link #wrap}.
    */
   public static Optional<Lease> current() {
     return Context.current().leases().stream().reduce((outer, inner) -> inner);
   }
 
-  /** The name of the fence: with a limit, that of the slot. Commas separate several names. */
+  /**
+   * The lock's name, or with a limit, the slot's name. Commas separate the names of several locks.
+   */
   public String name() {
     return String.join(", ", tokens().keySet());
   }
@@ -83,7 +90,12 @@ public final class Lease implements AutoCloseable {
     return Map.of(HEADER, token());
   }
 
-  /** Whether another client may have the lock, as far as this process knows. Answers at once. */
+  /**
+   * Whether another client may have the lock, as far as this process knows. It sends no request.
+   *
+   * <p>Under {@link Fencegate#adopt} or {@code fencegate run}, it can stay false after a takeover.
+   * Use {@link #check} there.
+   */
   public boolean isLost() {
     boolean isLost = mayBeLost();
     if (isLost) {
@@ -93,8 +105,9 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Throws if another client may have the lock. Call it before effects outside the database. For a
-   * lease that this client does not renew, it asks the database.
+   * Throws {@link LeaseLostException} if another client may have the lock. Call it before side
+   * effects such as emails. It queries the database only if this client does not renew the lease,
+   * as after {@link Fencegate#adopt} or {@link Fencegate#take}.
    */
   public void check() {
     for (Grant grant : grants) {
@@ -148,19 +161,22 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Whether {@link #wrap} has given this lease to a task. Integrations use it for their warnings.
+   * Whether {@link #wrap} has passed this lease to a task. fencegate's integrations use it to warn
+   * of asynchronous work that runs without the lease.
    */
   public boolean isPassedOn() {
     return isPassedOn;
   }
 
   /**
-   * Stores the success of a job of {@code onceFor} in the connection's open transaction, which has
-   * to be the job's last one. If it commits, the scheduled time is done, even if the process dies
-   * before the release. If it does not commit, the job has failed, even if it returns normally.
+   * Stores the success of this run of {@code onceFor} in the connection's open transaction. Call it
+   * in the job's last transaction. If that commits, the scheduled time is done, even if the process
+   * dies before the release. If it does not commit, the run fails, even if the job returns
+   * normally.
    *
    * @throws IllegalStateException if the connection is in autocommit
-   * @throws AlreadyCompletedException if an earlier transaction of this run has committed its call
+   * @throws AlreadyCompletedException if an earlier transaction of this run called {@code
+   *     complete}, and committed
    */
   public void complete(Connection connection) throws SQLException {
     Grant grant = grants.get(0);
@@ -186,9 +202,10 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Like {@link #complete(Connection)}, in this thread's transaction of Spring.
+   * Like {@link #complete(Connection)}, in this thread's current Spring transaction.
    *
-   * @throws IllegalStateException if there is none, or if it uses several data sources
+   * @throws IllegalStateException if there is no such transaction, or if it uses several data
+   *     sources
    */
   public void complete() {
     grants.get(0).outcome.markCompleteCalled();
@@ -205,14 +222,19 @@ public final class Lease implements AutoCloseable {
     }
   }
 
-  /** Has the fence's history show that the work has failed. Call it before the release. */
+  /**
+   * Records the work as failed in the fence's history, which {@code fencegate history} shows. Call
+   * it before you release the lease. Closing a lease does not record a failure just because your
+   * block threw an exception.
+   */
   public void markFailed() {
     grants.forEach(grant -> grant.outcome.markFailed());
   }
 
   /**
-   * Has the history show a job that has succeeded, however short it was. This undoes no failure:
-   * the job has still failed if its lease breaks, or if the transaction around it is rolled back.
+   * Records this lease as a successful job in the fence's history, which otherwise omits short
+   * leases. Call it before you release the lease. The job still counts as failed after {@link
+   * #markFailed}, if its lease is lost, or if the transaction around it is rolled back.
    */
   public void markSucceeded() {
     for (Grant grant : grants) {
@@ -222,8 +244,9 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Makes the lease a job whose outcome is not known yet. Its release records nothing in the
-   * history, unless {@link #markSucceeded} or {@link #markFailed} is called first.
+   * Marks this lease as a job whose outcome is not known yet. Its release then adds nothing to the
+   * fence's history, unless you first call {@link #markSucceeded} or {@link #markFailed}. Use it in
+   * an adapter that may not see how the job ends.
    */
   public void markPending() {
     for (Grant grant : grants) {
@@ -233,12 +256,14 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Gives the lock back. Returns false if another client has had it since, or if a failover may
-   * have lost its writes.
+   * Releases the lock. Returns false if the lease was lost: another client has had the lock, or a
+   * failover may have lost the lease's writes.
    *
-   * <p>A transaction that is still open stays guarded, and the lock is released when it ends.
+   * <p>If a guarded transaction is still open, the call returns, and the lock is released when that
+   * transaction ends. The transaction stays guarded. Except in a Spring transaction, renewals stop,
+   * so you must commit before the TTL has passed.
    *
-   * @throws NoAnswerException in an outage. The client repeats the release in the background
+   * @throws NoAnswerException in an outage. The client retries the release in the background
    */
   public boolean release() {
     if (isOpen.getAndSet(false)) {
@@ -253,9 +278,11 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Like {@link #release}. If the database does not answer, it only logs that: the work is done.
+   * Releases the lock, like {@link #release}. If the database does not respond, it logs a warning
+   * instead of throwing, and the client retries in the background.
    *
-   * @throws LeaseLostException if another client has had the lock, and the caller has not been told
+   * @throws LeaseLostException if the lease was lost, unless an earlier exception or {@link
+   *     #isLost} has already reported that
    */
   @Override
   public void close() {
@@ -268,7 +295,7 @@ public final class Lease implements AutoCloseable {
     }
   }
 
-  /** Shows names and numbers, and no secret. */
+  /** Returns the names of the locks and the numbers of their tokens. It is safe to log. */
   @Override
   public String toString() {
     return grants.stream()

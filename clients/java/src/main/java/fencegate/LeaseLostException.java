@@ -3,8 +3,10 @@ package fencegate;
 import java.util.Optional;
 
 /**
- * The lock was lost. Begin again: acquire the lock, then read, then write. The transaction that has
- * failed has changed nothing.
+ * The lock was lost. Acquire it again, and reread your data before you repeat the work.
+ *
+ * <p>If a statement threw this exception, its transaction was not committed. Earlier commits stay.
+ * {@link Lease#close} can throw it too, after all your writes have committed.
  *
  * <p>The guard throws it from JDBC's methods. It is unchecked, so that frameworks roll back and
  * pass it on.
@@ -21,7 +23,10 @@ public final class LeaseLostException extends FencegateException {
     this.isRenewable = isRenewable;
   }
 
-  /** Returns the loss that the error is, or that has caused it: JPA, jOOQ and futures wrap it. */
+  /**
+   * Finds a {@code LeaseLostException} in the error or among its causes. Use it because JPA, jOOQ
+   * and futures wrap exceptions.
+   */
   public static Optional<LeaseLostException> findIn(Throwable error) {
     return Errors.causes(error)
         .filter(LeaseLostException.class::isInstance)
@@ -35,8 +40,9 @@ public final class LeaseLostException extends FencegateException {
   }
 
   /**
-   * Whether the token may write again: after a restart of Postgres, once its holder has renewed it,
-   * or in a new transaction, if this one's snapshot was too old.
+   * Whether the lease may still be valid, so that a new transaction can succeed. That is so in two
+   * cases. Either Postgres has restarted, and the holder must first renew the lease. Or the failed
+   * transaction's snapshot was older than the lease.
    */
   public boolean isRenewable() {
     return isRenewable;

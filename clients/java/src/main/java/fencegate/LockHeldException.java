@@ -1,6 +1,6 @@
 package fencegate;
 
-/** Another client held the lock during the whole wait. */
+/** Another client still held the lock when the wait ran out. */
 public final class LockHeldException extends FencegateException {
   private static final long serialVersionUID = 1;
 

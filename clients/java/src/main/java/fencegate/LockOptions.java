@@ -55,7 +55,10 @@ public final class LockOptions {
     return DEFAULTS;
   }
 
-  /** For how long the lease outlasts its last renewal: from 100 ms to one day. */
+  /**
+   * Sets how long the lock lasts after its holder stalls or dies, from 100 ms to one day. The
+   * client renews the lock in the background. The default is 30 seconds.
+   */
   public LockOptions withTtl(Duration ttl) {
     require(
         ttl.compareTo(MIN_TTL) >= 0 && ttl.compareTo(MAX_TTL) <= 0,
@@ -64,21 +67,30 @@ public final class LockOptions {
         ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
-  /** For how long the caller waits for the lock. With zero it asks once. Jobs ignore it. */
+  /**
+   * Sets how long to wait for another holder before {@link LockHeldException} is thrown. Zero does
+   * not wait. By default there is no limit, but the wait fails 60 seconds into an outage.
+   *
+   * <p>{@code tryLock}, {@code onceFor}, {@code oncePer} and {@code once} ignore this option. For
+   * {@code onceFor}, use {@link #withWaitForRun}.
+   */
   public LockOptions withWait(Duration wait) {
     require(!wait.isNegative(), "wait must be zero or more, not " + wait);
     return new LockOptions(
         ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
-  /** After this time the lease is not renewed any more, so a job that hangs frees the lock. */
+  /** Sets when to stop renewing, so that work that hangs does not keep the lock forever. */
   public LockOptions withMaxHold(Duration maxHold) {
     require(maxHold.compareTo(Duration.ZERO) > 0, "maxHold must be more than zero, not " + maxHold);
     return new LockOptions(
         ttl, wait, maxHold, label, limit, guardsAllThreads, backfills, isExactlyOnce, waitForRun);
   }
 
-  /** What other clients see of the holder. The default names program, host and process. */
+  /**
+   * Sets the description of the holder that operators see. The default names the program, host and
+   * process.
+   */
   public LockOptions withLabel(String label) {
     return new LockOptions(
         ttl,
@@ -92,7 +104,10 @@ public final class LockOptions {
         waitForRun);
   }
 
-  /** Lets this many clients hold the lock. Each gets a slot, which is a fence of its own. */
+  /**
+   * Makes the lock a semaphore with this many holders. Each holds a slot, such as {@code
+   * export.slot-2}.
+   */
   public LockOptions withLimit(int limit) {
     require(
         limit >= 1 && limit <= MAX_LIMIT,
@@ -102,24 +117,27 @@ public final class LockOptions {
   }
 
   /**
-   * Has the lease of {@code lead} guard all threads of the process, such as those of a scheduler
-   * that the leader starts. After a loss, their statements are refused until the process leads
-   * again.
+   * Makes the lease of {@code lead} guard all threads of the process, such as those of a scheduler
+   * that the leader starts. After a loss, guarded writes from any thread fail until the process is
+   * re-elected.
    */
   public LockOptions withAllThreads() {
     return new LockOptions(
         ttl, wait, maxHold, label, limit, true, backfills, isExactlyOnce, waitForRun);
   }
 
-  /** Has {@code onceFor} run a time that has not succeeded even if a later one has. */
+  /**
+   * Makes {@code onceFor} run the job even if a later time has succeeded. A time that has succeeded
+   * is still skipped.
+   */
   public LockOptions withBackfill() {
     return new LockOptions(
         ttl, wait, maxHold, label, limit, guardsAllThreads, true, isExactlyOnce, waitForRun);
   }
 
   /**
-   * Has a run of {@code onceFor} succeed only if the job commits a transaction with {@link
-   * Lease#complete} before it returns.
+   * Makes a run of {@code onceFor} succeed only if the job calls {@link Lease#complete} in a
+   * transaction that commits before the job returns.
    */
   public LockOptions withExactlyOnce() {
     return new LockOptions(
@@ -127,9 +145,9 @@ public final class LockOptions {
   }
 
   /**
-   * Has {@code onceFor} wait this long for a run elsewhere, and run the job if that run fails. If
-   * the wait ends first, or is interrupted, it throws {@link LockHeldException}. With zero, the
-   * default, it skips the job at once.
+   * Sets how long {@code onceFor} waits if the job is running elsewhere. If that run fails, the job
+   * runs here. If it is still running after the wait, or the wait is interrupted, the call throws
+   * {@link LockHeldException}. With zero, the default, the job is skipped at once.
    */
   public LockOptions withWaitForRun(Duration waitForRun) {
     require(!waitForRun.isNegative(), "waitForRun must be zero or more, not " + waitForRun);

@@ -1,6 +1,9 @@
 package fencegate;
 
-/** The database did not answer in time. It may have executed the request all the same. */
+/**
+ * The database did not respond in time, or the service of an external lock did not. The request may
+ * still have been executed.
+ */
 public final class NoAnswerException extends FencegateException {
   private static final long serialVersionUID = 1;
 

@@ -1,23 +1,25 @@
 package fencegate;
 
 /**
- * A lock that the program holds in another service, for {@link Fencegate#take}. After 30 seconds in
- * one of these methods, the thread is interrupted.
+ * An external lock: one that you hold in another service, and pass to {@link Fencegate#take}. If
+ * one of these methods takes more than 30 seconds, the client interrupts its thread.
  */
 @FunctionalInterface
 public interface OutsideLock {
   /**
-   * Renews the lock, and returns false if it is lost. The answer has to come from the service: one
-   * from memory lets a former holder take the fence from its successor.
+   * Renews the external lock, and returns false if it is lost. The client calls it at the start,
+   * and after a restart of Postgres. It must query the lock service. With a cached result, a former
+   * holder could take the fence from its successor.
    */
   boolean renew() throws Exception;
 
-  /** Gives the lock back. The lease calls it after it has released the fence. */
+  /** Releases the external lock. The client calls it after it has released the fence. */
   default void release() throws Exception {}
 
   /**
-   * Is called in place of {@link #release} if another client has taken the fence since. Override it
-   * for a service that would release that client's lock.
+   * Called instead of {@link #release} if another client has taken the fence. By default it calls
+   * {@code release}. Override it if your service does not check the owner, so that a late release
+   * would free the new holder's lock.
    */
   default void releaseAfterTakeover() throws Exception {
     release();

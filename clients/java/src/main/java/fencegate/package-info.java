@@ -1,8 +1,8 @@
 /**
- * Locks whose stale writes Postgres refuses. Begin at {@link fencegate.Fencegate}.
+ * Locks whose former holders cannot write to Postgres. Start with {@link fencegate.Fencegate}.
  *
- * <p>The database decides who writes. {@code Acquisition} gets a {@code Grant} and {@code Renewer}
- * keeps it. {@code Context} knows the leases of each thread, and {@code Guard} presents their
- * tokens in each transaction. The client's README lists the rooms of this package.
+ * <p>{@link fencegate.Fencegate#lock(String)} returns a {@link fencegate.Lease} for the current
+ * thread. A data source from {@link fencegate.Fencegate#guard} sends the lease's token in each
+ * transaction, and Postgres refuses the transaction if another client has had the lock since.
  */
 package fencegate;

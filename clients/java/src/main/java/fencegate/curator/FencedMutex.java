@@ -13,7 +13,8 @@ import org.apache.zookeeper.data.Stat;
 
 /**
  * Curator's mutex with a fence. It guards its thread from the outermost {@code acquire} to the last
- * {@code release}. The token's number is the czxid of the lock's node.
+ * {@code release}. The token's number is the czxid of the lock's node, if that is above the last
+ * token's number.
  */
 public final class FencedMutex extends InterProcessMutex {
   private final Fencegate locks;
@@ -57,7 +58,10 @@ public final class FencedMutex extends InterProcessMutex {
     return !holdings.isEmpty() || super.isAcquiredInThisProcess();
   }
 
-  /** Releases the fence, and then the mutex. Both wait for a transaction that is still open. */
+  /**
+   * Releases the fence, and then the mutex. If a guarded transaction is still open, the call
+   * returns, and both are released when that transaction ends.
+   */
   @Override
   public void release() throws Exception {
     Holding holding = holding();

@@ -21,11 +21,17 @@ import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
 /**
- * Runs a request under its caller's lease, whose token is in the header {@code Fencing-Token}. It
- * checks the token before the handler runs, and answers refusals as a gateway does.
+ * Runs a request under its caller's lease, from the header {@code Fencing-Token}. It checks the
+ * token before the handler runs.
+ *
+ * <p>The response is 428 without a token, 400 for a malformed one, and 412 for a stale one. It is
+ * 409 if the holder must first renew its lease, after a restart of Postgres.
  */
 public final class FencingTokenFilter implements Filter {
-  /** The request attribute with the {@link Lease}. Asynchronous work needs its {@code wrap}. */
+  /**
+   * The name of the request attribute that has the {@link Lease}. To guard asynchronous work, pass
+   * it through {@link Lease#wrap}.
+   */
   public static final String LEASE = Lease.class.getName();
 
   private static final int MAX_CAUSES = 20;

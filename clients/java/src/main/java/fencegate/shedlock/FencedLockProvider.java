@@ -16,12 +16,13 @@ import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
 
 /**
- * Adds a fence to the locks of any provider of ShedLock. A job that outlasts {@code lockAtMostFor}
- * cannot write once its successor has begun. Its locks can be extended if those of the provider
- * can.
+ * Adds a fence to the locks of any ShedLock provider. A job that outlasts {@code lockAtMostFor}
+ * cannot write once its successor has begun. You can extend these locks if the wrapped provider
+ * supports that.
  *
- * <p>ShedLock does not tell a provider how a task has ended. The history therefore leaves a run
- * out, unless {@link #recordOutcome} has seen it.
+ * <p>ShedLock does not tell a provider whether a task has succeeded. So the fence's history omits a
+ * run, unless it goes through {@link #recordOutcome}. {@link FencedTaskExecutor} and {@code
+ * ShedLockOutcomes} call that method for you.
  */
 public final class FencedLockProvider implements ExtensibleLockProvider {
   /** The name that the thread is locking. Of nested providers, only the outermost one fences it. */
@@ -47,7 +48,7 @@ public final class FencedLockProvider implements ExtensibleLockProvider {
   private final LockProvider provider;
   private final String prefix;
 
-  /** The fence has the lock's name. */
+  /** Wraps the provider. Each fence has the same name as its lock in ShedLock. */
   public FencedLockProvider(Fencegate locks, LockProvider provider) {
     this(locks, provider, "");
   }
@@ -125,8 +126,9 @@ public final class FencedLockProvider implements ExtensibleLockProvider {
   }
 
   /**
-   * Runs the task of the lock that this thread has just got, and has the history record a success
-   * or a failure. Without such a lock, as in a re-entrant call, it only runs the task.
+   * Runs a task, and records its success or failure in the fence's history. Call it right after
+   * this thread has acquired the task's lock. If the thread has not just acquired a lock, as in a
+   * re-entrant call, it runs the task and records nothing.
    */
   public static <T, E extends Throwable> T recordOutcome(Body<T, E> task) throws E {
     Holding holding = STARTING.get();

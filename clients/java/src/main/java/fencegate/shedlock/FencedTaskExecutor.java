@@ -4,7 +4,8 @@ import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockingTaskExecutor;
 
 /**
- * Has the history record whether each task has succeeded. ShedLock does not tell a lock provider.
+ * An executor that records each task's success or failure in the fence's history. A {@link
+ * FencedLockProvider} cannot do that alone, because ShedLock does not tell it the outcome.
  *
  * <pre>{@code
  * var executor = new FencedTaskExecutor(new DefaultLockingTaskExecutor(fencedProvider));
@@ -13,7 +14,7 @@ import net.javacrumbs.shedlock.core.LockingTaskExecutor;
 public final class FencedTaskExecutor implements LockingTaskExecutor {
   private final LockingTaskExecutor executor;
 
-  /** The executor gets its locks from a {@link FencedLockProvider}. */
+  /** Wraps an executor, which must get its locks from a {@link FencedLockProvider}. */
   public FencedTaskExecutor(LockingTaskExecutor executor) {
     this.executor = executor;
   }

@@ -15,9 +15,9 @@ import org.springframework.scheduling.TaskScheduler;
 import org.springframework.util.ReflectionUtils;
 
 /**
- * Has the history record the outcome of each {@code @SchedulerLock} method, and of the tasks of
- * each {@code LockingTaskExecutor} bean. Spring Boot registers it. Without Boot, declare it as a
- * bean.
+ * Records the success or failure of ShedLock's jobs in the fence's history. It covers each
+ * {@code @SchedulerLock} method, and the tasks of each {@code LockingTaskExecutor} bean. Spring
+ * Boot registers it automatically. Without Boot, declare it as a bean.
  */
 public final class ShedLockOutcomes implements BeanPostProcessor {
   private static final String SHEDLOCK_PACKAGE = "net.javacrumbs.shedlock.";
