@@ -11,7 +11,8 @@
 //		return err
 //	})
 //
-// The database decides which client writes. The client's clock only decides when the context ends.
+// Safety does not depend on your machine's clock, because Postgres checks the token. The client uses its
+// clock only to cancel the work's context when the lease may have expired.
 package fencegate
 
 import (
@@ -27,13 +28,15 @@ import (
 // Work runs under a lease. Its context carries the lease, and ends when the lease is lost.
 type Work func(ctx context.Context) error
 
-// Confirm asks another lock service whether the caller still holds its lock, and returns an error if not. The
-// number is the lock's own rising one, or zero. Its context ends after ten seconds.
+// Confirm checks, for [Client.Take], that the caller still holds its external lock, and returns an error if
+// not. It also returns a number of that lock that rises with each holder, such as etcd's create revision, or
+// zero if there is none. Its context ends after ten seconds.
 //
-// An answer from memory is not enough: with it, a former holder takes the fence from its successor.
+// Confirm must query the lock service. With a cached result, a former holder could take the fence from its
+// successor.
 type Confirm func(ctx context.Context) (number int64, err error)
 
-// Client gives out the locks of one database. It is safe for concurrent use.
+// Client acquires locks in one database, and guards your writes to it. It is safe for concurrent use.
 type Client struct {
 	// Logger gets warnings and skipped jobs. Nil means [slog.Default]. Set it before the first call.
 	Logger *slog.Logger
@@ -50,11 +53,15 @@ func New(connector driver.Connector) *Client {
 	return c
 }
 
-// Do waits for the lock, runs the work, and releases the lock. Waiters get it in the order of their arrival.
-// Locks are not re-entrant.
+// Do waits for the lock, runs the work, and releases the lock. Waiters get the lock in the order of their
+// arrival. Locks are not re-entrant.
 //
-// Do returns the error of the work. The error also matches [ErrLeaseLost] if the lease did not last until
-// the work returned. If ctx ends, the work's context ends too, but the lock is held until the work returns.
+// Only ctx and [Wait] limit the wait for another holder. However, the wait fails 30 seconds into an outage,
+// and can fail at once if the database is already unreachable.
+//
+// Do returns the error of the work. If the lease was lost before the work returned, the error also matches
+// [ErrLeaseLost], even if all your writes had committed. If ctx ends, the work's context ends too, but the
+// lock is held until the work returns.
 func (c *Client) Do(ctx context.Context, name string, work Work, options ...Option) error {
 	return c.DoAll(ctx, []string{name}, work, options...)
 }
@@ -72,12 +79,12 @@ func (c *Client) DoAll(ctx context.Context, names []string, work Work, options .
 	return c.run(ctx, held, work)
 }
 
-// Take runs the work under a lock that the caller holds in another service. From its start, Postgres refuses
-// the earlier holders of that lock. Take has to return before the caller unlocks.
+// Take fences an external lock: one that you already hold in another service, such as Redis. It runs the
+// work, and from then on Postgres refuses the writes of the lock's earlier holders.
 //
-// The lease has no expiry, and keeping the other lock alive is up to the caller. Take calls confirm again
-// only after a restart of Postgres. About a second after another client has taken the fence, the work's
-// context is cancelled.
+// The lease has no expiry. You must keep the external lock alive yourself, and release it after Take has
+// returned. Take calls confirm at the start, and again after a restart of Postgres. If another client takes
+// the fence, the work's context is cancelled about a second later.
 func (c *Client) Take(ctx context.Context, name string, confirm Confirm, work Work) error {
 	if err := lease.CheckName(name); err != nil {
 		return err
@@ -89,8 +96,9 @@ func (c *Client) Take(ctx context.Context, name string, confirm Confirm, work Wo
 	return c.run(ctx, held, work)
 }
 
-// Adopt runs the work under the lease of another process, which it neither renews nor releases. The token is
-// that process's [Lease.Token], also one of several locks.
+// Adopt runs the work under the lease of another process, which still renews and releases it. The token is
+// the holder's [Lease.Token], and may be that of a lease with several locks. It is not checked until you use
+// it.
 func (c *Client) Adopt(ctx context.Context, name, token string, work Work) error {
 	held, err := c.service.Adopt(name, token)
 	if err != nil {
@@ -108,14 +116,15 @@ func (c *Client) Guard(connector driver.Connector) driver.Connector {
 	return guard.NewConnector(connector, guard.Policy{Database: c.service})
 }
 
-// GuardShared is [Client.Guard] for a pool that code without locks uses, too. A statement without a lease is
-// sent as it is, also one that has only forgotten its context.
+// GuardShared is [Client.Guard] for a pool that is also used without locks. A statement whose context has no
+// lease is sent unguarded. So if your work forgets to pass its context, it can write after the lock is lost.
 func (c *Client) GuardShared(connector driver.Connector) driver.Connector {
 	return guard.NewConnector(connector, guard.Policy{Database: c.service, IsShared: true})
 }
 
 // GuardBound is [Client.Guard] for libraries that pass no context. Every statement runs under the leases that
-// ctx has now. Call it inside the work: afterwards, the statements fail with [ErrLeaseLost].
+// ctx has now. Call it inside the work, with the work's context. Once the work has returned, the connector's
+// statements fail with [ErrLeaseLost].
 func (c *Client) GuardBound(ctx context.Context, connector driver.Connector) driver.Connector {
 	return guard.NewConnector(connector, guard.Policy{Database: c.service, Bound: lease.FromContext(ctx)})
 }

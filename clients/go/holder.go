@@ -11,11 +11,11 @@ import (
 type Holder struct {
 	// Label is the holder's description of itself.
 	Label string
-	// Number is the number of its token.
+	// Number is the number of the holder's token.
 	Number int64
-	// LockService is where its lock is from, such as "postgres" or "etcd".
+	// LockService is the service that granted the lock, such as "postgres" or "etcd".
 	LockService string
-	// GrantedAt is when it got its token.
+	// GrantedAt is when the holder got its token.
 	GrantedAt time.Time
 	// ExpiresIn is the time until the lock expires, unless it is renewed. It is zero if that is not known.
 	ExpiresIn time.Duration

@@ -17,8 +17,13 @@ const leaderPause = 500 * time.Millisecond
 // errOtherLeaseLost stands in for the loss of an inner lock, which is an error of the leader's work.
 var errOtherLeaseLost = errors.New("fencegate: the leader's work has lost another lock")
 
-// Lead runs the work whenever this process has the lock. After a loss or an outage of the database, it waits
-// for the work to return, and campaigns again. It returns when ctx ends, or when the work returns otherwise.
+// Lead is leader election: it waits for the lock, and runs the work as the leader.
+//
+// If the lock is lost, the work's context is cancelled, and the work must return. Lead then waits for the
+// lock again, and restarts the work. It also does so if an outage of the database makes the work fail.
+//
+// If the work returns for another reason, Lead releases the lock and returns the work's error. To resign,
+// cancel ctx.
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
 	settings, err := newSettings([]string{name}, options)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 
 const tokenHeader = "Fencing-Token"
 
-// Lease is the ownership of a lock, or of several. Work gets it from [FromContext].
+// Lease is the right to write under a lock, or under several. Your work gets it from [FromContext].
 type Lease lease.Lease
 
 func (l *Lease) inner() *lease.Lease { return (*lease.Lease)(l) }
@@ -25,9 +25,11 @@ func FromContext(ctx context.Context) *Lease {
 	return (*Lease)(leases[len(leases)-1])
 }
 
-// Unguarded returns a context without leases, whose statements a guarded pool sends as they are. It still
-// ends with its parent: add [context.WithoutCancel] for work that outlives the lock, and to record a
-// failure, because a lost lease cancels the context of the work.
+// Unguarded returns a context without leases. A guarded pool sends its statements without a token.
+//
+// The context is still cancelled with its parent, and the work's context is cancelled when the lease is lost
+// or the work returns. So add [context.WithoutCancel] for work that outlives the lock, or to record a failure
+// after a loss.
 func Unguarded(ctx context.Context) context.Context { return lease.Unguarded(ctx) }
 
 // Name returns the name of the lock or of its slot. Commas separate several names.
@@ -49,20 +51,20 @@ func (l *Lease) Tokens() map[string]string {
 // Number returns the public part of the first token. It rises with each holder of the lock.
 func (l *Lease) Number() int64 { return l.inner().Tokens()[0].Number() }
 
-// SetHeader sets Fencing-Token, with which the receiver of a request writes under the lease.
+// SetHeader sets the HTTP header Fencing-Token, which lets another service write under this lease.
 func (l *Lease) SetHeader(header http.Header) { header.Set(tokenHeader, l.Token()) }
 
-// String keeps the token out of logs.
+// String returns the lock's name and the token's number. It omits the secret token, so it is safe to log.
 func (l *Lease) String() string { return l.inner().String() }
 
-// GoString keeps the token out of logs.
+// GoString is [Lease.String] for the %#v format, so that it does not print the token either.
 func (l *Lease) GoString() string { return l.String() }
 
 // Complete stores the success of a job of [Client.OnceFor] in the job's last transaction. If that commits,
 // the scheduled time is done, even if the process dies before the release. If it does not commit, the job
 // fails with [ErrUncommitted], even if the work returns nil. For pgx, call fencepgx.Complete.
 //
-// If an earlier transaction of this run has committed its call, the error is [ErrAlreadyCompleted].
+// If an earlier transaction of this run called Complete, and committed, the error is [ErrAlreadyCompleted].
 func (l *Lease) Complete(ctx context.Context, tx *sql.Tx) error {
 	return l.inner().Complete(func(query, fence, token string) error {
 		_, err := tx.ExecContext(ctx, query, fence, token)
@@ -70,6 +72,7 @@ func (l *Lease) Complete(ctx context.Context, tx *sql.Tx) error {
 	})
 }
 
-// Check returns [ErrLeaseLost] if another client may have the lock. Call it before effects such as an email.
-// It asks the database if this process does not renew the lease.
+// Check returns [ErrLeaseLost] if another client may have the lock. Call it before side effects such as
+// emails. It queries the database only if this process does not renew the lease, as under [Client.Adopt] or
+// [Client.Take].
 func (l *Lease) Check(ctx context.Context) error { return l.inner().Check(ctx) }

@@ -30,11 +30,13 @@ var (
 )
 
 // RequireToken returns middleware that runs a handler under its caller's lease, from the header
-// Fencing-Token. The function names the fence of a request.
+// Fencing-Token. The function fence returns the name of the fence for a request.
 //
-// The answer is 428 without a token, 400 for a malformed one, 412 for a stale one, and 409 if the lease has
-// to be renewed after a restart of Postgres. If a statement of the handler is refused before its response has
-// begun, 412 or 409 replaces that response. The token is no authentication.
+// The response is 428 without a token, 400 for a malformed one, and 412 for a stale one. It is 409 if the
+// holder must first renew its lease, after a restart of Postgres. If one of the handler's statements is
+// refused before the response has begun, 412 or 409 replaces that response.
+//
+// A token does not authenticate the caller, so you still need your own authentication.
 func (c *Client) RequireToken(fence func(*http.Request) string) func(http.Handler) http.Handler {
 	return func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -15,31 +15,32 @@ import (
 type Result string
 
 const (
-	// Ran means that the work ran here. The error beside it tells whether it succeeded.
+	// Ran means that the work ran here. The run has succeeded only if the returned error is nil.
 	Ran Result = "ran"
-	// AlreadyDone means that a run has succeeded: in the period, or for this very time.
+	// AlreadyDone means that a run has succeeded for this time, or in this period.
 	AlreadyDone Result = "done"
-	// Superseded means that a run for a later time has succeeded, and none for this time is known to have.
-	// [Backfill] catches up on it.
+	// Superseded means that a later time has succeeded, and no success is stored for this time. Use
+	// [Backfill] to run it anyway.
 	Superseded Result = "superseded"
 	// RunningElsewhere means that another caller has the lock. Its run may still fail.
 	RunningElsewhere Result = "running"
-	// LastRunFailed means that the run that has used the period of [Client.OncePer] did not succeed.
+	// LastRunFailed means that the run of [Client.OncePer] that started in this period did not succeed.
 	LastRunFailed Result = "failed"
 	// Skipped means that the database gave no reason, for example because its schema is older.
 	Skipped Result = "skipped"
 )
 
-// OnceFor runs the work unless the lock is held, or a run for this scheduled time or a later one has
-// succeeded. So a run that failed can be repeated. The time is a [time.Time], an int or int64 of seconds
-// since 1970, or a text such as "2026-12-26" or "2026-12-26 03:00+01". It is never compared with a clock.
+// OnceFor runs the work under the lock, unless a run for this scheduled time or a later one has succeeded. If
+// a run fails, the next call for that time runs the job again. If the job is running elsewhere, it is
+// skipped, unless you pass [WaitForRun]. If ctx already holds the lock, the error is [ErrLockHeld].
 //
-// OnceFor waits up to 30 seconds for a database that is out of reach, and for a run elsewhere only with
-// [WaitForRun]. A run during which ctx ends has failed, even if the work returns nil, unless [Lease.Complete]
-// has stored its success. If ctx already has the lock, the error is [ErrLockHeld].
+// The scheduled time is a [time.Time], an int or int64 of seconds since 1970, or a string such as
+// "2026-12-26" or "2026-12-26 03:00+01". It only identifies the run: OnceFor does not wait for that time.
 //
-// After a run, the error is nil only if the database confirms its success. Without a verdict, the error is
-// [ErrOutcomeUnknown].
+// After a run, the error is nil only if the database confirms its success. If the client cannot find out, the
+// error is [ErrOutcomeUnknown]. If ctx ends during the run, the run fails even if the work returns nil,
+// unless [Lease.Complete] has stored its success. OnceFor retries an unreachable database for 30 seconds
+// before the run, and again after it.
 func (c *Client) OnceFor(
 	ctx context.Context, name string, scheduled any, work Work, options ...Option,
 ) (Result, error) {
@@ -62,9 +63,14 @@ func (c *Client) OnceFor(
 	})
 }
 
-// OncePer runs the work unless a client has begun to within the period. A run that fails has used its period.
-// It fails as [Client.OnceFor] does, but only logs a warning if it gets no verdict.
-// It never waits for a holder, and for the database at most for the period.
+// OncePer runs the work under the lock, at most once in each period across all clients.
+//
+// The job is skipped if the lock is held, or if a run has started within the last period, even one that
+// failed. OncePer never waits for another holder. It retries an unreachable database for 30 seconds, or for
+// the period if that is shorter.
+//
+// It returns the same errors as [Client.OnceFor], but only logs a warning if it cannot find out whether the
+// run has succeeded.
 func (c *Client) OncePer(
 	ctx context.Context, name string, period time.Duration, work Work, options ...Option,
 ) (Result, error) {

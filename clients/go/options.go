@@ -23,7 +23,8 @@ type Option func(*settings) error
 
 type settings = service.Request
 
-// TTL sets how long the lease outlasts its last renewal: from 100 ms to one day. The default is 30 seconds.
+// TTL sets how long the lock lasts after its holder stalls or dies, from 100 ms to one day. The client renews
+// the lock in the background. The default is 30 seconds.
 func TTL(ttl time.Duration) Option {
 	return func(s *settings) error {
 		s.TTL = ttl
@@ -31,8 +32,10 @@ func TTL(ttl time.Duration) Option {
 	}
 }
 
-// Wait limits the wait for another holder, after which the error is [ErrLockHeld]. Zero does not wait.
-// Jobs ignore this option: see [WaitForRun].
+// Wait sets how long to wait for another holder, after which the error is [ErrLockHeld]. Zero does not wait.
+// By default only the context limits the wait, but it also fails 30 seconds into an outage.
+//
+// [Client.OnceFor], [Client.OncePer] and [Client.Once] ignore this option. For OnceFor, use [WaitForRun].
 func Wait(wait time.Duration) Option {
 	return func(s *settings) error {
 		s.Wait = max(wait, 0)
@@ -40,8 +43,9 @@ func Wait(wait time.Duration) Option {
 	}
 }
 
-// WaitForRun has [Client.OnceFor] wait this long for a run elsewhere, and run the work if that run fails. If
-// the wait ends first, the error is [ErrLockHeld]. With zero, the default, the job is skipped at once.
+// WaitForRun sets how long [Client.OnceFor] waits if the job is running elsewhere. If that run fails, the job
+// runs here. If it is still running after the wait, the error is [ErrLockHeld]. With zero, the default, the
+// job is skipped at once.
 func WaitForRun(wait time.Duration) Option {
 	return func(s *settings) error {
 		s.WaitForRun = max(wait, 0)
@@ -49,7 +53,8 @@ func WaitForRun(wait time.Duration) Option {
 	}
 }
 
-// Backfill has [Client.OnceFor] run a time that has not succeeded even if a later one has.
+// Backfill makes [Client.OnceFor] run the job even if a later time has succeeded. A time that has succeeded
+// is still skipped.
 func Backfill() Option {
 	return func(s *settings) error {
 		s.Backfill = true
@@ -57,7 +62,8 @@ func Backfill() Option {
 	}
 }
 
-// ExactlyOnce has a run of [Client.OnceFor] succeed only if it commits a transaction with [Lease.Complete].
+// ExactlyOnce makes a run of [Client.OnceFor] succeed only if the work calls [Lease.Complete] in a
+// transaction that commits.
 func ExactlyOnce() Option {
 	return func(s *settings) error {
 		s.ExactlyOnce = true
@@ -65,7 +71,7 @@ func ExactlyOnce() Option {
 	}
 }
 
-// Limit lets up to this many callers hold the lock, each in a slot such as "export.slot-2".
+// Limit makes the lock a semaphore with this many holders. Each holds a slot, such as "export.slot-2".
 func Limit(holders int) Option {
 	return func(s *settings) error {
 		s.Limit = holders
@@ -74,7 +80,8 @@ func Limit(holders int) Option {
 	}
 }
 
-// MaxHold ends the lease after this time, so that work that hangs frees the lock.
+// MaxHold sets when to stop renewing, so that work that hangs does not keep the lock forever. At that time,
+// the lease counts as lost, and the work's context is cancelled.
 func MaxHold(limit time.Duration) Option {
 	return func(s *settings) error {
 		s.MaxHold = limit

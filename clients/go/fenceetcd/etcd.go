@@ -17,8 +17,9 @@ import (
 
 var errNotHeld = errors.New("its key is not the first one in etcd")
 
-// Mutex runs the work under the fence of a mutex that the caller has locked with this session. The work's
-// context ends with the session. Unlock the mutex after Mutex has returned.
+// Mutex fences a mutex that you have already locked with this session, and runs the work as
+// [fencegate.Client.Take] does. The name is that of the fence. The work's context is cancelled when the
+// session ends. Unlock the mutex after Mutex has returned.
 func Mutex(
 	ctx context.Context, locks *fencegate.Client, name string,
 	session *concurrency.Session, mutex *concurrency.Mutex, work fencegate.Work,

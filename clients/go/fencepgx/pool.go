@@ -36,7 +36,8 @@ func Guard(locks *fencegate.Client, pool *pgxpool.Pool) *Pool {
 	}
 }
 
-// GuardShared returns a pool that sends statements without a lease as they are.
+// GuardShared is [Guard] for a pool that is also used without locks. A statement whose context has no lease
+// is sent unguarded. So if your work forgets to pass its context, it can write after the lock is lost.
 func GuardShared(locks *fencegate.Client, pool *pgxpool.Pool) *Pool {
 	guarded := Guard(locks, pool)
 	guarded.policy.IsShared = true
@@ -59,7 +60,8 @@ func (p *Pool) Exec(ctx context.Context, sql string, args ...any) (pgconn.Comman
 	return c.exec(ctx, sql, args)
 }
 
-// Query is [pgxpool.Pool.Query] under the guard. An error of the commit is in the rows' Err.
+// Query is [pgxpool.Pool.Query] under the guard. Check Err after you have read the rows, because it also
+// reports a failed commit.
 func (p *Pool) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
 	if results, err := p.sendOne(ctx, sql, args); err != nil {
 		return failedRows(err)
@@ -87,7 +89,8 @@ func (p *Pool) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
 	return row{rows}
 }
 
-// SendBatch is [pgxpool.Pool.SendBatch] under the guard. An error of the commit comes from Close.
+// SendBatch is [pgxpool.Pool.SendBatch] under the guard. Check the error of Close, because it also reports a
+// failed commit.
 func (p *Pool) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
 	// Only a batch with BeginTx has a transaction in its results.
 	if pgx.FailedBatchResults(batch, nil).Tx() != nil {
