@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from conftest import URL
 from django.http import HttpResponse
 from django.test import RequestFactory
-from fastapi import APIRouter, Depends, FastAPI
+from fastapi import APIRouter, Depends, FastAPI, Response
 from fastapi.testclient import TestClient
 from support import Sql, Steal, make_engine, pay
 from test_django import Invoice, connection
@@ -169,7 +169,7 @@ def test_route(make_route: Any, kind: str, fence: str, sql: Sql, caplog: pytest.
     next(routes, None)
 
 
-@pytest.mark.parametrize("place", ["endpoint", "dependency", "prefix"])
+@pytest.mark.parametrize("place", ["endpoint", "dependency", "prefix", "include_router"])
 @pytest.mark.parametrize(
     ("kind", "value", "spellings"),
     [(int, 7, ["007", "+7", "7.0"]), (uuid.UUID, uuid.UUID(int=0xABC), [f"{0xABC:032X}"])],
@@ -187,14 +187,33 @@ def test_spellings_of_one_row_are_one_fence(
         pass
 
     path, prefix = ("/pay", "/{key}") if place == "prefix" else ("/{key}/pay", "")
-    router.post(path, dependencies=[guard])(indirect if place == "dependency" else typed)
-    app.include_router(router, prefix=prefix)
+    endpoint = {"dependency": indirect, "include_router": lambda: None}.get(place, typed)
+    router.post(path, dependencies=[guard])(endpoint)
+    dependencies = [Depends(typed)] if place == "include_router" else []
+    app.include_router(router, prefix=prefix, dependencies=dependencies)
     post = TestClient(app).post
     with locks.lock(f"{fence}:{value}") as lease:
         for spelling in spellings:
             assert post(f"/{spelling}/pay", headers=lease.headers).status_code == 200
             with locks.lock(f"{fence}:{spelling}") as rival:
                 assert post(f"/{spelling}/pay", headers=rival.headers).status_code == 412
+
+
+def test_fence_has_the_type_of_the_route_that_a_request_is_forwarded_to(fence: str) -> None:
+    locks, app, router, billing = Client(URL), FastAPI(), APIRouter(), FastAPI()
+
+    @billing.post("/{key}/pay", dependencies=[fencegate.fastapi.require_token(locks, fence + ":{key}")])
+    def pay(key: int) -> None:
+        pass
+
+    class Forward(Response):
+        async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+            await billing(dict(scope), receive, send)
+
+    router.post("/{rest:path}")(lambda: Forward())
+    app.include_router(router)
+    with locks.lock(f"{fence}:7") as lease:
+        assert TestClient(app).post("/007/pay", headers=lease.headers).status_code == 200
 
 
 def pay_in_another_process(fence: str, token: str, number: int) -> None:
