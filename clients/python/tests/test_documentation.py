@@ -230,7 +230,7 @@ def test_routes(sql) -> None:
 
 def test_fastapi(sql: Sql, unpaid: None) -> None:
     names = run("\n".join(FASTAPI.values()))
-    names["app"].post("/without-lock/{number}")(names["pay"])
+    names["app"].post("/without-lock/{number}")(names["settle"])
     with TestClient(names["app"]) as client:
         assert client.post("/invoices/7/pay").status_code == 200
         assert sql("select paid from invoice where id = 7")
