@@ -115,6 +115,7 @@ test-deploy: ## Check the files for Kubernetes and systemd
 # the machine with the gateways.
 http-%: export TTL := 6
 http-%: export TABLE := progress
+http-%: export REDIRECTS := 1
 http-%: export FENCEGATE_API_KEY = $(GATEWAY_API_KEY)
 http-%: export FENCEGATE_CA = $(GATEWAY_CA)
 http-python:
@@ -171,9 +172,10 @@ format-check:
 clippy:
 	cargo clippy --workspace --all-targets --test chaos --all-features -- -D warnings
 
-# The library with only Postgres.
+# The library with only Postgres, and the core's tests with only the features that they declare.
 features:
 	cargo clippy --no-default-features --features postgres-base -- -D warnings
+	cargo check --no-default-features --features postgres,sqlite --test core
 
 # Each feature by itself, as somebody may take just that one, and none at all.
 FEATURES := etcd zookeeper zookeeper-tls redis postgres-base postgres sqlite-base sqlite axum gateway client-base client cli otel
