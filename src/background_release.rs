@@ -129,8 +129,8 @@ pub(crate) async fn retry<T, E: fmt::Display, F: Future<Output = Result<T, E>>>(
 
 /// Waits until every background release of this process has ended.
 ///
-/// A program that drops leases and then exits should wait for this first, with a timeout: while the lock service is unreachable, it takes
-/// as long as the leases last.
+/// Await this before your program exits, if it has dropped a lease, or if a release may have met an outage. Use
+/// a timeout: while a server is unreachable, this takes as long as the leases last.
 ///
 /// # Cancel safety
 /// Yes.

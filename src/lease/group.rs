@@ -15,7 +15,7 @@ use crate::{
 
 /// Leases of several fences. When one of them is lost, all count as lost.
 ///
-/// Dropping it releases them in the background; [`LeaseGroup::release`] does so for certain.
+/// Dropping it releases them in the background. [`LeaseGroup::release`] waits for that, except in an outage.
 #[derive(Debug)]
 #[must_use = "dropping the leases releases them"]
 pub struct LeaseGroup {
@@ -204,10 +204,10 @@ impl LeaseGroup {
         FencedTransaction::begin_under(database, self.claims(), isolation).await
     }
 
-    /// Releases all of them.
+    /// Releases all of them, as [`Lease::release`] does. An outage is logged, and is no error.
     ///
     /// # Errors
-    /// The first error. That release is then retried in the background until the lock has expired.
+    /// The first error of a server that rejects a release. The other leases are released all the same.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the release to the background.

@@ -27,6 +27,7 @@ mod state_cache;
 mod status;
 
 use std::{
+    fmt,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -83,12 +84,18 @@ const OPEN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// and the lease is lost. If nothing watches it, the lease goes on unless another client has acquired the
 /// fence. In either case the database refuses its writes as soon as another client holds the fence.
 ///
-/// Dropping a lease releases it in the background. [`Lease::release`] returns when that is done.
-#[derive(Debug)]
+/// Dropping a lease releases it in the background. [`Lease::release`] waits for the release, but leaves it to
+/// the background in an outage.
 #[must_use = "dropping a lease releases it"]
 pub struct Lease<P: LeaseProvider = Locks> {
     renewed: Arc<RenewedLease<P>>,
     released: AtomicBool,
+}
+
+impl<P: LeaseProvider> fmt::Debug for Lease<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.renewed.fmt(f)
+    }
 }
 
 impl<P: LeaseProvider> Lease<P> {
@@ -308,12 +315,30 @@ impl<P: LeaseProvider> Lease<P> {
     /// this returns, and the release follows in the background: after the transaction, or at the lease's
     /// deadline.
     ///
+    /// If a server is unavailable, this logs a warning and returns `Ok`, because a retryable error would tell
+    /// your caller to repeat work that has committed. The release is retried in the background until the lock
+    /// has expired. If your program may exit meanwhile, await [`wait_for_releases`](crate::wait_for_releases)
+    /// first.
+    ///
     /// # Errors
-    /// As the database and the lock service fail. The release is then retried in the background until the lock has expired.
+    /// If a server rejects the release, for example because a right is missing. Such an error is not
+    /// retryable, and your committed writes stay.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the release to the background.
     pub async fn release(self) -> Result<(), P::Error> {
+        let fence = self.fence().clone();
+        match self.try_release().await {
+            Err(error) if P::is_outage(&error) => {
+                tracing::warn!(%fence, %error, "lease not released yet: retrying in the background");
+                Ok(())
+            }
+            released => released,
+        }
+    }
+
+    /// Releases the lease, and returns any error. After an error, `drop` retries in the background.
+    async fn try_release(self) -> Result<(), P::Error> {
         let renewed = self.renewed.clone();
         let is_in_use = self.end() == LeaseState::Released && !renewed.transactions.is_empty();
         if is_in_use
@@ -334,8 +359,11 @@ impl<P: LeaseProvider> Lease<P> {
     /// It counts as failed if an open write of a guarded pool is not committed afterwards.
     ///
     /// # Errors
-    /// As [`Lease::release`]. A scheduled run waits for the database's verdict, and has the errors of
-    /// [`Lease::run_job`].
+    /// As the database and the lock service fail, also in an outage. The error is that of the release, and not
+    /// of your work: even if it is retryable, your committed writes stay, so do not repeat them. The release is
+    /// retried in the background.
+    ///
+    /// A scheduled run waits for the database's verdict, and has the errors of [`Lease::run_job`].
     ///
     /// # Cancel safety
     /// As [`Lease::release`].
@@ -344,7 +372,7 @@ impl<P: LeaseProvider> Lease<P> {
             return self.finish_run(outcome).await.map_err(P::run_error);
         }
         self.set_outcome(outcome);
-        self.release().await
+        self.try_release().await
     }
 
     /// Sets the outcome that the release reports, also the one after a drop.
@@ -515,6 +543,10 @@ impl LeaseProvider for Locks {
 
     fn is_lost(error: &Error) -> bool {
         error.is_lost()
+    }
+
+    fn is_outage(error: &Error) -> bool {
+        outages::is_outage(error)
     }
 
     fn lost() -> Error {

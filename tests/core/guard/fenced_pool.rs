@@ -188,7 +188,6 @@ async fn role_with_one_connection_can_use_both_pools() {
     assert_eq!(rows(&mut session).await, "1 2 3");
 }
 
-#[cfg(feature = "cli")] // For the subscriber.
 #[tokio::test]
 async fn pool_warns_if_the_next_holder_may_not_terminate_its_sessions() {
     use tracing::instrument::WithSubscriber;

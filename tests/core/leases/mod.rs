@@ -9,6 +9,7 @@ mod lease_groups;
 mod local_queue;
 pub mod lock_to_token;
 mod notifications;
+mod releases;
 mod repeated_requests;
 mod small_pools;
 mod sql_leases;
@@ -73,6 +74,16 @@ async fn lease_renews_itself_until_it_is_released() {
 }
 
 #[tokio::test]
+async fn lease_prints_only_its_fence_and_the_number_of_its_token() {
+    let backend = Backend::postgres().await;
+    let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
+    let expected = format!(r#"Lease {{ fence: "f", token: {}, .. }}"#, lease.token().number());
+    assert_eq!(format!("{lease:?}"), expected);
+    let guarded = format!("{:?}", lease.guard(&backend.pool()));
+    assert!(!guarded.contains("Locks"), "{guarded}");
+}
+
+#[tokio::test]
 async fn dropped_lease_is_released_in_the_background() {
     for backend in backends().await {
         let lease = backend.locks.acquire("f", LONG_TTL).await.unwrap();
@@ -134,7 +145,7 @@ async fn failed_release_is_retried_in_the_background() {
         } else {
             proxy.refuse(true).await;
             proxy.cut();
-            lease.release().await.unwrap_err();
+            lease.release().await.unwrap();
         }
         proxy
             .lead_to(format!("127.0.0.1:{}", backend.postgres.as_ref().unwrap().port()))

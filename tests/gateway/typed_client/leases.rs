@@ -12,7 +12,10 @@ use crate::{
     in_process_gateway::{GatewayBackend, sqlite_gateway},
     operations::outages::until_metric,
     support::{
-        Process, Proxy, eventually, eventually::CONDITION_TIMEOUT, gateway::Program, ports::Port,
+        Process, Proxy, eventually,
+        eventually::{CONDITION_TIMEOUT, in_time},
+        gateway::Program,
+        ports::Port,
         wait_for_releases,
     },
 };
@@ -42,6 +45,35 @@ async fn lease_renews_itself_until_it_is_released() {
     // A lease that is dropped is released in the background.
     drop(client.acquire("a", LONG_TTL).await.unwrap());
     drop(client.acquire("a", LONG_TTL).await.unwrap());
+}
+
+#[tokio::test]
+async fn outage_fails_finish_but_no_release() {
+    let gateway = sqlite_gateway(|_| ()).await;
+    let mut proxy = Proxy::start(format!("127.0.0.1:{}", gateway.port)).await;
+    let impatient = Client::builder(&format!("http://{}", proxy.addr()))
+        .retry_timeout(Duration::ZERO)
+        .build()
+        .unwrap();
+    let lease = impatient.acquire("lease", LONG_TTL).await.unwrap();
+    let job = impatient.acquire("job", LONG_TTL).await.unwrap();
+    proxy.refuse(true).await;
+    proxy.cut();
+    lease.release().await.unwrap();
+    job.finish(fencegate::Outcome::Succeeded).await.unwrap_err();
+    let direct = client(gateway.port);
+    assert!(
+        direct
+            .acquire_with("lease", once(LONG_TTL))
+            .await
+            .unwrap_err()
+            .is_held()
+    );
+    proxy.refuse(false).await;
+    for fence in ["lease", "job"] {
+        let next = in_time(direct.acquire(fence, LONG_TTL)).await.unwrap();
+        next.release().await.unwrap();
+    }
 }
 
 #[tokio::test]
