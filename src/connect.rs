@@ -1,10 +1,14 @@
 //! Opening the database and the lock service that URLs name.
 
+mod locks_options;
+
 use std::{
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+pub use self::locks_options::LocksOptions;
 pub use crate::server_url::UrlSource;
 use crate::{
     database::DatabaseError, error::Error, fence::Fences, lease::Locks, lock::LockService, store::Store,
@@ -13,6 +17,10 @@ use crate::{
 
 /// The default size of the pool of connections to Postgres.
 pub const MAX_CONNECTIONS: u32 = 16;
+
+/// The sizes that a user may choose for that pool. One connection has to remain for renewals while another
+/// one is blocked.
+pub const POOL_SIZES: RangeInclusive<u32> = 2..=1000;
 
 /// Opens a database, and the lock service that grants its leases.
 ///
@@ -24,6 +32,8 @@ pub const MAX_CONNECTIONS: u32 = 16;
 ///
 /// Does not connect to servers yet, so one that is down shows with the first call. An SQLite file is created if there is none.
 ///
+/// The locks open up to 16 connections to Postgres. [`LocksOptions`] sets another limit.
+///
 /// ```no_run
 /// # async fn example() -> Result<(), fencegate::ConnectError> {
 /// let locks = fencegate::connect("postgres://localhost/app", Some("etcd://localhost:2379")).await?;
@@ -34,8 +44,7 @@ pub const MAX_CONNECTIONS: u32 = 16;
 /// # Errors
 /// [`ConnectError`]. Its message names the URLs that can be used, and never shows the given one, which may contain a password.
 pub async fn connect(store: &str, locks: Option<&str>) -> Result<Locks, ConnectError> {
-    let (store, locks) = (store.to_owned(), locks.map(str::to_owned));
-    Locks::on_own_thread(async move { Ok(open(&store, locks.as_deref()).await?.0) }).await
+    LocksOptions::new().connect(store, locks).await
 }
 
 /// Like [`connect`], for the Postgres server of these options, such as `pool.connect_options()`. fencegate
@@ -55,14 +64,7 @@ pub async fn connect_with(
     options: &sqlx::postgres::PgConnectOptions,
     locks: Option<&str>,
 ) -> Result<Locks, ConnectError> {
-    let (options, locks) = (options.clone(), locks.map(str::to_owned));
-    Locks::on_own_thread(async move {
-        let service = open_lock_service(locks.as_deref(), "postgres://").await?;
-        let fences =
-            crate::fence::postgres::PostgresFences::new(crate::database::postgres::connect_with(options));
-        Ok(Locks::new(Arc::new(fences), service))
-    })
-    .await
+    LocksOptions::new().connect_with(options, locks).await
 }
 
 #[cfg(feature = "postgres-base")]
@@ -167,11 +169,7 @@ fn open_postgres(
     connections: u32,
 ) -> Result<crate::database::postgres::PrimaryPool, DatabaseError> {
     use crate::database::postgres::{PoolSize, connect};
-    let size = PoolSize {
-        connections,
-        ..PoolSize::default()
-    };
-    connect(source, &size)
+    connect(source, &PoolSize::of(connections))
 }
 
 /// Returns the file of an SQLite URL. Other programs add parameters to it, and a copied line may end in white space: neither may lead to

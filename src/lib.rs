@@ -15,7 +15,7 @@
 //!   token of a lease that another process renews.
 #![cfg_attr(
     any(feature = "postgres-base", feature = "sqlite-base"),
-    doc = " - [`connect`] opens a database and a lock service by their URLs."
+    doc = " - [`connect`] opens a database and a lock service by their URLs. [`LocksOptions`] limits its connections."
 )]
 #![cfg_attr(
     feature = "sqlite-base",
@@ -101,7 +101,7 @@ pub use background_release::wait_for_releases;
 #[cfg(feature = "postgres-base")]
 pub use connect::connect_with;
 #[cfg(any(feature = "postgres-base", feature = "sqlite-base"))]
-pub use connect::{ConnectError, connect};
+pub use connect::{ConnectError, LocksOptions, connect};
 pub use database::DatabaseError;
 #[cfg(feature = "sqlite-base")]
 pub use database::sqlite::{SqliteFile, SqliteTransaction};

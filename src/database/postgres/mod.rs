@@ -6,6 +6,7 @@
 
 pub(crate) mod commit;
 mod connection_errors;
+mod connection_limit;
 mod connection_shortage;
 pub(crate) mod direct_session;
 mod pg_session;
@@ -34,11 +35,12 @@ pub(crate) use self::{
     statements::{begin_with, column, in_new_session, one, optional, rows, run_alone},
     timeouts::{POOL_MAX_IDLE_WITHOUT_PING, STATEMENT_TIMEOUT, WRITE_MAX_IDLE_WITHOUT_PING, within},
 };
-pub(super) use self::{pooler::MIXED_UP_STATEMENTS, sqlx_gaps::encryption_fallback::with_remedy};
 pub use self::{
+    connection_limit::connection_limit,
     primary_pool::{PoolSize, PrimaryPool, connect},
     statements::{acquire, begin, begin_to_read},
 };
+pub(super) use self::{pooler::MIXED_UP_STATEMENTS, sqlx_gaps::encryption_fallback::with_remedy};
 
 /// A statement with its arguments.
 pub(crate) type PgQuery<'q> = sqlx::query::Query<'q, sqlx::Postgres, sqlx::postgres::PgArguments>;

@@ -66,6 +66,11 @@ impl PgSession {
         self.used = Instant::now();
     }
 
+    /// Returns the time since the connection last responded.
+    pub(crate) fn idle_time(&self) -> Duration {
+        self.used.elapsed()
+    }
+
     /// Returns the session if its connection can still be used.
     pub(crate) async fn if_alive(mut self) -> Option<Self> {
         self.connection = Some(self.take_live_connection().await?);
@@ -138,7 +143,7 @@ impl PgSession {
         if !self.pool.is_current(self.acquired.elapsed()) {
             return None;
         }
-        if self.used.elapsed() < self.max_idle_without_ping {
+        if self.idle_time() < self.max_idle_without_ping {
             return Some(connection);
         }
         Box::pin(ping(connection)).await.ok()

@@ -3,6 +3,8 @@
 //! sqlx connects to one server. `postgres://a:5432,b:5433/app` names several, as in libpq. When a new connection is needed and does not come
 //! at once, all servers are asked, and the pool is led to the one that accepts writes.
 
+mod checkout;
+
 use std::{
     collections::HashSet,
     ops::Deref,
@@ -15,22 +17,19 @@ use std::{
 
 use futures::future::join_all;
 use sqlx::{
-    PgConnection, PgPool, Postgres,
-    pool::PoolConnection,
+    PgConnection, PgPool,
     postgres::{PgConnectOptions, PgListener, PgPoolOptions},
 };
-use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    time::Instant,
-};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    connection_errors::{is_cut_off, is_dead_connection, is_from_read_only_server, is_login_rejected},
+    connection_errors::{is_from_read_only_server, is_login_rejected},
+    connection_limit::SmallLimitWarning,
     connection_shortage::ConnectionShortage,
     pool_shares::PoolShares,
     pooler::{self, Pooler},
-    server_group::{MAX_LOGIN_AGE, SEARCH_PAUSE, ServerGroup, check_writable},
+    server_group::{MAX_LOGIN_AGE, ServerGroup, check_writable},
     server_list::{ServerList, address},
     session_setup::{self, is_read_only},
     sqlx_gaps::{dropped_begin::clean_released_connection, encryption_fallback},
@@ -40,9 +39,6 @@ use crate::{
     database::{DatabaseError, queue_deadline},
     server_url::UrlSource,
 };
-
-/// Pause between two looks for an idle connection, while a new one is being opened.
-const IDLE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Pool of connections to the primary. Clones share it. A pool for one server is made [from](From) a [`PgPool`].
 #[derive(Debug, Clone)]
@@ -55,6 +51,9 @@ pub struct PrimaryPool {
     share: Option<Arc<Semaphore>>,
     /// For a pool of one: see [`ConnectionShortage::close_idle`].
     _close_idle: Option<Arc<AbortOnDropHandle<()>>>,
+    small_limit: Arc<SmallLimitWarning>,
+    /// See [`Self::until_starved`].
+    starved: Arc<Notify>,
 }
 
 /// Size of a connection pool.
@@ -64,6 +63,16 @@ pub struct PoolSize {
     pub connections: u32,
     /// How long a caller waits for a connection. Defaults to 5 s.
     pub acquire_timeout: Duration,
+}
+
+impl PoolSize {
+    /// Returns this size with the default timeout.
+    pub fn of(connections: u32) -> Self {
+        Self {
+            connections,
+            ..Self::default()
+        }
+    }
 }
 
 impl Default for PoolSize {
@@ -86,12 +95,9 @@ pub fn connect(url: impl Into<UrlSource>, size: &PoolSize) -> Result<PrimaryPool
     Ok(connect_to(ServerGroup::read(url.into())?, size))
 }
 
-/// Makes a pool of the default size for one server. Does not connect yet.
-pub(crate) fn connect_with(options: PgConnectOptions) -> PrimaryPool {
-    connect_to(
-        ServerGroup::new(ServerList::of_options(options)),
-        &PoolSize::default(),
-    )
+/// Makes a pool for one server. Does not connect yet.
+pub(crate) fn connect_with(options: PgConnectOptions, size: &PoolSize) -> PrimaryPool {
+    connect_to(ServerGroup::new(ServerList::of_options(options)), size)
 }
 
 fn connect_to(servers: ServerGroup, size: &PoolSize) -> PrimaryPool {
@@ -166,12 +172,15 @@ impl PrimaryPool {
             Arc::new(AbortOnDropHandle::new(task))
         });
         Self {
-            pool,
             servers: Some(servers),
-            has_logged_in: Arc::default(),
-            share: None,
             _close_idle: close_idle,
+            ..pool.into()
         }
+    }
+
+    /// Has the pool warn once if it grows on a server that allows few connections.
+    pub(crate) fn warn_of_small_limit(&self) {
+        self.small_limit.enable();
     }
 
     pub(crate) fn shares(&self) -> PoolShares {
@@ -245,7 +254,7 @@ impl PrimaryPool {
         if let Some(servers) = &self.servers
             && (is_timeout || is_from_read_only_server(error))
         {
-            *servers.replaced.lock() = Some(Instant::now());
+            servers.replace_connections();
         }
     }
 
@@ -409,151 +418,6 @@ impl PrimaryPool {
         };
         within(self.connect_timeout(), connect).await
     }
-
-    /// Makes sure, once for each pool, that a connection which seems to be direct has a session of its own.
-    async fn check_sharing(&self, connection: &mut PoolConnection<Postgres>) -> Result<(), sqlx::Error> {
-        let Some(servers) = self.servers.as_ref().filter(|_| !self.is_pooled()) else {
-            return Ok(());
-        };
-        // Boxed, because the future is large, and every statement's future would contain it.
-        let check = move || {
-            Box::pin(async move {
-                let options = self.pool.connect_options();
-                let timeout = self.pool.options().get_acquire_timeout();
-                let found = within(timeout, pooler::detect_sharing(connection, &options)).await;
-                found.map(|pooler| servers.expect(pooler))
-            })
-        };
-        servers.sharing_checked.get_or_try_init(check).await.copied()
-    }
-
-    /// Takes an idle connection, or opens one to the present primary.
-    pub(super) async fn connection(&self) -> Result<PoolConnection<Postgres>, DatabaseError> {
-        // Until the first check has passed, each idle connection may turn out to be dead.
-        let mut retries = self.pool.size() + 1;
-        loop {
-            let begun = Instant::now();
-            let mut connection = self.any_connection().await?;
-            self.has_logged_in.store(true, Ordering::Relaxed);
-            if let Err(error) = self.check_sharing(&mut connection).await {
-                connection.close_on_drop();
-                // The server may have restarted, or the password may have changed, since it was opened.
-                if retries == 0 || !(is_dead_connection(&error) || is_login_rejected(&error)) {
-                    return Err(error.into());
-                }
-                retries -= 1;
-                continue;
-            }
-            let Some(servers) = self.servers.as_ref().filter(|_| self.forgets_statements()) else {
-                return Ok(connection);
-            };
-            // The first connections, from which the pool learns it, have a cache.
-            if !servers.is_cache_off.swap(true, Ordering::Relaxed) {
-                servers.lead_to(&self.pool, PgConnectOptions::clone(&self.pool.connect_options()));
-            }
-            if self.is_current(begun.elapsed()) {
-                return Ok(connection);
-            }
-            connection.close_on_drop();
-        }
-    }
-
-    /// Waits for an idle connection. sqlx itself goes on trying to open one where the server or the role may not have more.
-    async fn idle_connection(&self) -> Result<PoolConnection<Postgres>, sqlx::Error> {
-        loop {
-            tokio::time::sleep(IDLE_PAUSE).await;
-            let refusal = self
-                .servers
-                .as_ref()
-                .and_then(|servers| servers.refusal.lock().take());
-            if let Some(refusal) = refusal {
-                return Err(sqlx::Error::Configuration(refusal.into()));
-            }
-            if self.forgets_statements() {
-                continue;
-            }
-            if let Some(mut connection) = self.pool.try_acquire() {
-                if let Ok(false) = within(PING_TIMEOUT, is_read_only(&mut connection)).await {
-                    return Ok(connection);
-                }
-                connection.close_on_drop();
-            }
-        }
-    }
-
-    /// Returns whether this pool may connect if TLS is turned on or off. The caller's own pool stays as it
-    /// is.
-    fn may_fall_back(&self, error: &sqlx::Error) -> bool {
-        self.servers.is_some() && encryption_fallback::depends_on_encryption(error)
-    }
-
-    async fn any_connection(&self) -> Result<PoolConnection<Postgres>, DatabaseError> {
-        if self.pool.num_idle() == 0 {
-            self.reload_login(MAX_LOGIN_AGE);
-        }
-        let Some(servers) = self.several_servers() else {
-            let give_up = Instant::now() + self.connect_timeout();
-            let mut has_fallen_back = false;
-            let error = loop {
-                let options = self.pool.connect_options();
-                let acquired = tokio::select! {
-                    biased;
-                    acquired = self.pool.acquire() => acquired,
-                    connection = self.idle_connection() => connection,
-                };
-                match acquired {
-                    Ok(connection) => return Ok(connection),
-                    // The server is restarting. sqlx itself only repeats attempts that are refused.
-                    Err(error) if is_cut_off(&error) && Instant::now() < give_up => {
-                        tokio::time::sleep(SEARCH_PAUSE).await;
-                    }
-                    Err(error) if self.has_newer_login(&error, &options) => {}
-                    Err(error) if !has_fallen_back && self.may_fall_back(&error) => {
-                        has_fallen_back = true;
-                        if let Err(error) = self.try_connection().await {
-                            break error;
-                        }
-                    }
-                    Err(error) => break error,
-                }
-            };
-            // The password may be in the middle of a rotation, which must not end a leader.
-            if is_login_rejected(&error) && self.has_logged_in.load(Ordering::Relaxed) {
-                let cause = format!("it rejects a login that it has accepted before: {error}");
-                return Err(DatabaseError::Unavailable(cause));
-            }
-            // The size counts attempts in progress, too.
-            let is_full = self.pool.size() >= self.pool.options().get_max_connections();
-            let problem = match error {
-                sqlx::Error::PoolTimedOut if !is_full => self.problem().await,
-                _ => None,
-            };
-            return Err(problem.unwrap_or_else(|| error.into()));
-        };
-        let give_up = Instant::now() + self.pool.options().get_acquire_timeout();
-        loop {
-            let server = self.pool.connect_options();
-            let acquire = async {
-                if self.pool.size() == 0 {
-                    servers.find_primary(&self.pool).await;
-                }
-                self.pool.acquire().await
-            };
-            // An attempt to connect to the old primary may hang, so it is given up when there is another one.
-            let is_moved = async {
-                while Arc::ptr_eq(&server, &self.pool.connect_options()) {
-                    tokio::time::sleep(SEARCH_PAUSE).await;
-                    servers.find_primary(&self.pool).await;
-                }
-            };
-            tokio::select! {
-                Ok(connection) = acquire => return Ok(connection),
-                Ok(connection) = self.idle_connection() => return Ok(connection),
-                () = is_moved => {}
-                () = tokio::time::sleep_until(give_up) => return Err(servers.error()),
-            }
-        }
-    }
 }
 
 impl From<&PrimaryPool> for PrimaryPool {
@@ -576,6 +440,8 @@ impl From<PgPool> for PrimaryPool {
             has_logged_in: Arc::default(),
             share: None,
             _close_idle: None,
+            small_limit: Arc::default(),
+            starved: Arc::default(),
         }
     }
 }

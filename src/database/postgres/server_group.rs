@@ -12,7 +12,7 @@ use sqlx::{
     Connection, PgPool, Row,
     postgres::{PgConnectOptions, PgSslMode},
 };
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     connection_shortage::ConnectionShortage,
@@ -43,7 +43,7 @@ pub(super) struct ServerGroup {
     /// Why each server is not the primary, while there is none.
     pub(super) problems: Mutex<BTreeMap<String, String>>,
     /// Connections that were opened earlier are not used any more: see `PrimaryPool::replace_connections_after`.
-    pub(super) replaced: Mutex<Option<Instant>>,
+    pub(super) replaced: watch::Sender<Option<Instant>>,
     /// The pooler that needs the most care, of all that connections have met.
     pub(super) pooler: Mutex<Pooler>,
     /// Set when `pooler::detect_sharing` has run. No connection prepares a statement before.
@@ -82,7 +82,7 @@ impl ServerGroup {
             connect_timeout: CONNECT_TIMEOUT,
             found: tokio::sync::Mutex::default(),
             problems: Mutex::default(),
-            replaced: Mutex::default(),
+            replaced: watch::Sender::new(None),
             pooler: Mutex::default(),
             sharing_checked: tokio::sync::OnceCell::new(),
             is_cache_off: AtomicBool::default(),
@@ -99,8 +99,13 @@ impl ServerGroup {
     /// Returns whether a connection that was opened so long ago can be used.
     pub(super) fn is_current(&self, age: Duration) -> bool {
         self.replaced
-            .lock()
+            .borrow()
             .is_none_or(|replaced| age < replaced.elapsed())
+    }
+
+    /// Has the pool replace its open connections before their next use.
+    pub(super) fn replace_connections(&self) {
+        self.replaced.send_replace(Some(Instant::now()));
     }
 
     /// Remembers what the connections of this pool have to expect.
@@ -140,7 +145,7 @@ impl ServerGroup {
             pool,
             self.list.at(&address(&server)).ssl_mode(server.get_ssl_mode()),
         );
-        *self.replaced.lock() = Some(Instant::now());
+        self.replace_connections();
     }
 
     /// Has new connections use the login that the files have now. Open connections stay.

@@ -10,6 +10,7 @@ mod postgres_restarts;
 pub mod roles;
 mod schema;
 mod several_servers;
+mod slow_logins;
 mod sqlite_creation;
 mod sqlite_full_disk;
 mod sqlite_history;

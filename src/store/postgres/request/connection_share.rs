@@ -7,10 +7,12 @@
 use std::{
     collections::HashMap,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::request_session::RequestSession;
 use crate::database::{
@@ -25,6 +27,9 @@ const MAX_QUEUED_REQUESTS: usize = 1024;
 const RESERVED_FOR_FENCE: usize = 1;
 const RESERVED_FOR_TABLE: usize = 2;
 
+/// How long a session may stay idle while the pool is starved.
+const MAX_IDLE_IF_STARVED: Duration = Duration::from_secs(1);
+
 pub(super) struct ConnectionShare {
     pool: PrimaryPool,
     queue: Semaphore,
@@ -33,7 +38,8 @@ pub(super) struct ConnectionShare {
     fences: KeyedSemaphore,
     tables: KeyedSemaphore,
     /// Sessions of earlier requests. Each permit takes at most one, so they are part of the share.
-    idle: Mutex<Vec<RequestSession>>,
+    idle: Arc<Mutex<Vec<RequestSession>>>,
+    _close_idle: AbortOnDropHandle<()>,
 }
 
 /// The right to use one connection.
@@ -46,6 +52,8 @@ pub(super) struct ConnectionPermit<'a> {
 impl ConnectionShare {
     pub(super) fn new(pool: PrimaryPool) -> Self {
         let PoolShares { common, reserved, .. } = pool.shares();
+        let idle = Arc::default();
+        let close_idle = tokio::spawn(close_idle_sessions(pool.clone(), Arc::clone(&idle)));
         Self {
             pool,
             queue: Semaphore::new(common + reserved + MAX_QUEUED_REQUESTS),
@@ -53,7 +61,8 @@ impl ConnectionShare {
             reserved: Semaphore::new(reserved),
             fences: KeyedSemaphore::new(RESERVED_FOR_FENCE),
             tables: KeyedSemaphore::new(RESERVED_FOR_TABLE),
-            idle: Mutex::default(),
+            idle,
+            _close_idle: AbortOnDropHandle::new(close_idle),
         }
     }
 
@@ -103,6 +112,19 @@ impl ConnectionPermit<'_> {
         if idle.len() < self.share.pool.shares().common + RESERVED_FOR_FENCE {
             idle.push(session);
         }
+    }
+}
+
+/// Closes idle sessions whenever the pool is starved. Otherwise, if Postgres allows fewer connections than the
+/// pool may open, one burst of requests would keep all of them from the leases.
+///
+/// A timer alone would cost each request after a pause a login. Nor can a session return to the pool, because
+/// the user's triggers and functions may have changed its state.
+async fn close_idle_sessions(pool: PrimaryPool, idle: Arc<Mutex<Vec<RequestSession>>>) {
+    loop {
+        pool.until_starved().await;
+        idle.lock()
+            .retain(|session| session.idle_time() < MAX_IDLE_IF_STARVED);
     }
 }
 

@@ -3,6 +3,8 @@
 //! Connected to Postgres itself, the session gets its settings once, and a request of one statement needs no
 //! `begin` and `commit`. Behind a pooler, every request is a transaction that begins with the same settings.
 
+use std::time::Duration;
+
 use sqlx::{AssertSqlSafe, Connection, Executor, postgres::PgRow};
 
 use super::{prepared_lists::PreparedLists, session_marker::SessionMarker};
@@ -99,6 +101,10 @@ impl RequestSession {
     pub(crate) async fn if_alive(mut self) -> Option<Self> {
         self.session = self.session.if_alive().await?;
         Some(self)
+    }
+
+    pub(crate) fn idle_time(&self) -> Duration {
+        self.session.idle_time()
     }
 
     pub(crate) fn marker(&self) -> SessionMarker {
