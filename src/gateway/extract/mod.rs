@@ -7,6 +7,7 @@ mod ignored_preferences;
 pub mod path;
 mod preferences;
 mod query;
+mod release_options;
 mod row_headers;
 pub mod row_query;
 mod rows;
@@ -27,6 +28,7 @@ pub use self::{
     query::{
         ListQuery, NoQuery, StrictQuery, check_names, malformed_query, next_page, page_limit, page_number,
     },
+    release_options::ReleaseOptions,
     row_headers::check_row_headers,
     rows::{RowPlaces, RowsBody, media_type, parse_columns, require_json},
     token::{FENCING_TOKEN, FencingToken, LeaseToken},

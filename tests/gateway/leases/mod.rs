@@ -4,6 +4,7 @@ mod admission;
 mod caller_token;
 mod external_locks;
 mod misplaced_tokens;
+mod release_bodies;
 mod slots;
 pub mod tokens;
 mod zookeeper_leases;
