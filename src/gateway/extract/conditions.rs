@@ -117,10 +117,13 @@ fn joined(headers: &HeaderMap, name: HeaderName) -> Result<Option<String>, ApiEr
     Ok((!lines.is_empty()).then(|| lines.join(", ")))
 }
 
+/// Caddy and Apache append the encoding to the tag of a response that they compress.
+const ENCODING_SUFFIXES: [&str; 3] = ["-gzip", "-br", "-zstd"];
+
 /// Returns the versions in a list of entity tags; [`NO_VERSION`] for a tag that no record here ever had.
 ///
 /// A weak one counts, too, although RFC 9110 has strong ones here: proxies that compress responses make every tag weak, and a version is
-/// unique in any case.
+/// unique in any case. For the same reason, [`ENCODING_SUFFIXES`] are ignored.
 fn parse_entity_tags(mut text: &str) -> Option<Vec<Version>> {
     let mut versions = Vec::new();
     loop {
@@ -135,6 +138,10 @@ fn parse_entity_tags(mut text: &str) -> Option<Vec<Version>> {
         if tag.contains(' ') || !(text.is_empty() || text.starts_with(',')) {
             return None;
         }
+        let without_suffix = ENCODING_SUFFIXES
+            .iter()
+            .find_map(|suffix| tag.strip_suffix(suffix));
+        let tag = without_suffix.unwrap_or(tag);
         let is_version = !tag.starts_with('0') && tag.bytes().all(|byte| byte.is_ascii_digit());
         let version = tag.parse().ok().filter(|_| is_version);
         versions.push(version.map_or(NO_VERSION, Version));

@@ -148,6 +148,12 @@ async fn malformed_conditions_are_refused() {
         PUT a/records/k | token: $a | if-match: ("0$v"|"+$v"|"abc"|""|"99999999999999999999") -> 412 version-mismatch
         # Proxies that compress responses make their tags weak.
         PUT a/records/k | token: $a | if-match: W/"$v"               -> 200 | etag: <tag>
+        # Or they append the encoding.
+        PUT a/records/k | token: $a | if-match: ("$v-gzip"|"-gzip")  -> 412 version-mismatch
+        PUT a/records/k | token: $a | if-match: $tag                 -> 200 | {"version": "<v>"}
+        GET a/records/k | if-none-match: "$v-(gzip|br|zstd)"         -> 304
+        PUT a/records/k | token: $a | if-match: "$v-other"           -> 412 version-mismatch
+        PUT a/records/k | token: $a | if-match: "$v-gzip"            -> 200 | etag: <tag>
         PUT a/records/k | token: $a | if-match: "1",,W/$tag,         -> 200 | etag: <tag>
         PUT a/records/k | token: $a | if-match: "1" | if-match: $tag -> 200
     "#;
