@@ -37,9 +37,21 @@ impl Client {
     /// Returns whether a proxy in between merges slashes. Then the path `//livez`, which no gateway has, is `/livez`.
     #[doc(hidden)]
     pub async fn is_behind_merged_slashes(&self) -> Result<bool, ClientError> {
-        let request = self.request(Method::GET, "//livez").build();
+        self.is_served("//livez", br#"{"status":"ok""#).await
+    }
+
+    /// Returns whether a proxy in between decodes `%2F`, and resolves the dot segments that this reveals.
+    #[doc(hidden)]
+    pub async fn is_behind_decoded_paths(&self) -> Result<bool, ClientError> {
+        // Not `/livez`, which proxies often respond to by themselves.
+        self.is_served("/x%2F..%2Fopenapi.json", b"{").await
+    }
+
+    /// Returns whether a GET of this path succeeds, with a body that begins with these bytes.
+    async fn is_served(&self, path: &str, beginning: &[u8]) -> Result<bool, ClientError> {
+        let request = self.request(Method::GET, path).build();
         let request = request.map_err(|error| ClientError::Request(error.to_string()))?;
         let (status, _, body) = self.execute(request).await?;
-        Ok(status.is_success() && body.starts_with(br#"{"status":"ok""#))
+        Ok(status.is_success() && body.starts_with(beginning))
     }
 }

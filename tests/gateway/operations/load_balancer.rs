@@ -263,6 +263,25 @@ async fn nginx_keeps_records_with_several_slashes_apart() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_warns_of_a_proxy_that_decodes_paths() {
+    let backend = GatewayBackend::sqlite().await;
+    let gateway = backend.gateway().await;
+    let raw_path = "if ($request_uri ~ ^/locks(/.*)) { proxy_pass http://gateways$1; }";
+    for (rule, decodes) in [("proxy_pass http://gateways/;", true), (raw_path, false)] {
+        let location =
+            format!("location /locks/ {{ proxy_set_header Host $http_host; {rule} }}\nlocation / {{");
+        let configuration = NGINX.replace("location / {", &location);
+        let (_process, _folder, http) = start_nginx(&configuration, [gateway.port; 2]).await;
+        let report = Program::new().run_line(&format!(
+            "doctor --gateway http://127.0.0.1:{}/locks",
+            http.port()
+        ));
+        assert_eq!(report.out.contains("decodes paths"), decodes, "{}", report.out);
+        report.ends_with(if decodes { 3 } else { 0 });
+    }
+}
+
 #[tokio::test]
 async fn requests_at_the_limits_pass_the_proxies() {
     let create = "create table item (id uuid primary key, note text);

@@ -40,6 +40,12 @@ pub async fn check(report: &mut Report, client: &Client) {
                 "switch that off in the proxy: merge_slashes off in nginx, sanitizePath: false in Traefik",
             );
     }
+    if let Ok(true) = client.is_behind_decoded_paths().await {
+        report
+            .add(Warning, "a proxy in front of it decodes paths")
+            .why("a row whose key has a slash cannot be reached, and a write to ./a changes the row a")
+            .remedy("let the proxy pass the path on as it was sent: docs/gateway.md, \"Behind a proxy\"");
+    }
     for (name, dependency) in [
         ("database", &health.store),
         ("lock service", &health.lock_service),
