@@ -2,8 +2,8 @@
 //!
 //! The system completes handshakes by itself, and resets the connections in its queue when the port is
 //! closed. A proxy has then sent its request, and cannot know that it may send it again. So the gateway first
-//! ignores new handshakes, and serves the connections that are already there. An ignored client repeats its
-//! handshake after a second, finds the port closed, and can safely try another gateway.
+//! stops new handshakes, and serves the connections that are already there. A client that could not connect
+//! can safely try another gateway.
 
 use std::{io, time::Duration};
 
@@ -25,8 +25,8 @@ impl AcceptQueue {
 
     /// Lets no new connection in, and waits for the requests of the last ones.
     pub(super) async fn drain(self) {
-        if let Err(error) = ignore_handshakes(&self.0) {
-            tracing::debug!(%error, "connections may be reset when the port closes");
+        if let Err(error) = stop_handshakes(&self.0) {
+            tracing::warn!(%error, "connections may be reset when the port closes");
             return;
         }
         for _ in 0..DRAIN_STEPS {
@@ -35,7 +35,22 @@ impl AcceptQueue {
     }
 }
 
-/// Drops the TCP segments that have the flag SYN. Handshakes that have begun are completed.
+/// Lets no new handshake begin. Those that have begun are completed, and queued connections stay.
+///
+/// Current kernels allow a filter only with `CAP_NET_ADMIN`. Those before 5.7 allow the other way only with
+/// `CAP_NET_RAW`.
+#[cfg(target_os = "linux")]
+fn stop_handshakes(listener: &Socket) -> io::Result<()> {
+    ignore_handshakes(listener).or_else(|_| refuse_handshakes(listener))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn stop_handshakes(_: &Socket) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Drops the TCP segments that have the flag SYN. The client repeats its handshake after a second, and finds
+/// the port closed.
 #[cfg(target_os = "linux")]
 fn ignore_handshakes(listener: &Socket) -> io::Result<()> {
     use socket2::SockFilter;
@@ -54,7 +69,11 @@ fn ignore_handshakes(listener: &Socket) -> io::Result<()> {
     ])
 }
 
-#[cfg(not(target_os = "linux"))]
-fn ignore_handshakes(_: &Socket) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
+/// Binds the listener to an interface that does not exist, so that no handshake finds it. The port then
+/// refuses connections, although it is still in use.
+#[cfg(target_os = "linux")]
+fn refuse_handshakes(listener: &Socket) -> io::Result<()> {
+    let missing_interface = std::num::NonZeroU32::new(i32::MAX.unsigned_abs());
+    // Despite its name, this sets an option of the socket layer, which also applies to IPv6.
+    listener.bind_device_by_index_v4(missing_interface)
 }

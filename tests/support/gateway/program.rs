@@ -67,6 +67,8 @@ impl Program {
         command.env("PATH", std::env::join_paths(path).unwrap());
         command.env("HOME", self.folder.path());
         command.current_dir(self.folder.path());
+        #[cfg(target_os = "linux")]
+        drop_capabilities(&mut command);
         command
     }
 
@@ -112,4 +114,25 @@ impl Program {
     fn log(&self) -> PathBuf {
         self.folder.path().join("log")
     }
+}
+
+/// Our image, unit and pod give the program no capabilities, so it gets none if the tests run as root.
+#[cfg(target_os = "linux")]
+fn drop_capabilities(command: &mut Command) {
+    use std::os::unix::process::CommandExt;
+
+    use nix::libc::{PR_CAPBSET_DROP, c_ulong, prctl};
+
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let drop_all = || {
+        for capability in 0..c_ulong::from(u64::BITS) {
+            // SAFETY: this request takes one number. It fails for one that the kernel does not know.
+            unsafe { prctl(PR_CAPBSET_DROP, capability) };
+        }
+        Ok(())
+    };
+    // SAFETY: a system call takes no lock of this process, so it may be made between fork and exec.
+    unsafe { command.pre_exec(drop_all) };
 }
