@@ -1,11 +1,12 @@
 //! `--store-connections`: how many requests run at once, and what stays free for leases.
 
 use futures::future::join_all;
+use serde_json::json;
 
 use super::INVOICES;
 use crate::{
     in_process_gateway::GatewayBackend,
-    support::{Session, gateway::Program},
+    support::{Session, eventually, eventually::CONDITION_TIMEOUT, gateway::Program},
 };
 
 const WRITERS: usize = 56;
@@ -84,6 +85,79 @@ async fn smallest_pool_cancels_its_request_and_names_the_flag_to_the_next() {
     write.await.unwrap().problem(503, "store-busy");
     migration.must("commit").await;
     client.get(path).await.expect(200);
+}
+
+/// Creates a role that may have eight connections, and a database of its own with invoices. Returns its URL.
+async fn database_of_small_role(backend: &GatewayBackend) -> String {
+    let mut admin = Session::open(&backend.store).await;
+    admin.must("create role small login connection limit 8").await;
+    admin.must("create database small owner small").await;
+    let url = backend.postgres.as_ref().unwrap().url_of("small");
+    let mut owner = Session::open(&url).await;
+    owner.must(&format!("set role small; {INVOICES}")).await;
+    url.replace("postgres@", "small@")
+}
+
+#[tokio::test]
+async fn serve_and_doctor_name_the_flag_if_the_role_has_too_few_connections() {
+    let backend = GatewayBackend::postgres().await;
+    let store = format!("--store={}", database_of_small_role(&backend).await);
+    let program = Program::new();
+    let finding = "Postgres allows this role 8 connections";
+    for (size, is_too_large) in [(16, true), (7, true), (6, false)] {
+        let size = format!("--store-connections={size}");
+        let command = program.command(&["serve", "--listen=127.0.0.1:0", "--migrate", &store, &size]);
+        let (mut process, _) = program.serve(command).await;
+        process.terminate().await;
+        for report in [
+            process.log(),
+            program.run_line(&format!("doctor {store} {size}")).out,
+        ] {
+            assert_eq!(report.contains(finding), is_too_large, "{report}");
+            assert_eq!(
+                report.contains("set --store-connections 6"),
+                is_too_large,
+                "{report}"
+            );
+        }
+    }
+    // Only a served table shows that the role is that of a gateway.
+    for (flags, severity) in [("", "note"), (" --table=invoice:fence=billing", "warning")] {
+        let report = program.run_line(&format!("doctor {store}{flags}")).out;
+        let line = report.lines().find(|line| line.contains(finding)).unwrap();
+        assert!(line.to_lowercase().contains(severity), "{report}");
+    }
+}
+
+#[tokio::test]
+async fn leases_recover_after_rows_have_taken_all_connections_of_the_role() {
+    let backend = GatewayBackend::postgres().await;
+    let store = format!("--store={}", database_of_small_role(&backend).await);
+    let program = Program::new();
+    let mut command = program.command(&["serve", "--listen=127.0.0.1:0", "--migrate", &store]);
+    command.args(["--table=invoice:fence=billing", "--write-timeout=1m"]);
+    let (_process, client) = program.serve(command).await;
+    let token = client.acquire("billing").await;
+    let url = backend.postgres.as_ref().unwrap().url_of("small");
+    let mut sql = Session::open(&url).await;
+    let mut migration = Session::open(&url).await;
+    migration.must("begin; select from invoice for update").await;
+    let write = |_| {
+        let request = client.request("PATCH", "/v1/fences/billing/tables/invoice/7");
+        tokio::spawn(request.token(&token).body(r#"{"paid": true}"#).into_future())
+    };
+    let writes: Vec<_> = (0..24).map(write).collect();
+    // The batch of tokens keeps the eighth connection.
+    sql.until(&format!("select count(*) >= 7 {BLOCKED}")).await;
+    migration.must("commit").await;
+    join_all(writes).await;
+
+    eventually(CONDITION_TIMEOUT, async || {
+        client.renew("billing", &token).await.status == 200
+    })
+    .await;
+    client.lease("other", json!({"wait": "10s"})).await.expect(201);
+    write(0).await.unwrap().expect(200);
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! `fencegate serve`.
 
-use std::{
-    collections::HashSet, io, net::SocketAddr, ops::RangeInclusive, path::Path, sync::Arc, time::Duration,
-};
+use std::{collections::HashSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
@@ -18,6 +16,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::{
     net::{TcpListener, TcpSocket},
     signal::unix::{SignalKind, signal},
+    time::Instant,
 };
 
 use crate::{
@@ -35,8 +34,9 @@ const LISTEN_BACKLOG: u32 = 4096;
 /// How long the database may take to answer before the start goes on without it.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A request for rows keeps its connection. A second one renews leases meanwhile, and can cancel the request.
-const STORE_CONNECTIONS: RangeInclusive<u32> = 2..=1000;
+/// How long the start waits for a port that is in use, and the pause between two attempts.
+const PORT_TIMEOUT: Duration = Duration::from_secs(1);
+const PORT_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Args)]
 pub struct ServeCommand {
@@ -83,8 +83,8 @@ pub struct ServeCommand {
     ///
     /// With more connections, more requests for rows run at the same time.
     #[arg(long, value_name = "NUMBER", env, hide_short_help = true, default_value_t = connect::MAX_CONNECTIONS,
-          value_parser = in_range(STORE_CONNECTIONS, number, format_number))]
-    store_connections: u32,
+          value_parser = in_range(connect::POOL_SIZES, number, format_number))]
+    pub store_connections: u32,
     #[command(flatten)]
     pub authentication: AuthenticationArgs,
     #[command(flatten)]
@@ -178,9 +178,12 @@ impl ServeCommand {
             let migrated = store.migrate().await;
             migrated.with_context(|| format!("migrating {}", store.describe()))?;
         }
-        check_store(&*store).await?;
+        if check_store(&*store).await? {
+            #[cfg(feature = "postgres")]
+            warn_of_small_limit(&locks, self.store_connections).await;
+        }
         check_served(self.prepare_store(&*store).await)?;
-        let listener = listen(self.listen).with_context(|| {
+        let listener = listen(self.listen).await.with_context(|| {
             format!(
                 "cannot listen on {} (--listen chooses another address)",
                 self.listen
@@ -221,8 +224,18 @@ fn unread_settings_hint() -> String {
     format!("{}{file}", unread_database_hint())
 }
 
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    bind(address)?.listen(LISTEN_BACKLOG)
+/// Retries a port that is in use. A gateway that is stopping can refuse connections for half a second before
+/// its port is free, and a restart script takes that for its end.
+async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let give_up = Instant::now() + PORT_TIMEOUT;
+    loop {
+        match bind(address).and_then(|socket| socket.listen(LISTEN_BACKLOG)) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < give_up => {
+                tokio::time::sleep(PORT_PAUSE).await;
+            }
+            listener => return listener,
+        }
+    }
 }
 
 pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
@@ -245,14 +258,14 @@ fn raise_file_limit() {
     }
 }
 
-/// Logs a warning if the database cannot be used. The gateway starts all the same, because the database may
-/// come back.
+/// Returns whether the database can be used, and logs a warning if not. The gateway starts all the same,
+/// because the database may come back.
 ///
 /// # Errors
 /// If it can never be used with this URL.
-async fn check_store(store: &dyn Store) -> anyhow::Result<()> {
+async fn check_store(store: &dyn Store) -> anyhow::Result<bool> {
     match tokio::time::timeout(CHECK_TIMEOUT, store.check()).await {
-        Ok(Ok(())) => {}
+        Ok(Ok(())) => return Ok(true),
         Ok(Err(error @ StoreError::Database(DatabaseError::Url(_)))) => {
             return Err(anyhow::Error::from(error).context(store.describe()));
         }
@@ -262,7 +275,18 @@ async fn check_store(store: &dyn Store) -> anyhow::Result<()> {
             "the database does not answer yet: run `fencegate doctor` with the settings of this gateway"
         ),
     }
-    Ok(())
+    Ok(false)
+}
+
+#[cfg(feature = "postgres")]
+async fn warn_of_small_limit(locks: &fencegate::Locks, store_connections: u32) {
+    use crate::small_limit::SmallLimit;
+
+    if let Some(pool) = locks.fences().postgres_pool()
+        && let Some(limit) = SmallLimit::find(pool, store_connections).await
+    {
+        tracing::warn!("{limit}, so {}: {}", SmallLimit::EFFECT, limit.remedy());
+    }
 }
 
 /// Returns an error if a table or a function cannot be served. While the database cannot tell, the gateway
@@ -327,4 +351,24 @@ fn shutdown_signal() -> anyhow::Result<impl Future<Output = ()> + Send + 'static
             std::process::exit(1);
         });
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn port_in_use_is_retried_for_a_second() {
+        let old = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let address = old.local_addr().unwrap();
+        assert_eq!(
+            listen(address).await.unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
+        let stop = async {
+            tokio::time::sleep(Duration::from_millis(900)).await;
+            drop(old);
+        };
+        tokio::join!(listen(address), stop).0.unwrap();
+    }
 }

@@ -2,6 +2,8 @@
 
 #[cfg(feature = "postgres")]
 mod citus;
+#[cfg(feature = "postgres")]
+mod connection_limit;
 mod etcd_quota;
 mod gateway;
 mod lock_services;
