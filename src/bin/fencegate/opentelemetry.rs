@@ -1,7 +1,7 @@
 //! Traces of the gateway, exported over OTLP (HTTP, protobuf).
 //!
-//! `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` enables them. The other variables of
-//! the OpenTelemetry specification apply, too.
+//! `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` enables them. docs/metrics.md lists
+//! the other variables that apply.
 
 use tracing_subscriber::filter::{Directive, LevelFilter};
 
@@ -33,13 +33,22 @@ pub fn span_directive() -> Directive {
 
 #[cfg(feature = "otel")]
 mod export {
+    use std::time::{Duration, Instant};
+
     use opentelemetry::trace::TracerProvider;
-    use opentelemetry_otlp::SpanExporter;
-    use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};
+    use opentelemetry_sdk::{
+        Resource,
+        error::OTelSdkResult,
+        trace::{SdkTracerProvider, SpanData, SpanExporter},
+    };
+    use parking_lot::Mutex;
     use tracing::Subscriber;
     use tracing_subscriber::{Layer, registry::LookupSpan};
 
     use super::{ENDPOINT_VARIABLES, variable};
+
+    /// The shortest time between two warnings. A busy gateway exports several batches a second.
+    const WARNING_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
     /// Sends the remaining spans when it is dropped, for up to five seconds.
     pub struct TraceExport(SdkTracerProvider);
@@ -48,6 +57,62 @@ mod export {
         fn drop(&mut self) {
             if let Err(error) = self.0.shutdown() {
                 tracing::warn!(%error, "the last traces were not exported");
+            }
+        }
+    }
+
+    /// An exporter that logs its failures. The SDK's feature `internal-logs` would log every failed batch,
+    /// and the collector's URL at the level debug.
+    #[derive(Debug)]
+    struct LoggingExporter {
+        exporter: opentelemetry_otlp::SpanExporter,
+        failures: Mutex<FailureLog>,
+    }
+
+    impl SpanExporter for LoggingExporter {
+        async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+            let spans = batch.len();
+            let result = self.exporter.export(batch).await;
+            match &result {
+                Ok(()) => self.failures.lock().record_success(),
+                Err(error) => self.failures.lock().record_failure(spans, &hide_endpoint(error)),
+            }
+            result
+        }
+
+        fn set_resource(&mut self, resource: &Resource) {
+            self.exporter.set_resource(resource);
+        }
+    }
+
+    /// Logs at most one warning in [`WARNING_INTERVAL`], and the first success after each warning.
+    #[derive(Debug, Default)]
+    struct FailureLog {
+        warned_at: Option<Instant>,
+        awaits_recovery: bool,
+        /// Since the gateway's start.
+        lost_spans: usize,
+    }
+
+    impl FailureLog {
+        fn record_failure(&mut self, spans: usize, error: &anyhow::Error) {
+            self.lost_spans += spans;
+            if self.warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
+                return;
+            }
+            self.warned_at = Some(Instant::now());
+            self.awaits_recovery = true;
+            tracing::warn!(
+                %error,
+                lost_spans = self.lost_spans,
+                "trace export failed: check the collector's address and headers, and that it accepts OTLP \
+                 over HTTP"
+            );
+        }
+
+        fn record_success(&mut self) {
+            if std::mem::take(&mut self.awaits_recovery) {
+                tracing::info!(lost_spans = self.lost_spans, "trace export works again");
             }
         }
     }
@@ -69,10 +134,14 @@ mod export {
         }
         // Fails if a TLS provider is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let exporter = SpanExporter::builder()
+        let exporter = opentelemetry_otlp::SpanExporter::builder()
             .with_http()
             .build()
             .map_err(hide_endpoint)?;
+        let exporter = LoggingExporter {
+            exporter,
+            failures: Mutex::default(),
+        };
         let mut resource = Resource::builder();
         // Both variables can name the service.
         if variable("OTEL_SERVICE_NAME").is_empty()

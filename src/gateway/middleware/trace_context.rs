@@ -36,7 +36,8 @@ pub(super) fn record_response(span: &Span, status: u16, error: Option<&ApiError>
     if span.is_disabled() {
         return;
     }
-    span.record("http.response.status_code", status);
+    // An unsigned number would be exported as a string.
+    span.record("http.response.status_code", i64::from(status));
     if let Some(error) = error {
         span.record("problem", error.problem().name);
     }

@@ -1,14 +1,23 @@
 //! Traces, sent to a collector by the OpenTelemetry protocol.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicUsize, Ordering},
+};
 
-use axum::{Router, body::Bytes, extract::State, routing::post};
+use axum::{
+    Router,
+    body::Bytes,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    routing::post,
+};
 use serde_json::json;
 use tokio::net::TcpListener;
 
 use crate::{
     in_process_gateway::GatewayBackend,
-    support::{eventually, eventually::CONDITION_TIMEOUT, gateway::Program},
+    support::{eventually, eventually::CONDITION_TIMEOUT, gateway::Program, ports::Port},
 };
 
 /// The bodies that a collector received, in protobuf.
@@ -22,10 +31,15 @@ async fn start_collector() -> (String, ReceivedSpans) {
     let routes = Router::new()
         .route("/v1/traces", post(receive))
         .with_state(received.clone());
+    (serve_routes(routes).await, received)
+}
+
+/// Starts a server, and returns its URL.
+async fn serve_routes(routes: Router) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move { axum::serve(listener, routes).await });
-    (url, received)
+    url
 }
 
 fn contains(received: &ReceivedSpans, bytes: &[u8]) -> bool {
@@ -75,10 +89,80 @@ async fn request_is_a_span_of_its_clients_trace() {
     for name in ["fencegate", "POST /v1/fences/{fence}/lease", "acquire", "batch"] {
         assert!(contains(&received, name.as_bytes()), "{name}");
     }
+    // In protobuf: the name, a value of three bytes, the tag of an integer, and 201.
+    let status = b"http.response.status_code\x12\x03\x18\xc9\x01";
+    assert!(contains(&received, status), "the status is not a number");
+    assert!(!process.log().contains("trace export"), "{}", process.log());
     let secret = token.split_once('-').unwrap().1;
     for secret in [nonce, secret, "body-in-confidence", "the-key", &backend.store] {
         assert!(!contains(&received, secret.as_bytes()), "{secret}");
     }
+}
+
+#[tokio::test]
+async fn failed_exports_are_logged_once_and_without_secrets() {
+    const REJECTED_EXPORTS: usize = 3;
+    /// Quotes the credential in its response, as some collectors do.
+    async fn receive(
+        State(exports): State<Arc<AtomicUsize>>,
+        headers: HeaderMap,
+        _: Bytes,
+    ) -> (StatusCode, String) {
+        if exports.fetch_add(1, Ordering::Relaxed) < REJECTED_EXPORTS {
+            (
+                StatusCode::UNAUTHORIZED,
+                format!("{:?}", headers.get("x-api-key")),
+            )
+        } else {
+            (StatusCode::OK, String::new())
+        }
+    }
+    let routes = Router::new().route("/v1/traces", post(receive));
+    let url = serve_routes(routes.with_state(Arc::new(AtomicUsize::new(0)))).await;
+    let program = Program::new();
+    let mut command = program.command(&["serve", "--listen=127.0.0.1:0", "--store=sqlite:store.db"]);
+    command
+        .env("FENCEGATE_LOG", "debug")
+        .env("OTEL_EXPORTER_OTLP_ENDPOINT", url.replace("//", "//me:hunter2@"))
+        .env("OTEL_EXPORTER_OTLP_HEADERS", "x-api-key=key-in-confidence")
+        .env("OTEL_BSP_SCHEDULE_DELAY", "50");
+    let (mut process, client) = program.serve(command).await;
+    eventually(CONDITION_TIMEOUT, async || {
+        client.get("/v1/fences").await.expect(200);
+        process.log().contains("trace export works again")
+    })
+    .await;
+    client.get("/v1/fences").await.expect(200);
+    process.terminate().await;
+    let log = process.log();
+    for message in [
+        "trace export failed",
+        "status code: 401",
+        "trace export works again",
+    ] {
+        assert_eq!(log.matches(message).count(), 1, "{message}: {log}");
+    }
+    for secret in ["hunter2", "key-in-confidence"] {
+        assert!(!log.contains(secret), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn collector_that_is_down_is_logged() {
+    let unused = Port::reserve();
+    let url = format!("http://me:hunter2@127.0.0.1:{}", unused.number());
+    let program = Program::new();
+    let mut command = program.command(&["serve", "--listen=127.0.0.1:0", "--store=sqlite:store.db"]);
+    command
+        .env("OTEL_EXPORTER_OTLP_ENDPOINT", url)
+        .env("OTEL_BSP_SCHEDULE_DELAY", "50");
+    let (process, client) = program.serve(command).await;
+    client.get("/v1/fences").await.expect(200);
+    eventually(CONDITION_TIMEOUT, async || {
+        process.log().contains("trace export failed")
+    })
+    .await;
+    assert!(!process.log().contains("hunter2"), "{}", process.log());
 }
 
 #[tokio::test]
