@@ -14,6 +14,7 @@ use jsonwebtoken::{
 };
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use x509_parser::pem::parse_x509_pem;
 
 use super::{
     AuthError, clients_file::ClientsFile, invalid_credential, jwks, principal::Principal, rights::Rights,
@@ -61,7 +62,7 @@ impl JwtAlgorithm {
             .expect("the library has all of these algorithms")
     }
 
-    /// Returns the keys in a file. `skipped` gets the unusable keys of a JWKS.
+    /// Returns the keys in a file. `skipped` gets a description of each key that is left out.
     fn parse_keys(self, bytes: &[u8], skipped: &mut Vec<String>) -> Result<Vec<DecodingKey>, String> {
         if self == Self::Hs256 {
             return parse_secret(bytes);
@@ -71,10 +72,17 @@ impl JwtAlgorithm {
             return jwks::parse(&text, self, skipped);
         }
         let mut keys = Vec::new();
-        for block in pem_blocks(&text) {
+        let blocks: Vec<_> = pem_blocks(&text).collect();
+        for (index, block) in blocks.iter().enumerate() {
             // Behind a certificate stand those of its authorities, which sign no JWTs.
             if keys.is_empty() || !block.contains("-----BEGIN CERTIFICATE") {
                 keys.push(self.parse_public_key(block)?);
+            } else if is_authority_of(block, blocks[index - 1]) != Some(true) {
+                skipped.push(format!(
+                    "has a certificate in PEM block {}, and only the first block may be one: if its key \
+                     signs JWTs, move it to a file of its own",
+                    index + 1
+                ));
             }
         }
         match keys.is_empty() {
@@ -119,6 +127,17 @@ fn pem_blocks(text: &str) -> impl Iterator<Item = &str> {
         let line_end = block[end..].find('\n').map_or(block.len(), |length| end + length);
         &block[..line_end]
     })
+}
+
+/// Returns whether `authority` follows `certificate` in a chain, or `None` if either is no certificate. The
+/// self-signed certificates of one issuer often have the same name, but form no chain.
+fn is_authority_of(authority: &str, certificate: &str) -> Option<bool> {
+    let (_, authority) = parse_x509_pem(authority.as_bytes()).ok()?;
+    let (_, certificate) = parse_x509_pem(certificate.as_bytes()).ok()?;
+    let authority = authority.parse_x509().ok()?;
+    let certificate = certificate.parse_x509().ok()?;
+    let issuer = certificate.issuer().as_raw();
+    Some(issuer == authority.subject().as_raw() && issuer != certificate.subject().as_raw())
 }
 
 /// Returns the secret of a file. An editor may have added a line end to it, and random bytes may end in one: then both count.

@@ -15,7 +15,7 @@ use crate::{
     store::RowKey,
 };
 
-const FENCES_PREFIX: &str = "/v1/fences/";
+pub const FENCES_PREFIX: &str = "/v1/fences/";
 const RECORDS_PREFIX: &str = "records/";
 const TABLES_PREFIX: &str = "tables/";
 const FUNCTIONS_PREFIX: &str = "functions/";

@@ -73,6 +73,38 @@ async fn malformed_names_are_refused() {
 }
 
 #[tokio::test]
+async fn slash_in_a_fence_is_suspected_only_if_the_rest_of_the_path_is_a_route() {
+    let client = sqlite_client().await;
+    let has_hint = async |path: &str| {
+        let response = client.get(&format!("/v1/fences/{path}")).await;
+        let problem = response.problem(404, "route-not-found");
+        problem["detail"].as_str().unwrap().contains("has a slash")
+    };
+    for path in [
+        "a/lease/",
+        "a/acquire",
+        "a/invoice/7",
+        "a//lease",
+        "a/b/tables",
+        "a/",
+    ] {
+        assert!(!has_hint(path).await, "{path}");
+    }
+    let description = client.get("/openapi.json").await.json();
+    let paths = description["paths"].as_object().unwrap().keys();
+    let routes: Vec<_> = paths
+        .filter_map(|path| path.strip_prefix("/v1/fences/{fence}/"))
+        .collect();
+    assert!(routes.contains(&"lease"), "{routes:?}");
+    for route in routes {
+        let route = route.replace(['{', '*', '}'], "");
+        for fence in ["invoices/2026", "invoices/2026/11"] {
+            assert!(has_hint(&format!("{fence}/{route}")).await, "{fence}/{route}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn slashes_of_a_key_may_be_encoded() {
     let table = r#"
         POST a/lease                                                       -> 201 | {"token": "<a>"}

@@ -8,7 +8,7 @@ use fencegate::internal::gateway::{
     auth::{AuthError, Authentication, Credentials, Jwt, JwtAlgorithm},
 };
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp};
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 use serde_json::{Value, json};
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     support::{
         self, eventually,
         eventually::CONDITION_TIMEOUT,
-        gateway::{ClientsFile, HttpClient, HttpResponse},
+        gateway::{Authority, ClientsFile, HttpClient, HttpResponse, Program},
     },
 };
 
@@ -245,6 +245,39 @@ async fn all_public_keys_of_a_file_verify_and_no_other_key_does() {
     let jwk = r#"{"kty": "RSA", "e": "AQAB", "n": "u1SU1LfVLPHCozMxH2Mo4lgOEePzNm0tRgeLezV6ffAt0g"}"#;
     std::fs::write(&file, jwk).unwrap();
     assert!(authentication(Jwt::new(JwtAlgorithm::Hs256, vec![file])).is_err());
+}
+
+#[tokio::test]
+async fn second_certificate_is_skipped_with_a_warning_unless_it_is_the_authority_of_the_first() {
+    let self_signed = || {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
+        let certificate = CertificateParams::default().self_signed(&key).unwrap();
+        (certificate.pem(), key.serialize_pem())
+    };
+    let authority = Authority::new();
+    let program = Program::new();
+    for ((first, key), second, is_logged) in [
+        (self_signed(), self_signed().0, true),
+        (
+            authority.issue_client("old"),
+            authority.issue_client("new").0,
+            true,
+        ),
+        (authority.issue_client("issuer"), authority.pem(), false),
+    ] {
+        std::fs::write(program.folder.path().join("keys.pem"), first + &second).unwrap();
+        let mut command = program.command(&["serve", "--listen=127.0.0.1:0", "--store=sqlite:store.db"]);
+        command.args(["--jwt-algorithm=ES256", "--jwt-keys=keys.pem"]);
+        let (process, client) = program.serve(command).await;
+        let log = process.log();
+        assert_eq!(log.contains("JWT key skipped"), is_logged, "{log}");
+        assert_eq!(log.contains("a certificate in PEM block 2"), is_logged, "{log}");
+        // Fails if another test has chosen it.
+        let _ = jsonwebtoken::crypto::rust_crypto::DEFAULT_PROVIDER.install_default();
+        let key = EncodingKey::from_ec_pem(key.as_bytes()).unwrap();
+        let jwt = encode(&Header::new(Algorithm::ES256), &claims(json!({})), &key).unwrap();
+        list(&client, &jwt).await.expect(200);
+    }
 }
 
 #[tokio::test]
