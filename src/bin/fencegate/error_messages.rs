@@ -7,6 +7,21 @@ use crate::{
     settings::{Settings, read_text_variable},
 };
 
+/// The catalog views that fencegate reads, and that a host may hide from its tenants.
+#[cfg(feature = "postgres")]
+const CATALOG_VIEWS: [&str; 10] = [
+    "pg_database",
+    "pg_db_role_setting",
+    "pg_locks",
+    "pg_prepared_statements",
+    "pg_prepared_xacts",
+    "pg_replication_slots",
+    "pg_roles",
+    "pg_settings",
+    "pg_stat_activity",
+    "pg_stat_replication",
+];
+
 /// Returns an error's message with those of its causes, each once: some messages contain their cause already.
 pub fn describe(error: &anyhow::Error) -> String {
     let mut text = String::new();
@@ -60,11 +75,17 @@ async fn next_step(error: &anyhow::Error, settings: &Settings) -> Option<String>
     }
     let problem = client_error.and_then(ClientError::problem);
     if problem.is_some_and(|problem| problem.name() == "unauthenticated") {
-        return Some("set FENCEGATE_API_KEY, or name a file with --api-key-file".into());
+        let advice = "set FENCEGATE_API_KEY, or name a file with --api-key-file. If you have done so, the \
+                      gateway's log says why it rejects the credential";
+        return Some(advice.into());
+    }
+    #[cfg(feature = "postgres")]
+    if let Some(advice) = database_error(error).and_then(hidden_view_advice) {
+        return Some(advice);
     }
     #[cfg(feature = "postgres")]
     if is_not_permitted(error) {
-        return Some(privilege_advice(&settings.database_url()?).await.into());
+        return Some(privilege_advice(&settings.database_url()?, settings).await);
     }
     match ExitStatus::of(error) {
         // Gateways give this advice themselves.
@@ -74,23 +95,57 @@ async fn next_step(error: &anyhow::Error, settings: &Settings) -> Option<String>
     }
 }
 
-/// Asks Postgres which privilege the role lacks, because all of them have the same error code.
+/// Returns the grant for a catalog view that the role may not read. Postgres names the view only in its
+/// message, which may be in any language.
 #[cfg(feature = "postgres")]
-async fn privilege_advice(url: &str) -> &'static str {
+pub fn hidden_view_advice(error: &DatabaseError) -> Option<String> {
+    // If the URL names several servers, and none can be used, their errors are joined as `Unavailable`.
+    let (DatabaseError::NotPermitted(message) | DatabaseError::Unavailable(message)) = error else {
+        return None;
+    };
+    let mut words = message.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let view = words.find(|word| CATALOG_VIEWS.contains(word))?;
+    Some(format!(
+        "as an administrator, run `grant select on {view} to ROLE` in this database, for the role that logs \
+         in and for the owner of the schema fencegate"
+    ))
+}
+
+/// Queries which privilege the role lacks, because all of them have the same error code.
+#[cfg(feature = "postgres")]
+async fn privilege_advice(url: &str, settings: &Settings) -> String {
     use fencegate::internal::database::postgres::{PoolSize, begin_to_read, connect};
 
-    let may_use_schema = async {
+    const PRIVILEGES_QUERY: &str = "
+        select quote_ident(current_user), n.nspowner::regrole::text,
+               has_schema_privilege(n.oid, 'usage'), pg_has_role(n.nspowner, 'usage')
+          from pg_namespace n where n.nspname = 'fencegate'";
+    const CONNECT_AS_OWNER: &str = "connect as the role that ran `fencegate migrate`, or as a member of it";
+
+    let privileges = async {
         let pool = connect(url, &PoolSize::default())?;
-        let query = sqlx::query_scalar("select has_schema_privilege(to_regnamespace('fencegate'), 'usage')");
-        Ok(query.fetch_one(&mut *begin_to_read(&pool).await?).await?)
+        let query = sqlx::query_as::<_, (String, String, bool, bool)>(PRIVILEGES_QUERY);
+        Ok(query.fetch_optional(&mut *begin_to_read(&pool).await?).await?)
     };
-    match may_use_schema.await {
-        Ok(Some(false)) => {
-            "as the role that ran `fencegate migrate`, run: grant usage on schema fencegate to <this role>"
-        }
+    let (role, owner, may_use_schema, is_member) = match privileges.await {
+        Ok(Some(privileges)) => privileges,
         // It may not create the schema, or not connect.
-        Ok(None) | Err(DatabaseError::NotPermitted(_)) => "connect as the owner of the database",
-        _ => "connect as the role that ran `fencegate migrate`, or as a member of it",
+        Ok(None) | Err(DatabaseError::NotPermitted(_)) => {
+            return "connect as the owner of the database, or grant this role the missing privilege".into();
+        }
+        Err(_) => return CONNECT_AS_OWNER.into(),
+    };
+    if is_member {
+        format!("{role} has the privileges of fencegate's owner, so grant the one that the error names")
+    } else if settings.matches.subcommand_name() == Some("serve") {
+        format!(
+            "a gateway must connect as {owner}, who owns the schema fencegate, or as a member of that role. \
+             To give {role} all privileges of {owner}, run: grant {owner} to {role}"
+        )
+    } else if may_use_schema || settings.needs_schema_owner() {
+        CONNECT_AS_OWNER.into()
+    } else {
+        format!("as {owner}, run: grant usage on schema fencegate to {role}")
     }
 }
 
@@ -117,7 +172,7 @@ pub fn gateway_advice(error: &ClientError) -> Option<String> {
         )
     } else if contains(&["InvalidContentType"]) {
         format!(
-            "the server may not use TLS: try {}",
+            "the server may not use TLS: try {}, which sends keys and tokens unencrypted",
             gateway.replacen("https", "http", 1)
         )
     } else if contains(&["through the proxy"]) {

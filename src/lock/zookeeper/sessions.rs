@@ -235,7 +235,11 @@ impl Sessions {
                  which"
                     .to_owned()
             }
-            ZkError::NoHosts => "no server accepts a connection".to_owned(),
+            ZkError::NoHosts => {
+                "no server accepts a connection: they may be down, or this machine may have reached their \
+                 maxClientCnxns"
+                    .to_owned()
+            }
             ZkError::Timeout => no_answer(request_timeout()).to_string(),
             ZkError::NoAuth => {
                 "the login may not use its znodes: check user and password in the URL, and that \

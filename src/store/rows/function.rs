@@ -60,6 +60,8 @@ impl FromStr for Function {
             Some((":fence-argument" | ":fence_argument", argument)) if !argument.is_empty() => {
                 FunctionFence::Argument(argument.parse()?)
             }
+            // The flag's list is split at commas, so this may be the first half of `pay(int, text)`.
+            _ if sql_name.contains('(') => return Err(format!("{SYNTAX}. Leave out the argument list")),
             _ => return Err(SYNTAX.into()),
         };
         let name = sql_name.replace('"', "");

@@ -43,6 +43,16 @@ fn check<const N: usize>(
     findings
 }
 
+/// Returns the remedy of the first finding that contains this text.
+#[track_caller]
+fn remedy_of<'a>(findings: &'a [Value], part: &str) -> &'a str {
+    let has_part = |finding: &&Value| finding["finding"].as_str().unwrap().contains(part);
+    let finding = findings.iter().find(has_part);
+    finding.unwrap_or_else(|| panic!("no {part}: {findings:#?}"))["remedy"]
+        .as_str()
+        .unwrap()
+}
+
 #[test]
 fn sqlite_file_is_checked_and_not_created() {
     let terminal = Terminal::new();
@@ -485,7 +495,12 @@ async fn role_that_can_become_the_owner_is_told_so() {
         grant usage on schema fencegate to app";
     session.must(roles).await;
     terminal.set_database(&server.url().replace("postgres@", "app@"));
-    check(&terminal, "", HEALTHY_STATUS, [("note", "but nothing else")]);
+    let findings = check(&terminal, "", HEALTHY_STATUS, [("note", "but nothing else")]);
+    let remedy = remedy_of(&findings, "but nothing else");
+    assert!(
+        remedy.contains("grant postgres to app -- this makes it a superuser"),
+        "{remedy}"
+    );
     session.must("grant postgres to staff").await;
     check(&terminal, "", HEALTHY_STATUS, [("note", "`set role postgres`")]);
     let remedy = "alter role app set role = postgres";
@@ -653,6 +668,58 @@ async fn etcd_that_fills_up_is_a_warning_and_then_down() {
 }
 
 #[tokio::test]
+async fn alarms_of_etcd_may_be_disarmed_only_if_no_member_is_corrupt() {
+    let (terminal, etcd) = (Terminal::new(), Etcd::start().await);
+    let servers = format!("--store sqlite:store.db --locks {}", etcd_url(&etcd));
+    let post = |path: &str, body: Value| {
+        let url = format!("http://{}/v3/maintenance/{path}", etcd.endpoint());
+        json(&terminal.run(&format!("curl -fsS --noproxy '*' {url} -d '{body}'")))
+    };
+    let member = post("status", json!({}))["header"]["member_id"].take();
+    for (action, alarm, is_corrupt) in [
+        ("ACTIVATE", "NOSPACE", false),
+        ("ACTIVATE", "CORRUPT", true),
+        ("DEACTIVATE", "NOSPACE", true),
+    ] {
+        post(
+            "alarm",
+            json!({"action": action, "memberID": member, "alarm": alarm}),
+        );
+        let findings = check(&terminal, &servers, UNSAFE_STATUS, []);
+        let remedy = remedy_of(&findings, "it has the alarm");
+        assert_eq!(remedy.contains("Replace that member"), is_corrupt, "{remedy}");
+        assert_eq!(remedy.contains("disarm"), !is_corrupt, "{remedy}");
+    }
+}
+
+#[tokio::test]
+async fn connection_limit_of_zookeeper_is_named() {
+    let server = ZooKeeper::builder().set("maxClientCnxns", 2).start().await;
+    let connect = || std::net::TcpStream::connect(server.endpoint()).unwrap();
+    let terminal = Terminal::new();
+    let servers = format!(
+        "--store sqlite:store.db --locks zookeeper://{}",
+        server.endpoint()
+    );
+    // More than the limit, because the connection of the readiness probe may still count.
+    let _connections = [(); 8].map(|()| connect());
+    let findings = check(&terminal, &servers, DOWN_STATUS, []);
+    let is_of_zookeeper = |finding: &&Value| finding["server"].as_str().unwrap().contains("zookeeper");
+    let remedies: Vec<_> = findings
+        .iter()
+        .filter(is_of_zookeeper)
+        .map(|finding| finding["remedy"].to_string())
+        .collect();
+    assert!(!remedies.is_empty(), "{findings:#?}");
+    assert!(
+        remedies.iter().all(|remedy| remedy.contains("maxClientCnxns")),
+        "{findings:#?}"
+    );
+    let error = terminal.fail(69, &format!("fencegate run a --wait 1s {servers} -- true"));
+    assert!(error.contains("maxClientCnxns"), "{error}");
+}
+
+#[tokio::test]
 async fn zookeeper_that_runs_standalone_is_a_warning() {
     let server = ZooKeeper::start().await;
     let servers = format!(
@@ -687,7 +754,9 @@ async fn check_that_fails_hides_no_other_problem() {
     let mut redis = Redis::start().await;
     redis.kill9();
     let servers = format!("--store {store} --locks {}", redis.url());
-    check(&terminal, &servers, DOWN_STATUS, problems);
+    let findings = check(&terminal, &servers, DOWN_STATUS, problems);
+    let remedy = remedy_of(&findings, "a check has failed");
+    assert!(remedy.contains("grant select on pg_prepared_xacts"), "{remedy}");
 }
 
 #[tokio::test]
@@ -696,7 +765,9 @@ async fn redis_that_can_lose_locks_is_a_warning() {
     terminal.set("FENCEGATE_STORE", "sqlite:store.db");
     let careless = Redis::start().await;
     terminal.set("FENCEGATE_LOCKS", &careless.url());
-    check(&terminal, "", WARNINGS_STATUS, [("warning", "appendonly is off")]);
+    let findings = check(&terminal, "", WARNINGS_STATUS, [("warning", "appendonly is off")]);
+    let remedy = remedy_of(&findings, "appendonly is off");
+    assert!(remedy.starts_with("run CONFIG SET appendonly yes"), "{remedy}");
     let evicting = Redis::builder()
         .set("appendonly", "yes")
         .set("maxmemory", "100mb");

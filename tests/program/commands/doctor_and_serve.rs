@@ -153,6 +153,7 @@ async fn what_postgres_rejects_fails_both() {
         ("table = 'invoice:fence-column=mistyped'", "mistyped"),
         ("table = 'invoice:fence=f,invoice:fence=g'", "twice"),
         ("function = 'mistyped:fence=f'", "function mistyped"),
+        ("function = 'pay(int):fence=f'", "Write pay, without arguments"),
         ("function = 'pay:fence-argument=mistyped'", "mistyped"),
         ("function = 'pay:fence=f'\ntime_zone = 'Nowhere'", "Nowhere"),
         ("table = 'invoice:fence=f'\ndate_style = 'odd'", "odd"),

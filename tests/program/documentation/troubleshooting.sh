@@ -14,6 +14,8 @@ sql -c 'create database empty' -c 'create role app login'
 fencegate status --store "${DATABASE_URL%/*}/empty"
 sql -c '\connect empty' -c "select fencegate.acquire('billing')"
 sql -c 'set role app' -c "select fencegate.acquire('billing')"
+sql -c '\connect empty' -c 'revoke select on pg_settings from public'
+fencegate status --store "postgres://app@$(echo "${DATABASE_URL%/*}" | cut -d@ -f2)/empty"
 
 stale=$(lease acquire billing --ttl 10m)
 lease acquire billing --wait 0s

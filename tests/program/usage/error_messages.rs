@@ -1,7 +1,11 @@
 //! Messages and exit statuses after a mistake, or when a server is away.
 
 use crate::{
-    support::{Backend, gateway::Authority, ports::Port},
+    support::{
+        Backend, Postgres, Session,
+        gateway::{Authority, Program},
+        ports::Port,
+    },
     terminal::{Terminal, side_by_side},
 };
 
@@ -20,6 +24,11 @@ fn error_names_the_mistake_and_what_to_write() {
         ("protect invoice billing", 2, "--fence billing"),
         ("serve --port 8080", 2, "serve --listen 127.0.0.1:7411"),
         ("serve --host=0.0.0.0", 2, "serve --listen 127.0.0.1:7411"),
+        (
+            "serve --function 'pay(int, text):fence=a'",
+            2,
+            "Leave out the argument list",
+        ),
         ("acquire billing", 2, "fencegate lease acquire billing"),
         ("lock billing", 2, "fencegate run billing"),
         ("uninstall postgres://me:hunter2@a/b", 2, "or with --store"),
@@ -55,6 +64,15 @@ fn error_names_the_mistake_and_what_to_write() {
             error.contains(expected) && !error.contains("hunter2"),
             "{arguments}: {error}"
         );
+    }
+}
+
+#[test]
+fn fence_flag_of_serve_leads_to_the_table_flag() {
+    for flag in ["--fence billing", "--fence=billing", "--fence-column ledger"] {
+        let error = Terminal::new().fail(2, &format!("fencegate serve --table invoice {flag}"));
+        assert!(error.contains("--table invoice:fence=billing"), "{error}");
+        assert!(!error.contains("--fence-keep"), "{error}");
     }
 }
 
@@ -207,6 +225,12 @@ async fn error_names_the_missing_privilege() {
     for (change, command, advice) in [
         ("create role app login", "status", "grant usage on schema"),
         (
+            "select",
+            "lease release a --force --store",
+            "or as a member of it",
+        ),
+        ("select", "read a k --store", "or as a member of it"),
+        (
             "drop schema fencegate cascade",
             "migrate",
             "the owner of the database",
@@ -220,6 +244,77 @@ async fn error_names_the_missing_privilege() {
         session.must(change).await;
         let error = Terminal::new().fail(1, &format!("fencegate {command} '{url}'"));
         assert!(error.contains(advice), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn gateway_is_ready_after_the_grant_that_its_error_advises() {
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    let create = "create role web login; create table bill (id int primary key); grant all on bill to web";
+    session.must(create).await;
+    let url = backend.url.replace("postgres@", "web@");
+    let serve = format!("fencegate serve --listen 127.0.0.1:0 --store '{url}' --table bill:fence=billing");
+    let grant = "grant postgres to web";
+    for change in ["select", "grant usage on schema fencegate to web"] {
+        session.must(change).await;
+        let error = Terminal::new().fail(1, &serve);
+        assert!(error.contains(grant) && !error.contains("grant usage"), "{error}");
+    }
+    session.must(grant).await;
+    let flags = [
+        "serve",
+        "--listen=127.0.0.1:0",
+        "--store",
+        &url,
+        "--table=bill:fence=billing",
+    ];
+    let program = Program::new();
+    let (_process, client) = program.serve(program.command(&flags)).await;
+    client.get("/readyz").await.expect(200);
+}
+
+#[tokio::test]
+async fn hidden_catalog_view_is_named_with_a_grant_that_works() {
+    let server = Postgres::builder().durable().start().await;
+    let mut session = Session::open(&server.url()).await;
+    let create = "create role app login; alter database postgres owner to app;
+                  create table bill (id int primary key); grant all on bill to app";
+    session.must(create).await;
+    let url = server.url().replace("postgres@", "app@");
+    let mut terminal = Terminal::new();
+    terminal.set_database(&url);
+    terminal.run("fencegate migrate");
+    // If no session can be set up, a command retries until its connect timeout.
+    let mut impatient = Terminal::new();
+    impatient.set("DATABASE_URL", &url);
+    let table = "--table bill:fence=billing";
+    let serve = format!("fencegate serve --listen 127.0.0.1:0 {table}");
+    let two_servers = format!(
+        "postgres://app@127.0.0.1:{0},localhost:{0}/postgres",
+        server.port()
+    );
+    let migrate_on_either = format!("fencegate migrate {two_servers}");
+    for (view, command, status) in [
+        ("pg_settings", "fencegate status", 1),
+        ("pg_settings", &migrate_on_either, 69),
+        ("pg_stat_activity", "fencegate migrate", 1),
+        ("pg_roles", "fencegate migrate", 1),
+        ("pg_database", &serve, 1),
+    ] {
+        session
+            .must(&format!("revoke select on {view} from public, app"))
+            .await;
+        let grant = format!("grant select on {view} to ");
+        let error = impatient.fail(status, command);
+        assert!(error.contains(&grant) && !error.contains("connect as"), "{error}");
+        let report = impatient.fail(69, &format!("fencegate doctor {table} >&2"));
+        assert!(
+            report.contains(&grant) && !report.contains("pg_hba.conf"),
+            "{report}"
+        );
+        session.must(&format!("{grant} app")).await;
+        terminal.run(&format!("fencegate migrate && fencegate doctor {table}"));
     }
 }
 

@@ -151,6 +151,17 @@ impl Settings {
         named.into_iter().flatten().next()
     }
 
+    /// Returns whether the command needs more than `usage` on the schema, if it connects to Postgres.
+    #[cfg(feature = "postgres")]
+    pub fn needs_schema_owner(&self) -> bool {
+        let (verb, matches) = innermost(&self.command, &self.matches);
+        match verb.get_name() {
+            "read" | "write" | "reopen" | "serve" => true,
+            "release" => matches!(matches.try_get_one("force"), Ok(Some(true))),
+            _ => false,
+        }
+    }
+
     fn find(&self, key: &str) -> Option<EffectiveSetting> {
         self.effective().into_iter().find(|setting| setting.key == key)
     }

@@ -38,6 +38,10 @@ const ETCD_DEFAULT_QUOTA: u64 = 2 << 30;
 /// At ten leases a second, the other half of the default quota lasts for three days.
 const ETCD_QUOTA_WARNING_PERCENT: u64 = 50;
 
+/// Over this limit, ZooKeeper accepts a connection and closes it at once, without an error message.
+const ZOOKEEPER_CONNECTION_LIMIT: &str = "If the server closes each new connection, this machine may have \
+    reached maxClientCnxns in zoo.cfg, which the server's log reports as \"Too many connections\"";
+
 const ZOOKEEPER_BUGS: &[KnownBug] = &[KnownBug {
     severity: Note,
     fixed_in: &[[3, 8, 2]],
@@ -50,10 +54,16 @@ pub fn check(report: &mut Report, service: &str, server: &Server) {
     let facts = match &server.facts {
         Ok(facts) => facts,
         Err(error) => {
+            let mut remedy =
+                "check that it runs, that this machine may connect to it, and whether it wants TLS"
+                    .to_owned();
+            if service == "zookeeper" {
+                remedy += &format!(". {ZOOKEEPER_CONNECTION_LIMIT}");
+            }
             return report
                 .add(Down, format!("it does not answer: {error}"))
                 .why("if most servers are down, no lease is granted or renewed")
-                .remedy("check that it runs, that this machine may connect to it, and whether it wants TLS");
+                .remedy(remedy);
         }
     };
     match service {
@@ -80,8 +90,9 @@ pub fn check_same_cluster(report: &mut Report, servers: &[Server]) {
             .add(Unsafe, finding)
             .why("each cluster grants the same lock, so holders displace each other and renewals fail")
             .remedy(
-                "name the members of one cluster in --locks. To replace a member, run etcdctl member add, \
-                 and start it without data and with --initial-cluster-state=existing",
+                "name the members of one cluster in --locks. If a replaced member has founded a cluster by \
+                 mistake, and no other program uses it, run etcdctl member add, and start that member \
+                 without data and with --initial-cluster-state=existing",
             );
     }
 }
@@ -96,6 +107,8 @@ pub async fn check_rights(report: &mut Report, service: &dyn LockService) {
         .to_owned();
     if service.name() == "etcd" {
         remedy += ". To grant the rights: etcdctl role grant-permission ROLE --prefix readwrite PREFIX/";
+    } else if service.name() == "zookeeper" {
+        remedy += &format!(". {ZOOKEEPER_CONNECTION_LIMIT}");
     }
     report
         .add(Down, format!("it cannot grant locks: {error}"))
@@ -115,7 +128,7 @@ fn check_etcd(report: &mut Report, facts: &Facts) {
         report
             .add(Unsafe, "it has no leader")
             .why("no lease is granted or renewed, so holders lose theirs at the deadline")
-            .remedy("start a majority of the members");
+            .remedy("start a majority of the members, and check that this member reaches their peer URLs");
     }
     if facts.setting("learner") == Some("true") {
         report
@@ -148,7 +161,19 @@ fn check_etcd(report: &mut Report, facts: &Facts) {
         report
             .add(Unsafe, format!("it has the alarm {alarms}"))
             .why("it refuses writes, so no lease is granted")
-            .remedy("etcdctl alarm list; after compaction and defragmentation, etcdctl alarm disarm");
+            .remedy(etcd_alarm_remedy(alarms));
+    }
+}
+
+/// `etcdctl alarm disarm` clears all alarms at once, so it is safe only if each of them is about space.
+fn etcd_alarm_remedy(alarms: &str) -> &'static str {
+    if alarms.split(',').all(|alarm| alarm == "Nospace") {
+        "etcdctl alarm list; after compaction and defragmentation, etcdctl alarm disarm"
+    } else if alarms.split(',').any(|alarm| alarm == "Corrupt") {
+        "the data of a member differs from that of the others. Replace that member, and keep the alarm until \
+         it is gone: docs/lock-services.md, \"A corrupt member of etcd\""
+    } else {
+        "etcdctl alarm list, and find the cause in the members' logs"
     }
 }
 
@@ -167,7 +192,8 @@ fn check_etcd_quota(report: &mut Report, facts: &Facts) {
             .why("each lease leaves history until etcd compacts it, and a full etcd grants no lease")
             .remedy(
                 "start etcd with --auto-compaction-mode=revision --auto-compaction-retention=10000; \
-                 after the compaction, run etcdctl defrag --cluster",
+                 after the compaction, run etcdctl defrag on one follower at a time. Defragmenting the \
+                 leader can end leases, so run etcdctl move-leader first",
             ),
     }
 }
@@ -196,7 +222,9 @@ fn check_zookeeper(report: &mut Report, facts: &Facts) {
         return report
             .add(Note, "it answers without its version")
             .why("it may have known bugs")
-            .remedy("set 4lw.commands.whitelist=srvr in zoo.cfg");
+            .remedy(format!(
+                "add srvr to 4lw.commands.whitelist in zoo.cfg. {ZOOKEEPER_CONNECTION_LIMIT}"
+            ));
     };
     check_version(report, "ZooKeeper", version, ZOOKEEPER_BUGS);
     match facts.setting("mode") {
@@ -244,16 +272,17 @@ fn check_redis(report: &mut Report, service: &str, facts: &Facts) {
             .remedy("run the servers of a redlock without replicas");
     }
     let lost_locks = "locks that are lost in a crash are granted again, while their holders still work";
-    let remedy = "set appendonly yes and appendfsync always in redis.conf";
+    let remedy = "set appendfsync always in redis.conf";
     match (facts.setting("aof_enabled"), facts.setting("appendfsync")) {
         (None, None) => report
             .add(Note, "its settings cannot be read: the user may not run INFO")
             .why(lost_locks)
             .remedy("make sure of appendonly yes, appendfsync always and maxmemory-policy noeviction"),
-        (Some("0"), _) => report
-            .add(Warning, "appendonly is off")
-            .why(lost_locks)
-            .remedy(remedy),
+        (Some("0"), _) => report.add(Warning, "appendonly is off").why(lost_locks).remedy(
+            "run CONFIG SET appendonly yes, and wait until Redis has written the file, because a restart \
+                 without that file loses all keys. Then set appendonly yes and appendfsync always in \
+                 redis.conf",
+        ),
         (_, Some("always")) => report.ok("each write is on disk before it is acknowledged"),
         (_, Some(other)) => report
             .add(Warning, format!("appendfsync is {other}"))
@@ -269,7 +298,10 @@ fn check_redis(report: &mut Report, service: &str, facts: &Facts) {
         report
             .add(Warning, format!("maxmemory-policy is {policy}"))
             .why("when the memory is full, it deletes locks that are held")
-            .remedy("set maxmemory-policy noeviction, and use another server for caches");
+            .remedy(
+                "keep locks on a server with maxmemory-policy noeviction. Move any caches off that server \
+                 first, because their writes would fail when its memory is full",
+            );
     }
 }
 

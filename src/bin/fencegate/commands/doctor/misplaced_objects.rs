@@ -20,7 +20,9 @@ pub async fn check(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()
                 format!("the role {role} creates its tables in the schema fencegate"),
             )
             .why("that schema is first in its search_path, and is meant for fencegate's objects only")
-            .remedy(format!("alter role {login} set search_path = public"));
+            .remedy(format!(
+                "move its objects out of that schema first. Then: alter role {login} set search_path = public"
+            ));
     }
     let may_list =
         sqlx::query_scalar("select has_function_privilege('fencegate.schema_objects()', 'execute')");

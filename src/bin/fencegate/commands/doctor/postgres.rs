@@ -5,6 +5,7 @@ use std::time::Instant;
 use fencegate::{
     DatabaseError,
     internal::database::{
+        SqlState,
         postgres::{PoolSize, PrimaryPool, begin_to_read, connect},
         schema::{check_migrated, replaced_functions},
     },
@@ -26,7 +27,8 @@ use super::{
 };
 use crate::{
     commands::{migrate::outdated_protections, serve::ServeCommand},
-    error_messages::describe,
+    error_messages::{describe, hidden_view_advice},
+    exit_status::database_error,
 };
 
 const POSTGRES_BUGS: &[KnownBug] = &[KnownBug {
@@ -34,6 +36,8 @@ const POSTGRES_BUGS: &[KnownBug] = &[KnownBug {
     fixed_in: &[[14, 0, 0]],
     effect: "fencegate's functions need a newer version",
 }];
+
+const FIX_AND_RETRY: &str = "fix the cause, and run fencegate doctor again";
 
 const SETTINGS_QUERY: &str = "
     select current_setting('server_version') as version, current_setting('fsync') as fsync,
@@ -116,8 +120,10 @@ pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyh
             DatabaseError::Unavailable(_) if pool.names_standby().await => {
                 "name the primary in --store".into()
             }
+            DatabaseError::NotPermitted(_) => "grant this role the privilege that the error names".into(),
             _ => format!("pg_isready -h {host} -p {port}; then check user, password and pg_hba.conf"),
         };
+        let remedy = hidden_view_advice(&error).unwrap_or(remedy);
         report
             .add(Down, error.to_string())
             .why("no lease is granted, and nothing is read or written")
@@ -144,14 +150,26 @@ pub async fn check(report: &mut Report, url: &str, serve: &ServeCommand) -> anyh
             .remedy("PgBouncer 1.21 or newer with max_prepared_statements");
     }
     check_connection_options(report, &options).await;
+    super::connection_limit::check(report, &pool, serve).await;
     results.extend(check_schema(report, &pool, url, serve).await);
     for error in results.into_iter().filter_map(Result::err) {
+        let grant = hidden_view_grant(&error);
         report
             .add(Down, format!("a check has failed: {}", describe(&error)))
             .why("this report may lack other problems")
-            .remedy("fix the cause, and run fencegate doctor again");
+            .remedy(grant.unwrap_or_else(|| FIX_AND_RETRY.into()));
     }
     Ok(())
+}
+
+/// Returns the grant that a check lacks, if it has failed on a hidden catalog view.
+fn hidden_view_grant(error: &anyhow::Error) -> Option<String> {
+    match error.downcast_ref::<sqlx::Error>() {
+        Some(error) if SqlState::InsufficientPrivilege.matches(error) => {
+            hidden_view_advice(&DatabaseError::NotPermitted(error.to_string()))
+        }
+        _ => hidden_view_advice(database_error(error)?),
+    }
 }
 
 /// Runs the checks that need fencegate's schema, as far as this role may. Returns the result of each, because
@@ -191,10 +209,17 @@ async fn check_schema(
             return vec![migration::check_by_gateway(report, pool, serve).await];
         }
         Err(error) => {
+            // A second schema in the wrong database would grant the same fences to other holders.
+            let remedy = if matches!(error, DatabaseError::NotMigrated(_)) {
+                "check that the URL names the right database. Then run fencegate migrate, as the owner of \
+                 the schema fencegate, or else of this database"
+            } else {
+                FIX_AND_RETRY
+            };
             report
                 .add(Down, describe(&error.into()))
                 .why("no lease is granted, and nothing is written")
-                .remedy("fencegate migrate, as the owner of this database");
+                .remedy(remedy);
             return Vec::new();
         }
     };
@@ -386,7 +411,9 @@ async fn check_settings(report: &mut Report, pool: &PrimaryPool) -> anyhow::Resu
             .add(Down, "default_transaction_read_only is on")
             .why("no lease is granted, and nothing is written")
             .remedy(format!(
-                "alter role {} set default_transaction_read_only = off",
+                "find out who has set it: a provider does so when the disk is full, and an operator during a \
+                 move to another server. If this server should accept writes: alter role {} set \
+                 default_transaction_read_only = off",
                 text("login")?
             ));
     }
@@ -398,13 +425,19 @@ async fn check_settings(report: &mut Report, pool: &PrimaryPool) -> anyhow::Resu
                 "commits wait for a synchronous standby, and none is connected",
             )
             .why("no lease is granted, and nothing is written")
-            .remedy("start the standby, or change synchronous_standby_names");
+            .remedy(
+                "start the standby, and check that synchronous_standby_names has its name. If you clear that \
+                 setting instead, a failover can lose acknowledged writes",
+            );
     }
     if replicas > 0 && text("standbys")?.is_empty() {
         report
             .add(Warning, "its replication is asynchronous")
             .why("a failover ends all leases, and can lose the last acknowledged writes")
-            .remedy("set synchronous_standby_names");
+            .remedy(
+                "with two standbys or more, set synchronous_standby_names = 'ANY 1 (*)'. With only one, that \
+                 stops all writes while the standby is down",
+            );
     }
     if row.try_get("logs_parameters")? {
         report
@@ -417,7 +450,10 @@ async fn check_settings(report: &mut Report, pool: &PrimaryPool) -> anyhow::Resu
         report
             .add(Warning, format!("{prepared} prepared transactions are open"))
             .why("a prepared transaction with a token blocks all later holders, and fencegate cannot end it")
-            .remedy("select * from pg_prepared_xacts; then commit prepared or rollback prepared");
+            .remedy(
+                "select * from pg_prepared_xacts; let their transaction manager finish them. Only if it \
+                 cannot, run commit prepared or rollback prepared, as the other participants did",
+            );
     }
     report.clock(row.try_get("now")?, duration);
     Ok(())

@@ -25,6 +25,8 @@ const PUBLIC_FUNCTIONS_QUERY: &str = "
 /// This role, the statement that gives it the privileges of the schema's owner, whether it may use the
 /// schema, and what it may do there that an application may not. Only a security definer lets a role do more
 /// than its own privileges allow. `set role` depends on the role that has logged in.
+///
+/// A member of a superuser can become that superuser, so the statement then ends in a comment that says so.
 const ROLES_QUERY: &str = "
     with assumable as (
         select r.oid, r.rolname = current_user as is_current from pg_roles r
@@ -46,7 +48,9 @@ const ROLES_QUERY: &str = "
     select quote_ident(current_user),
            case when n.nspowner in (select oid from assumable)
                 then format('alter role %I set role = %s', session_user, n.nspowner::regrole)
-                else format('grant %s to %I', n.nspowner::regrole, current_user) end,
+                else format('grant %s to %I', n.nspowner::regrole, current_user) end
+           || case when (select r.rolsuper from pg_roles r where r.oid = n.nspowner)
+                   then ' -- this makes it a superuser: docs/production.md has safer roles' else '' end,
            has_schema_privilege(n.oid, 'usage'),
            array(select action from ability where is_current
                   union

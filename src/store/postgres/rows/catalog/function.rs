@@ -62,6 +62,12 @@ impl FunctionDefinition {
         let found = match <[_; 1]>::try_from(found) {
             Ok([found]) => found,
             Err(found) if found.is_empty() => {
+                if let Some((name, _)) = function.name.split_once('(') {
+                    let name = name.trim_end();
+                    return unusable(&format!(
+                        "no function has this name. Write {name}, without arguments"
+                    ));
+                }
                 return unusable(
                     "it does not exist in this database. Create it, or write its schema before its name",
                 );
