@@ -17,8 +17,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let url = arguments.next().ok_or("give the URL of a Postgres database")?;
     let address = arguments.next().unwrap_or_else(|| "127.0.0.1:3000".into());
+    let pool = PgPool::connect(&url).await?;
+    create_invoices(&pool).await?;
     let listener = tokio::net::TcpListener::bind(&address).await?;
-    axum::serve(listener, router(PgPool::connect(&url).await?)).await?;
+    axum::serve(listener, router(pool)).await?;
+    Ok(())
+}
+
+/// Creates the example's table, with the invoices 1 to 5.
+pub async fn create_invoices(pool: &PgPool) -> sqlx::Result<()> {
+    let create = "create table if not exists example_axum_invoice as
+                  select generate_series(1, 5) as id, null::text as paid_by";
+    sqlx::raw_sql(create).execute(pool).await?;
     Ok(())
 }
 
@@ -35,10 +45,8 @@ async fn pay(
 ) -> Result<StatusCode, Error> {
     // The service names the fence. A caller that has lost it gets a 412.
     let db = token.guard(&pool, "invoices:2026-11").await?;
-    let paid = sqlx::query("update invoice set paid_by = 'http' where id = $1 and paid_by is null")
-        .bind(id)
-        .execute(&db)
-        .await?;
+    let update = "update example_axum_invoice set paid_by = 'http' where id = $1 and paid_by is null";
+    let paid = sqlx::query(update).bind(id).execute(&db).await?;
     Ok(match paid.rows_affected() {
         0 => StatusCode::CONFLICT,
         _ => StatusCode::NO_CONTENT,

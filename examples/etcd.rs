@@ -23,7 +23,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 pub async fn run(postgres: &str, etcd: &str) -> Result<sqlx::Error, Box<dyn std::error::Error>> {
     let pool = PgPool::connect(postgres).await?;
     fencegate::migrate(&pool).await?;
-    pool.execute("create table if not exists stock_count (worker text)")
+    pool.execute("create table if not exists example_stock_count (worker text)")
         .await?;
     let locks = fencegate::connect(postgres, Some(etcd)).await?;
 
@@ -34,9 +34,12 @@ pub async fn run(postgres: &str, etcd: &str) -> Result<sqlx::Error, Box<dyn std:
 
     let second = locks.acquire("stock", Duration::from_secs(30)).await?;
     let db = second.guard(&pool);
-    db.execute("insert into stock_count values ('second')").await?;
+    db.execute("insert into example_stock_count values ('second')")
+        .await?;
 
-    let late = stalled.execute("insert into stock_count values ('first')").await;
+    let late = stalled
+        .execute("insert into example_stock_count values ('first')")
+        .await;
     second.release().await?;
     Ok(late.err().ok_or("the late write was accepted")?)
 }

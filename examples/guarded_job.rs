@@ -27,15 +27,15 @@ pub async fn run(url: &str) -> Result<(String, Vec<String>), Box<dyn std::error:
     fencegate::migrate(&pool).await?;
     let locks = connect(url, None).await?;
     pool.execute(
-        "create table if not exists invoice (id int primary key, paid_by text);
-         truncate invoice; insert into invoice values (1), (2), (3)",
+        "create table if not exists example_invoice (id int primary key, paid_by text);
+         truncate example_invoice; insert into example_invoice values (1), (2), (3)",
     )
     .await?;
 
     let first = locks.acquire(FENCE, Duration::from_secs(3)).await?;
     let mut transaction = first.guard(&pool).begin().await?;
     transaction
-        .execute("update invoice set paid_by = 'first' where paid_by is null")
+        .execute("update example_invoice set paid_by = 'first' where paid_by is null")
         .await?;
     // From here on its lease is not renewed, as in a process that is paused.
     first.set_max_hold(Duration::from_millis(1))?;
@@ -49,7 +49,7 @@ pub async fn run(url: &str) -> Result<(String, Vec<String>), Box<dyn std::error:
         Err(error) if error.needs_new_lease() => error.to_string(),
         Err(error) => return Err(error.into()),
     };
-    let paid_by = sqlx::query_scalar("select paid_by from invoice order by id")
+    let paid_by = sqlx::query_scalar("select paid_by from example_invoice order by id")
         .fetch_all(&pool)
         .await?;
     Ok((result, paid_by))
@@ -57,7 +57,7 @@ pub async fn run(url: &str) -> Result<(String, Vec<String>), Box<dyn std::error:
 
 /// The work gets the guard, so that it has no way to write without the lease.
 async fn pay_all(db: &GuardedPool, worker: &str) -> sqlx::Result<()> {
-    let pay = sqlx::query("update invoice set paid_by = $1 where paid_by is null");
+    let pay = sqlx::query("update example_invoice set paid_by = $1 where paid_by is null");
     pay.bind(worker).execute(db).await?;
     Ok(())
 }

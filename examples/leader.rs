@@ -27,9 +27,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// Opens the file, and creates the application's table.
 pub async fn open(path: &Path) -> Result<SqliteFile, Box<dyn std::error::Error>> {
     let file = SqliteFile::open(path).await?;
-    sqlx::raw_sql("create table if not exists decision (number integer primary key, leader text not null)")
-        .execute(file.pool())
-        .await?;
+    let create = "create table if not exists example_decision
+                  (number integer primary key, leader text not null)";
+    sqlx::raw_sql(create).execute(file.pool()).await?;
     Ok(file)
 }
 
@@ -58,7 +58,7 @@ pub async fn campaign(
 async fn lead(lease: &Lease, file: &SqliteFile, leader: &str) -> Result<Infallible, Error> {
     loop {
         let mut transaction = lease.begin(file).await?;
-        sqlx::query("insert into decision (leader) values ($1)")
+        sqlx::query("insert into example_decision (leader) values ($1)")
             .bind(leader)
             .execute(&mut *transaction)
             .await?;

@@ -24,7 +24,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 pub async fn run(redis: &str, file: &Path) -> Result<String, Box<dyn std::error::Error>> {
     let locks = connect(&format!("sqlite:{}", file.display()), Some(redis)).await?;
     let shop = SqliteFile::open(file).await?;
-    sqlx::raw_sql("create table if not exists stock (socks integer not null)")
+    sqlx::raw_sql("create table if not exists example_stock (socks integer not null)")
         .execute(shop.pool())
         .await?;
     let first = locks.acquire(FENCE, TTL).await?;
@@ -51,7 +51,7 @@ pub async fn run(redis: &str, file: &Path) -> Result<String, Box<dyn std::error:
 
 async fn write_stock(shop: &SqliteFile, lease: &Lease, socks: i64) -> Result<(), Error> {
     let mut transaction = lease.begin(shop).await?;
-    sqlx::query("insert into stock values ($1)")
+    sqlx::query("insert into example_stock values ($1)")
         .bind(socks)
         .execute(&mut *transaction)
         .await?;

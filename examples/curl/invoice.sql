@@ -1,3 +1,3 @@
--- An ordinary table. The gateway serves it with --table invoice:fence=billing.
-create table invoice (id int primary key, paid_by text);
-insert into invoice values (7, null);
+-- An ordinary table. The gateway serves it with --table example_curl_invoice:fence=billing.
+create table example_curl_invoice (id int primary key, paid_by text);
+insert into example_curl_invoice values (7, null);

@@ -12,10 +12,10 @@ import time
 
 import psycopg
 
-# Locks the row before it enters the fence, in the order of claim_job. Otherwise the two could deadlock.
+# Locks the row before it enters the fence, as claim_example_job does. Otherwise the two could deadlock.
 FINISH = """
-    with locked as (select id from job where id = %s for update)
-    update job set result = %s, finished_at = now()
+    with locked as (select id from example_job where id = %s for update)
+    update example_job job set result = %s, finished_at = now()
       from locked where job.id = locked.id and fencegate.enter(locked.id::text, %s)
 """
 
@@ -29,7 +29,7 @@ def work(payload):
 ttl = sys.argv[1] if len(sys.argv) > 1 else "5 min"
 with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as database:
     while True:
-        job = database.execute("select id, payload, token from claim_job(%s)", (ttl,)).fetchone()
+        job = database.execute("select id, payload, token from claim_example_job(%s)", (ttl,)).fetchone()
         if job is None:
             time.sleep(0.1)
             continue

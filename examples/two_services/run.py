@@ -31,9 +31,8 @@ with ExitStack() as processes, psycopg.connect(os.environ["DATABASE_URL"], autoc
         return line
 
     # An ordinary table: it has no trigger, and no column for a token.
-    database.execute(
-        "create table invoice (id int primary key, paid_by text); insert into invoice values (7)"
-    )
+    database.execute("create table example_service_invoice (id int primary key, paid_by text)")
+    database.execute("insert into example_service_invoice values (7)")
     service_url = expect(start("node", "service.mjs", PORT="0"), "The service listens").split()[-1]
 
     first = start_worker("A", "GATEWAY_URL", "stall")
@@ -48,7 +47,7 @@ with ExitStack() as processes, psycopg.connect(os.environ["DATABASE_URL"], autoc
     first.send_signal(signal.SIGCONT)
     expect(first, "A pays: 412")
 
-    query = "select paid_by, service from invoice, fencegate.fences"
+    query = "select paid_by, service from example_service_invoice, fencegate.fences"
     ((paid_by, service),) = database.execute(query).fetchall()
     print(f"The invoice is paid by {paid_by}. The tokens came from {service}.")
     sys.exit(paid_by != "B" or not os.environ["LOCKS_URL"].startswith(service))

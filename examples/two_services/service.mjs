@@ -11,7 +11,8 @@ const locks = new Client(pool)
  * @param {express.Response} response
  */
 async function pay(request, response) {
-  await pool.query('update invoice set paid_by = $1 where id = $2', [request.query.by, request.params.id])
+  const update = 'update example_service_invoice set paid_by = $1 where id = $2'
+  await pool.query(update, [request.query.by, request.params.id])
   response.sendStatus(204)
 }
 

@@ -1,6 +1,8 @@
 //! Pays an invoice with each database library: under a lease that is held, and under one that is lost.
 //!
 //!     tools/test-rust-libraries
+//!
+//! It changes only the table of `schema.sql`, which the manual's copies of these recipes call `invoice`.
 
 mod with_deadpool;
 mod with_diesel;
@@ -55,7 +57,7 @@ async fn compare_libraries(url: &str) -> Result<()> {
     // Compiles only while fencegate leaves sqlx's feature `time` off.
     let _: Option<DateTime<Utc>> = sqlx::query_scalar!("select now()").fetch_one(&pool).await?;
     let count_payments = async || -> Result<u64> {
-        let reset = sqlx::query!("update invoice set paid = false where paid");
+        let reset = sqlx::query!("update example_payable set paid = false where paid");
         Ok(reset.execute(&pool).await?.rows_affected())
     };
     assert_eq!(count_payments().await?, 1, "the first program");
@@ -98,7 +100,10 @@ async fn pay(library: &str, url: &str, lease: &Lease) -> Result<()> {
     match library {
         "sqlx" => {
             let db = lease.guard(&sqlx::PgPool::connect(url).await?);
-            let update = sqlx::query_scalar!("update invoice set paid = true where id = $1 returning id", 7);
+            let update = sqlx::query_scalar!(
+                "update example_payable set paid = true where id = $1 returning id",
+                7
+            );
             assert_eq!(update.fetch_one(&db).await?, 7);
         }
         "deadpool" => {

@@ -8,7 +8,7 @@ pub async fn pay(pool: &Pool, lease: &fencegate::Lease) -> Result<(), PoolError>
         .execute("select fencegate.enter($1, $2)", &[&fence, &token])
         .await?;
     transaction
-        .execute("update invoice set paid = true where id = 7", &[])
+        .execute("update example_payable set paid = true where id = 7", &[])
         .await?;
     Ok(transaction.commit().await?)
 }

@@ -6,6 +6,6 @@ pub fn pay(connection: &mut PgConnection, lease: &fencegate::Lease) -> QueryResu
             .bind::<Text, _>(lease.fence().as_str())
             .bind::<Text, _>(lease.token().expose())
             .execute(connection)?;
-        sql_query("update invoice set paid = true where id = 7").execute(connection)
+        sql_query("update example_payable set paid = true where id = 7").execute(connection)
     })
 }

@@ -5,7 +5,7 @@ pub async fn pay(
     lease: &fencegate::Lease,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let db = DatabaseConnection::from(lease.pool(database.get_postgres_connection_pool()).await?);
-    db.execute_unprepared("update invoice set paid = true where id = 7")
+    db.execute_unprepared("update example_payable set paid = true where id = 7")
         .await?;
     Ok(())
 }

@@ -8,7 +8,7 @@ pub async fn pay(pool: &sqlx::PgPool, lease: &fencegate::Lease) -> sqlx::Result<
         .bind(lease.token().expose())
         .execute(&mut *transaction)
         .await?;
-    sqlx::query("update invoice set paid = true where id = 7")
+    sqlx::query("update example_payable set paid = true where id = 7")
         .execute(&mut *transaction)
         .await?;
     transaction.commit().await

@@ -18,9 +18,8 @@ const FENCE: &str = "invoices:2026-11";
 /// Starts the service with five unpaid invoices.
 async fn service() -> (Backend, Session, HttpClient) {
     let backend = Backend::postgres().await;
-    let mut session = backend.session().await;
-    let create = "create table invoice as select generate_series(1, 5) as id, null::text as paid_by";
-    session.must(create).await;
+    let session = backend.session().await;
+    axum_handler::create_invoices(&backend.pool()).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = HttpClient::new(listener.local_addr().unwrap().port());
     let router = axum_handler::router(backend.pool());
@@ -33,7 +32,7 @@ fn pay(client: &HttpClient, id: u32) -> HttpRequest {
 }
 
 async fn paid(session: &mut Session) -> String {
-    let ids = "select array(select id from invoice where paid_by is not null order by id)::text";
+    let ids = "select array(select id from example_axum_invoice where paid_by is not null order by id)::text";
     session.text(ids).await
 }
 
@@ -128,7 +127,7 @@ async fn caller_has_to_renew_after_a_restart_of_the_database() {
 async fn errors_of_the_database_are_not_shown() {
     let (_backend, mut session, client) = service().await;
     session
-        .must("alter table invoice add constraint hidden check (paid_by is null)")
+        .must("alter table example_axum_invoice add constraint hidden check (paid_by is null)")
         .await;
     let token = session.take(FENCE).await.expose();
     let problem = refused(&client, &token, 500, "internal").await;

@@ -25,7 +25,7 @@ async fn late_write_is_refused(locks: &str) {
     session
         .must(include_str!("../../../examples/curl/invoice.sql"))
         .await;
-    let flags = ["--locks", locks, "--table", "invoice:fence=billing"];
+    let flags = ["--locks", locks, "--table", "example_curl_invoice:fence=billing"];
     let terminal = Terminal::with_gateway_on(&backend.url, &flags).await;
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/curl/takeover.sh");
     let output = terminal.run(&format!("{script} $FENCEGATE_GATEWAY"));
@@ -38,7 +38,8 @@ async fn late_write_is_refused(locks: &str) {
     ];
     let output = Regex::new(r"token \d+").unwrap().replace_all(&output, "token N");
     assert_eq!(output.lines().collect::<Vec<_>>(), expected);
-    assert_eq!(session.text("select paid_by from invoice").await, "second");
+    let paid_by = session.text("select paid_by from example_curl_invoice").await;
+    assert_eq!(paid_by, "second");
     let service = session.text("select service from fencegate.current_token").await;
     assert!(locks.starts_with(&service), "{service}");
 }

@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 
 use fencegate::connect;
+use sqlx::PgPool;
 
 use crate::{
     support::{
@@ -108,7 +109,7 @@ async fn late_write_is_refused_on_etcd_and_on_zookeeper() {
     }
     let mut session = Session::open(&postgres.url()).await;
     let workers = session
-        .text("select string_agg(worker, ' ') from stock_count")
+        .text("select string_agg(worker, ' ') from example_stock_count")
         .await;
     assert_eq!(workers, "second second");
 }
@@ -122,25 +123,21 @@ async fn holder_of_a_lock_that_redis_lost_is_refused() {
     assert!(refusal.contains("stale"), "{refusal}");
 }
 
-/// A database with two unpaid invoices.
-async fn invoices() -> (Backend, Session) {
-    let backend = Backend::postgres().await;
-    let mut session = backend.session().await;
-    let create =
-        "create table invoice (id int primary key, paid_by text); insert into invoice values (1), (2);
-         select fencegate.protect('invoice', fence => 'invoices:2026-11')";
-    session.must(create).await;
-    (backend, session)
+async fn start_http_handler(pool: PgPool) -> HttpClient {
+    axum_handler::create_invoices(&pool).await.unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move { axum::serve(listener, axum_handler::router(pool)).await });
+    HttpClient::new(port)
 }
 
 #[tokio::test]
 async fn http_handler_writes_with_the_token_of_its_client() {
-    let (backend, mut session) = invoices().await;
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    let router = axum_handler::router(backend.pool());
-    tokio::spawn(async move { axum::serve(listener, router).await });
-    let client = HttpClient::new(port);
+    let backend = Backend::postgres().await;
+    let mut session = backend.session().await;
+    let client = start_http_handler(backend.pool()).await;
+    let protect = "select fencegate.protect('example_axum_invoice', fence => 'invoices:2026-11')";
+    session.must(protect).await;
     let pay = async || client.request("POST", "/invoices/1/pay");
     let token = session.take("invoices:2026-11").await.expose();
     for (header, status) in [("1042", 400), (&*token, 204), (&*token, 409)] {
@@ -149,6 +146,37 @@ async fn http_handler_writes_with_the_token_of_its_client() {
     pay().await.await.expect(428);
     session.take("invoices:2026-11").await;
     pay().await.token(&token).await.expect(412);
+}
+
+/// Runs all Rust examples for Postgres in one database, as a reader does who has followed the README.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rust_examples_change_only_their_own_tables() {
+    let (postgres, etcd, zookeeper) = tokio::join!(Postgres::start(), Etcd::start(), ZooKeeper::start());
+    let url = postgres.url();
+    let mut session = Session::open(&url).await;
+    let create = "create table invoice (id int primary key, paid bool);
+                  insert into invoice values (1, false), (2, true), (7, null)";
+    session.must(create).await;
+    // `xmin` also shows an update that leaves the values as they were.
+    let invoices = "select string_agg(concat(invoice, xmin), ' ' order by id) from invoice";
+    let before = session.text(invoices).await;
+
+    guarded_job::run(&url).await.unwrap();
+    etcd_example::run(&url, &etcd_url(&etcd)).await.unwrap();
+    let zookeeper_url = format!("zookeeper://{}", zookeeper.endpoint());
+    zookeeper_example::run(&url, &zookeeper_url).await.unwrap();
+    let client = start_http_handler(PgPool::connect(&url).await.unwrap()).await;
+    let token = session.take("invoices:2026-11").await.expose();
+    client
+        .request("POST", "/invoices/1/pay")
+        .token(&token)
+        .await
+        .expect(204);
+
+    assert_eq!(session.text(invoices).await, before);
+    let other_tables = "select string_agg(tablename, ' ') from pg_tables
+                         where schemaname = 'public' and not starts_with(tablename, 'example_')";
+    assert_eq!(session.text(other_tables).await, "invoice");
 }
 
 /// Runs the crontab's command as cron does, on three machines at once.

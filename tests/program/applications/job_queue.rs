@@ -25,14 +25,15 @@ async fn worker_that_stalled_cannot_finish_its_job() {
                                  from fencegate.fences f where f.name = new.id::text;
             return null;
         end $$;
-        create trigger record_result after update on job for each row execute function record_result();
-        insert into job (payload) select 'job ' || i from generate_series(1, 300) i";
+        create trigger record_result after update on example_job
+            for each row execute function record_result();
+        insert into example_job (payload) select 'job ' || i from generate_series(1, 300) i";
     session.must(record_results).await;
 
     let mut terminal = Terminal::new();
     terminal.set("DATABASE_URL", &backend.url);
     let workers = [(); 3].map(|()| terminal.start(WORKER));
-    let unfinished = "select count(*) from job where finished_at is null";
+    let unfinished = "select count(*) from example_job where finished_at is null";
     for worker in workers.iter().cycle() {
         if session.text(unfinished).await == "0" {
             break;
@@ -43,7 +44,7 @@ async fn worker_that_stalled_cannot_finish_its_job() {
         let stopped_at = session.text("select clock_timestamp()").await;
         // Another worker claims the job that this one may hold.
         let is_taken_over = format!(
-            "select not exists (select from job join fencegate.fences on name = id::text
+            "select not exists (select from example_job join fencegate.fences on name = id::text
                                  where finished_at is null and granted_at < '{stopped_at}')"
         );
         session.until(&is_taken_over).await;
@@ -61,6 +62,8 @@ async fn worker_that_stalled_cannot_finish_its_job() {
     assert!(log.contains("is stale, the current token is 2"), "{log}");
     assert!(!log.contains("Traceback"), "{log}");
     // Other statements are refused, too.
-    let without_token = session.run("update job set result = 'mine' where id = 7").await;
+    let without_token = session
+        .run("update example_job set result = 'mine' where id = 7")
+        .await;
     assert_eq!(without_token, Err("ZF003".into()));
 }

@@ -75,6 +75,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     (POSTGRES, "psql -X -f examples/pay.sql $DATABASE_URL"),
     (POSTGRES, "ruby examples/pay.rb"),
 ];
+const EXAMPLE_TABLE: &str = "example_sql_invoice";
 
 /// Copies and compiles all programs.
 async fn prepare(terminal: &Terminal) {
@@ -113,25 +114,28 @@ async fn programs_that_were_paused_past_their_lease_are_refused() {
         "fencegate migrate --store {template} && psql -X -v ON_ERROR_STOP=1 {template} -c \"
             create table invoice (id int primary key, paid bool); insert into invoice values (7, false);
             select fencegate.protect('invoice', fence => 'billing');
-            create table alembic_version (version_num varchar(32) not null)\""
+            create table alembic_version (version_num varchar(32) not null)\" \
+            -f examples/schema.sql -c \"select fencegate.protect('{EXAMPLE_TABLE}', fence => 'billing')\""
     ));
     let unchanged = UNCHANGED_PROGRAMS
         .iter()
-        .map(|(_, url, command)| (url, format!("fencegate run billing -- {command}")));
-    let examples = EXAMPLES.iter().map(|(url, command)| (url, (*command).to_owned()));
-    let cases = unchanged.chain(examples).map(async |(url, command)| {
+        .map(|(_, url, command)| (url, format!("fencegate run billing -- {command}"), "invoice"));
+    let examples = EXAMPLES
+        .iter()
+        .map(|(url, command)| (url, (*command).to_owned(), EXAMPLE_TABLE));
+    let cases = unchanged.chain(examples).map(async |(url, command, table)| {
         let database = server.create_database().await;
         let (_, address) = database.split_once('@').unwrap();
         let url = url.replace("ADDRESS", address);
         let command = command.replace("$DATABASE_URL", &url);
         let command = format!("env 'DATABASE_URL={url}' {command}");
-        is_refused_after_a_pause(&terminal, &command, Session::open(&database).await).await;
+        is_refused_after_a_pause(&terminal, &command, table, Session::open(&database).await).await;
     });
     join_all(cases).await;
 }
 
-async fn is_refused_after_a_pause(terminal: &Terminal, command: &str, mut session: Session) {
-    session.must("begin; lock table invoice").await;
+async fn is_refused_after_a_pause(terminal: &Terminal, command: &str, table: &str, mut session: Session) {
+    session.must(&format!("begin; lock table {table}")).await;
     let mut paused = terminal.start(command);
     let is_reading = "select exists (select from pg_locks l join pg_database d on d.oid = l.database
                                       where d.datname = current_database() and not l.granted)";
@@ -157,7 +161,7 @@ async fn is_refused_after_a_pause(terminal: &Terminal, command: &str, mut sessio
     if children.is_empty() {
         let mut second = terminal.start(command);
         assert_ne!(exit_status(&mut second).await, 0, "{command}");
-        let paid = session.text("select paid from invoice").await;
+        let paid = session.text(&format!("select paid from {table}")).await;
         assert_eq!(paid, "f", "{command}: {}", second.log());
     }
     // In place of a wait until the lease ends.
@@ -168,11 +172,12 @@ async fn is_refused_after_a_pause(terminal: &Terminal, command: &str, mut sessio
     let mut next = terminal.start(command);
     assert_eq!(exit_status(&mut next).await, 0, "{command}: {}", next.log());
     // One more invoice, in case the paused program has not read yet.
+    let take = "select set_config('fencegate.token', fencegate.take('billing'), false)";
     session
-        .must("select set_config('fencegate.token', fencegate.take('billing'), false); insert into invoice values (8, false)")
+        .must(&format!("{take}; insert into {table} values (8, false)"))
         .await;
-    let invoices = "select string_agg(concat(id, paid, xmin), ' ' order by id) from invoice";
-    let written = session.text(invoices).await;
+    let invoices = format!("select string_agg(concat(id, paid, xmin), ' ' order by id) from {table}");
+    let written = session.text(&invoices).await;
     assert!(written.contains("7t"), "{command}: {written}");
 
     // `fencegate run` sleeps on, because it would end the program.
@@ -188,7 +193,7 @@ async fn is_refused_after_a_pause(terminal: &Terminal, command: &str, mut sessio
         status != 0 && log.contains("token 1 is stale"),
         "{command}: {status} {log}"
     );
-    assert_eq!(session.text(invoices).await, written, "{command}");
+    assert_eq!(session.text(&invoices).await, written, "{command}");
     let token = Regex::new("[0-9]+-[0-9a-f]{32}").unwrap();
     assert!(!token.is_match(&log), "{command}: {log}");
 

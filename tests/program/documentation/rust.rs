@@ -8,6 +8,11 @@ fn pages_show_the_recipes_that_are_run() {
     let pages = read("docs/rust.md") + &read("docs/rust-libraries.md");
     for library in ["sqlx", "deadpool", "diesel", "sea_orm", "sqlx_08"] {
         let file = format!("examples/database_libraries/src/with_{library}.rs");
-        assert!(pages.contains(&read(&file)), "copy {file} into its page");
+        // The example has a table of its own, so that it cannot change the reader's.
+        let recipe = read(&file).replace("example_payable", "invoice");
+        assert!(
+            pages.contains(&recipe),
+            "copy {file} into its page, with the table `invoice`"
+        );
     }
 }
