@@ -18,8 +18,8 @@ use crate::{
 
 /// A cell says what happens to the job's last write. `row`: it is stored. `refused`: Postgres refuses it.
 /// `none`: it is never sent. `+daemon`: the daemon outlives `run`, which no other process may. `?`:
-/// undefined, because a process in its own session looks like a daemon if its parent dies before `run` has
-/// seen it.
+/// undefined. A process in its own session looks like a daemon if its parent dies before `run` has seen it.
+/// And if all processes get SIGTERM, the one that `run` forwards can interrupt a cleanup that has begun.
 ///
 /// A command without `exec` runs under a shell that dies of SIGTERM at once, as `npm start` does.
 const TABLE: &str = "
@@ -43,9 +43,11 @@ sh cleanup 'sh start-daemon'           | 1h    | none+daemon | none+daemon | non
 . ./reload; sh worker                  | 1h    | row         | row         | refused        | row
 . ./reload; sh queue                   | 1h    | row         | none        | none           | row
 sh crowd; timeout 1h sh worker         | 1h    | row         | row         | refused        | row
+sh task-in-session                     | 1h    | row         | ?           | refused        | row
+sh save-at-exit                        | 1h    | row         | ?           | refused        | row
 ";
 
-const SCRIPTS: [(&str, &str); 11] = [
+const SCRIPTS: [(&str, &str); 14] = [
     ("idle", ": > ready; while :; do sleep 0.2; done"),
     // The pause lets a wrong signal or an early release arrive first.
     (
@@ -89,6 +91,21 @@ const SCRIPTS: [(&str, &str); 11] = [
     ),
     // More processes than `run` may have open files.
     ("crowd", "for _ in $(seq $(ulimit -n)); do sleep 600 & done"),
+    // Like a worker of gunicorn, it notices that the command is gone. It lets `run` react first: once `run`
+    // has reaped the command, it does not sleep before it has sent its SIGTERM. So only a `run` that delays
+    // that signal lets this script end.
+    (
+        "watch-command",
+        "read pid < command; while kill -0 $pid; do sleep 0.2; done; sleep 0.5
+        until grep -q '^State:.S' /proc/$RUN/status; do sleep 0.2; done",
+    ),
+    // If it exits before `run` has seen its task, the task looks like a daemon, and outlives the lease.
+    ("task-in-session", "setsid sh worker & . ./watch-command"),
+    // Saves its work when it is stopped or has lost its parent. A late SIGTERM cuts the save off.
+    (
+        "save-at-exit",
+        "trap exit TERM; trap 'sleep 3 && sh save' EXIT; : > ready; . ./watch-command",
+    ),
 ];
 
 /// In the order of the table's columns.
