@@ -315,6 +315,7 @@ const commands = {
       await jobEndings[ending](lease, value, time)
     }
     if (given.cancelled) interruption.abort()
+    if (given.via === 'lock') return locks.lock(name, options, work).then(() => 'ran')
     if (given.via === 'once') return answerToJob(await locks.once(name, HOUR, options, work))
     if (given.via === 'lead') {
       let terms = 0

@@ -315,6 +315,10 @@ def once_for(ttl: str, scheduled_time: str, name: str, value: str, ending: str, 
     via = texts.pop("via", None)
     is_cancelled = texts.pop("cancelled", None)
     options: dict[str, Any] = {key: text == "true" or seconds(text) for key, text in texts.items()}
+    if via == "lock":
+        with locks.lock(name, **options) as own:
+            job(own)
+        return "ran"
     result = asyncio.run(call_when_cancelled()) if is_cancelled else call(job)
     if via == "lead":
         return "again" if len(terms) > 1 else "ran"

@@ -49,7 +49,8 @@ takes it from POOL_SIZE, if that is set. Times are in milliseconds.
                              follow. SIGUSR2 cancels the call, and with cancelled=true it is cancelled before
                              it begins: `interrupted`. With via=once, the same work runs through `once` with a
                              period of an hour. With via=lead it runs through `lead`, and a second term only
-                             returns: `again`. The work does `write -VALUE`, and then
+                             returns: `again`. With via=lock it runs in the block of an ordinary lock, as
+                             in the manual's first example. The work does `write -VALUE`, and then
                                return: does `write VALUE`, and returns
                                fail:   ends with an error
                                exit:   ends the process with the status 0

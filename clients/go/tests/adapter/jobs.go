@@ -58,6 +58,8 @@ func (a *adapter) onceFor(args []string) (string, error) {
 	}
 	work := a.job(scheduled, name, value, ending)
 	switch via {
+	case "lock":
+		return "ran", a.locks.Do(ctx, name, work, options...)
 	case "once":
 		return a.answer(a.locks.OncePer(ctx, name, time.Hour, work, options...))
 	case "lead":

@@ -296,6 +296,12 @@ public final class Main {
     }
     String scheduled = words.get(2);
     Job<Exception> job = own -> runJob(own, scheduled, words.get(4), words.get(5));
+    if (words.contains("via=lock")) {
+      try (Lease own = locks.lock(words.get(3), options)) {
+        job.run(own);
+      }
+      return "ran";
+    }
     if (words.contains("via=lead")) {
       return leadOnce(words.get(3), options, job);
     }
