@@ -4,7 +4,7 @@
 #
 #   psql "$DATABASE_URL" -f schema.sql
 #   fencegate serve --migrate --store "$DATABASE_URL" --locks etcd://localhost:2379 \
-#     --table invoice:fence=billing --function pay_invoice:fence=billing
+#     --table example_http_invoice:fence=billing --function example_pay:fence=billing
 #   ruby worker.rb http://127.0.0.1:7411
 require "bigdecimal"
 require "json"
@@ -159,11 +159,11 @@ class Lease
 end
 
 def pay_all(lease)
-  page = "/v1/fences/billing/tables/invoice?paid=eq.false&select=id,amount&limit=25"
+  page = "/v1/fences/billing/tables/example_http_invoice?paid=eq.false&select=id,amount&limit=25"
   while page
     response = lease.request("GET", page)
     JSON.parse(response.body, decimal_class: BigDecimal).each do |invoice|
-      lease.request("POST", "/v1/fences/billing/functions/pay_invoice", body: invoice)
+      lease.request("POST", "/v1/fences/billing/functions/example_pay", body: invoice)
       puts "paid #{invoice["id"]}"
       sleep 0.05 # stands for other work
     end

@@ -140,7 +140,8 @@ async fn privilege_advice(url: &str, settings: &Settings) -> String {
     } else if settings.matches.subcommand_name() == Some("serve") {
         format!(
             "a gateway must connect as {owner}, who owns the schema fencegate, or as a member of that role. \
-             To give {role} all privileges of {owner}, run: grant {owner} to {role}"
+             A member of a superuser can become one, so docs/production.md has safer roles. To give {role} \
+             all privileges of {owner}, run: grant {owner} to {role}"
         )
     } else if may_use_schema || settings.needs_schema_owner() {
         CONNECT_AS_OWNER.into()

@@ -185,10 +185,10 @@ async fn cron_job_runs_on_one_machine() {
     let backend = Backend::postgres().await;
     let mut session = backend.session().await;
     session
-        .must("create table bill (day date primary key, host text not null)")
+        .must("create table example_bill (day date primary key, host text not null)")
         .await;
     session
-        .must("select fencegate.protect('bill', fence => 'nightly-billing')")
+        .must("select fencegate.protect('example_bill', fence => 'nightly-billing')")
         .await;
     let crontab = include_str!("../../../examples/cron/crontab");
     let job = crontab
@@ -204,7 +204,7 @@ async fn cron_job_runs_on_one_machine() {
         "for machine in 1 2 3; do ({job}; echo $? > $machine) & done; wait"
     ));
     assert_eq!(terminal.run("cat 1 2 3"), "0\n0\n0\n");
-    assert_eq!(session.text("select count(*) from bill").await, "1");
+    assert_eq!(session.text("select count(*) from example_bill").await, "1");
     let error = terminal.fail(3, &format!("{EXAMPLES_FOLDER}/cron/bill.sh"));
     assert!(error.contains("this transaction has no token"), "{error}");
 }

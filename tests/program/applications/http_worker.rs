@@ -17,9 +17,9 @@ async fn each_invoice_is_paid_once_with_etcd() {
         "--locks",
         &locks,
         "--table",
-        "invoice:fence=billing",
+        "example_http_invoice:fence=billing",
         "--function",
-        "pay_invoice:fence=billing",
+        "example_pay:fence=billing",
     ];
     let terminal = Terminal::with_gateway_on(&backend.url, &flags).await;
     let worker = concat!(
@@ -29,7 +29,9 @@ async fn each_invoice_is_paid_once_with_etcd() {
     );
 
     let mut first = terminal.start(worker);
-    session.until("select count(*) > 0 from payment").await;
+    session
+        .until("select count(*) > 0 from example_http_payment")
+        .await;
     // It has listed invoices that the second worker is going to pay.
     first.stop();
     let mut second = terminal.start(worker);
@@ -42,7 +44,8 @@ async fn each_invoice_is_paid_once_with_etcd() {
         "{}",
         first.log()
     );
-    let payments = "select count(*) || ' ' || count(distinct i.id) from payment p
-                      left join invoice i on (i.id, i.amount, i.paid) = (p.invoice, p.amount, true)";
+    let payments = "select count(*) || ' ' || count(distinct i.id) from example_http_payment p
+                      left join example_http_invoice i
+                             on (i.id, i.amount, i.paid) = (p.invoice, p.amount, true)";
     assert_eq!(session.text(payments).await, "60 60");
 }
