@@ -32,7 +32,7 @@ impl SmallLimit {
             let needed = smallest + EXTRA_CONNECTIONS;
             return format!("allow at least {needed} connections, and set --store-connections {smallest}");
         }
-        format!("set --store-connections {size}, or less if other programs share these connections")
+        format!("set --store-connections {size}, if no other program shares these connections")
     }
 }
 
@@ -41,7 +41,7 @@ impl fmt::Display for SmallLimit {
         let Self { allowed, needed } = self;
         write!(
             f,
-            "Postgres allows this role {allowed} connections, and a gateway may open {needed}"
+            "a gateway may open {needed} connections, but Postgres allows this role only {allowed}"
         )
     }
 }

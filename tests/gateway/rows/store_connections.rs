@@ -103,7 +103,7 @@ async fn serve_and_doctor_name_the_flag_if_the_role_has_too_few_connections() {
     let backend = GatewayBackend::postgres().await;
     let store = format!("--store={}", database_of_small_role(&backend).await);
     let program = Program::new();
-    let finding = "Postgres allows this role 8 connections";
+    let finding = "connections, but Postgres allows this role only 8";
     for (size, is_too_large) in [(16, true), (7, true), (6, false)] {
         let size = format!("--store-connections={size}");
         let command = program.command(&["serve", "--listen=127.0.0.1:0", "--migrate", &store, &size]);

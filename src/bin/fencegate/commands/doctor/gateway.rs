@@ -37,7 +37,8 @@ pub async fn check(report: &mut Report, client: &Client) {
             .add(Unsafe, "a proxy in front of it merges slashes")
             .why("a write to the record a//b changes a/b")
             .remedy(
-                "switch that off in the proxy: merge_slashes off in nginx, sanitizePath: false in Traefik",
+                "switch that off in the proxy: merge_slashes off in nginx, MergeSlashes Off in Apache, \
+                 sanitizePath: false in Traefik",
             );
     }
     if let Ok(true) = client.is_behind_decoded_paths().await {
