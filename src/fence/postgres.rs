@@ -61,7 +61,7 @@ impl PostgresFences {
     pub fn new(pool: impl Into<database::PrimaryPool>) -> Self {
         let pool = pool.into();
         Self {
-            acquisitions: pool.limited_to(pool.shares().acquisitions),
+            acquisitions: pool.for_acquisitions(),
             batches: LeaseBatches::new(pool.clone()),
             notifications: Notifications::new(pool.clone()),
             id: OnceCell::new(),

@@ -50,14 +50,17 @@ impl SmallLimitWarning {
         self.is_due.store(true, Ordering::Relaxed);
     }
 
-    /// Reads the limit once, when the pool outgrows [`SMALL_POOL`]. Warns if the pool may take more than half
-    /// of that limit.
+    /// Reads the limit once, when simultaneous acquisitions have grown the pool beyond [`SMALL_POOL`]. Warns if
+    /// the pool may take more than half of that limit.
+    ///
+    /// The size alone proves no burst: the releases of dropped leases overlap, even with one lock at a time.
     pub(super) async fn check(
         &self,
         pool: &PrimaryPool,
         connection: &mut PgConnection,
     ) -> Result<(), sqlx::Error> {
-        if pool.size() <= SMALL_POOL || !self.is_due.swap(false, Ordering::Relaxed) {
+        let is_burst = pool.size() > SMALL_POOL && pool.statements_in_share() > 1;
+        if !is_burst || !self.is_due.swap(false, Ordering::Relaxed) {
             return Ok(());
         }
         let size = pool.options().get_max_connections();

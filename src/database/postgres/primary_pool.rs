@@ -187,12 +187,18 @@ impl PrimaryPool {
         PoolShares::of(self.pool.options().get_max_connections())
     }
 
-    /// Returns the same pool for statements that may use only this many of its connections at a time.
-    pub(crate) fn limited_to(&self, connections: usize) -> Self {
+    /// Returns the same pool for acquisitions, which may use only their share of its connections at a time.
+    pub(crate) fn for_acquisitions(&self) -> Self {
         Self {
-            share: Some(Arc::new(Semaphore::new(connections))),
+            share: Some(Arc::new(Semaphore::new(self.shares().acquisitions))),
             ..self.clone()
         }
+    }
+
+    /// Returns how many statements are using the share of this value, or zero if it has none.
+    pub(super) fn statements_in_share(&self) -> usize {
+        let share = self.share.as_ref();
+        share.map_or(0, |share| self.shares().acquisitions - share.available_permits())
     }
 
     /// Waits until a statement fits into the share of this value: for as long as it would wait for the pool,

@@ -93,6 +93,19 @@ async fn run_application() {
         lock_and_release(&locks, tasks).await;
         lock_and_release(&locks, tasks).await;
     }
+    // Releases in the background can overlap, although the program acquires one lock after the other.
+    let locks = fencegate::connect(&role_of(&url, 28).await, None).await.unwrap();
+    let mut leases = Vec::new();
+    for number in 0..8 {
+        leases.push(
+            locks
+                .acquire(format!("dropped:{number}"), LONG_TTL)
+                .await
+                .unwrap(),
+        );
+    }
+    drop(leases);
+    lock_and_release(&locks, 1).await;
 }
 
 /// The test runs itself as the application, because the warning is logged on fencegate's own thread.
