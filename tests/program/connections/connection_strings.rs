@@ -1,6 +1,10 @@
 //! The program makes of a connection string what psql does, or says why it cannot.
 
-use std::{os::unix::fs::chown, time::Duration};
+use std::{
+    fs::{Permissions, set_permissions},
+    os::unix::fs::{PermissionsExt, chown},
+    time::Duration,
+};
 
 use tempfile::TempDir;
 
@@ -42,9 +46,12 @@ async fn start(terminal: &Terminal) -> (Postgres, TempDir) {
     std::fs::create_dir(terminal.file("other")).unwrap();
     write_certificates(&terminal.file("other"));
     write_certificates(&terminal.file("."));
-    terminal.run(&format!(
-        "cp ca.pem server.pem server.key {path}; chmod 600 {path}/server.key"
-    ));
+    for file in ["ca.pem", "server.pem", "server.key"] {
+        std::fs::copy(terminal.file(file), folder.path().join(file)).unwrap();
+    }
+    set_permissions(folder.path().join("server.key"), Permissions::from_mode(0o600)).unwrap();
+    // The terminal has no privileges, and must reach the socket.
+    set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
     let owner = postgres::other_user().map(|(user, _)| user);
     chown(folder.path().join("server.key"), owner, None).unwrap();
     std::fs::write(folder.path().join("rules"), ACCESS_RULES).unwrap();
