@@ -42,6 +42,13 @@ impl Terminal {
         }
     }
 
+    /// Opens a terminal whose commands can start servers as another user, if the tests run as root.
+    pub fn with_capabilities() -> Self {
+        let mut terminal = Self::new();
+        terminal.program.keeps_capabilities = true;
+        terminal
+    }
+
     /// Starts a gateway with these flags, and names it in the environment.
     pub async fn with_gateway(flags: &[&str]) -> Self {
         Self::with_gateway_on("sqlite:gateway.db", flags).await

@@ -126,7 +126,7 @@ async fn token_has_the_number_that_etcd_or_zookeeper_reports() {
     for (service, number, is_ordinary_user) in
         [("etcd", "create revision", true), ("zookeeper", "czxid", false)]
     {
-        let terminal = Terminal::new();
+        let terminal = Terminal::with_capabilities();
         let arguments = format!("{service} --scenario force-release --ttl 20s");
         let mut demo = start_with_private_servers(&terminal, &arguments, is_ordinary_user);
         eventually(CONDITION_TIMEOUT * 3, async || demo.ended().is_some()).await;
@@ -150,7 +150,7 @@ async fn token_has_the_number_that_etcd_or_zookeeper_reports() {
 #[tokio::test]
 async fn ctrl_c_leaves_no_postgres_no_etcd_and_no_file() {
     for moment in ["Starting", "B wants the lock"] {
-        let terminal = Terminal::new();
+        let terminal = Terminal::with_capabilities();
         let mut demo = start_with_private_servers(&terminal, "etcd --ttl 60s", false);
         eventually(CONDITION_TIMEOUT * 2, async || {
             demo.log().contains(moment) && !descendants(demo.id()).is_empty()

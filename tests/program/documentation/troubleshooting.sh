@@ -66,8 +66,7 @@ curl -s -w '\n' "$fence" -H 'Host: gateway.example'
 
 # Postgres reloads its rules in the background.
 rules=$(sql -c 'show hba_file')
-others=$(cat "$rules")
-printf 'host all app all password\n%s\n' "$others" >"$rules"
+sql -c "copy (values ('host all app all password'), ('host all all all trust')) to '$rules'"
 sql -c 'select pg_reload_conf()'
 for _ in $(seq 100); do
     fencegate status --store "postgres://app:wrong@${DATABASE_URL#*@}" 2>&1 | grep password && break

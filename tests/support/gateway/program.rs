@@ -13,6 +13,8 @@ use crate::support::{Process, eventually, folder, postgres};
 /// The program, in an empty folder, with a home in it, and without settings in the environment.
 pub struct Program {
     pub folder: TempDir,
+    /// For a script that starts servers as another user, if the tests run as root.
+    pub keeps_capabilities: bool,
 }
 
 /// A run that has ended.
@@ -35,6 +37,7 @@ impl Program {
     pub fn new() -> Self {
         Self {
             folder: folder("program"),
+            keeps_capabilities: false,
         }
     }
 
@@ -68,7 +71,9 @@ impl Program {
         command.env("HOME", self.folder.path());
         command.current_dir(self.folder.path());
         #[cfg(target_os = "linux")]
-        drop_capabilities(&mut command);
+        if !self.keeps_capabilities {
+            drop_capabilities(&mut command);
+        }
         command
     }
 
