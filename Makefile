@@ -169,7 +169,8 @@ bench: ## Measure the speed of leases and fenced writes beside peers, in 40 minu
 
 bench-fleet: ## Measure only a fleet of workers behind nginx, in 13 minutes (FLEET="--holders 10000")
 	@tools/install-dependencies build gateways go
-	@cargo build --quiet --profile dist --features mimalloc --bin fencegate
+	@# With an example, this is the program that `make bench` has compiled already.
+	@cargo build --quiet --profile dist --features mimalloc --bin fencegate --example turns
 	@FENCEGATE_TEST_PROGRAM=target/dist/fencegate PYTHONPATH=tests python3 benches/fleet/main.py $(FLEET)
 
 bench-clients: clients ## Measure only the clients' rows, in six minutes
