@@ -57,9 +57,15 @@ async def serve_asyncpg(blocks: ExitStack) -> None:
     await engine.dispose()
 
 
+async def serve_in_one_task() -> None:
+    """A lock's block must end in the task that has begun it."""
+    with ExitStack() as blocks:
+        await serve_asyncpg(blocks)
+
+
 if __name__ == "__main__":
-    with ExitStack() as stack:
-        if DRIVER == "asyncpg":
-            asyncio.run(serve_asyncpg(stack))
-        else:
+    if DRIVER == "asyncpg":
+        asyncio.run(serve_in_one_task())
+    else:
+        with ExitStack() as stack:
             serve_blocking(stack)
