@@ -159,7 +159,7 @@ chaos: ## Inject faults into running clients and servers, and check their histor
 	@tools/install-dependencies test
 	cargo test $(TEST_FEATURES) --test chaos -- --nocapture --test-threads 1
 
-bench: ## Measure the speed of leases and fenced writes beside peers, in 40 minutes (ROUNDS=1 SECONDS=1 for a trial)
+bench: ## Measure the speed of leases and fenced writes beside peers, in 50 minutes (ROUNDS=1 SECONDS=1 for a trial)
 	@tools/install-dependencies bench
 	@cargo bench --profile dist --features mimalloc --bench speed
 	@echo
