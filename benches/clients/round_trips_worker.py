@@ -6,7 +6,7 @@ import asyncio
 import os
 import sys
 import uuid
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 from typing import Any
 
 from sqlalchemy import create_engine
@@ -25,25 +25,26 @@ FOR_POOLERS: dict[str, dict[str, Any]] = {
 SETTINGS = FOR_POOLERS[DRIVER] if os.environ.get("POOLED") else {}
 
 
-def serve_blocking(blocks: ExitStack) -> None:
+def serve_blocking() -> None:
     engine = create_engine(URL, connect_args=SETTINGS)
     locks = fencegate.Client(engine)
-    connection: Any = blocks.enter_context(engine.connect()).connection.driver_connection
-    for order in map(str.strip, sys.stdin):
-        if order == "lock":
-            blocks.enter_context(locks.lock(uuid.uuid4().hex, ttl=600))
-        else:
-            connection.autocommit = order == "statement"
-            connection.cursor().execute(UPDATE)
-            connection.commit()
-        print("done", flush=True)
+    with engine.connect() as pooled, ExitStack() as blocks:
+        connection: Any = pooled.connection.driver_connection
+        for order in map(str.strip, sys.stdin):
+            if order == "lock":
+                blocks.enter_context(locks.lock(uuid.uuid4().hex, ttl=600))
+            else:
+                connection.autocommit = order == "statement"
+                connection.cursor().execute(UPDATE)
+                connection.commit()
+            print("done", flush=True)
 
 
-async def serve_asyncpg(blocks: ExitStack) -> None:
+async def serve_asyncpg() -> None:
     names = {"prepared_statement_name_func": lambda: f"bench_{uuid.uuid4().hex}"}
     engine = create_async_engine(URL, connect_args=SETTINGS | names)
     locks = fencegate.Client(engine)
-    async with engine.connect() as pooled:
+    async with engine.connect() as pooled, AsyncExitStack() as blocks:
         connection: Any = (await pooled.get_raw_connection()).driver_connection
         for order in map(str.strip, sys.stdin):
             if order == "lock":
@@ -57,15 +58,8 @@ async def serve_asyncpg(blocks: ExitStack) -> None:
     await engine.dispose()
 
 
-async def serve_in_one_task() -> None:
-    """A lock's block must end in the task that has begun it."""
-    with ExitStack() as blocks:
-        await serve_asyncpg(blocks)
-
-
 if __name__ == "__main__":
     if DRIVER == "asyncpg":
-        asyncio.run(serve_in_one_task())
+        asyncio.run(serve_asyncpg())
     else:
-        with ExitStack() as stack:
-            serve_blocking(stack)
+        serve_blocking()
