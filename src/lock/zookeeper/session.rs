@@ -29,6 +29,7 @@ use crate::{
     database::DatabaseId,
     lock::{
         LockRequest, admission,
+        cleanup_limit::CleanupLimit,
         slow_servers::{find_faster_connection, in_time},
     },
     name::FenceName,
@@ -80,6 +81,7 @@ pub(super) struct Session {
     /// Bytes of paths that may still be created, and those that this value and its clones have reserved.
     free_znode_bytes: Arc<Semaphore>,
     _reservation: Option<Arc<OwnedSemaphorePermit>>,
+    cleanups: CleanupLimit,
     stand_in: watch::Receiver<Option<Session>>,
     /// The runtime that serves the connection, and a task that ends with it. The task renews the
     /// certificates, and probes the session.
@@ -196,6 +198,7 @@ impl Session {
             free_watch_bytes: Arc::new(Semaphore::new(MAX_WATCHED_BYTES)),
             free_znode_bytes: Arc::new(Semaphore::new(MAX_ZNODE_BYTES)),
             _reservation: None,
+            cleanups: CleanupLimit::new(),
             stand_in,
             runtime_probe: Arc::new(AbortOnDropHandle::new(runtime.spawn(background))),
             runtime,
@@ -484,7 +487,8 @@ impl Session {
                 None => Ok(()),
             }
         };
-        background_release::retry_until(fence, Moment::now() + Duration::MAX, delete).await;
+        let attempt = || self.cleanups.run(delete());
+        background_release::retry_until(fence, Moment::now() + Duration::MAX, attempt).await;
     }
 }
 
