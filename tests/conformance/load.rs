@@ -228,7 +228,9 @@ async fn etcd() -> Service {
 
 #[cfg(feature = "zookeeper")]
 async fn zookeeper() -> Service {
-    let server = support::ZooKeeper::start().await;
+    // Most holders of these tests do not renew, and a lock cannot outlast its session.
+    let server = support::ZooKeeper::builder().set("maxSessionTimeout", LONG_TTL.as_millis());
+    let server = server.start().await;
     with_logins("zookeeper", vec![server.endpoint()], server).await
 }
 
