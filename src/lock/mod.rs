@@ -17,8 +17,6 @@
 pub(crate) mod admission;
 #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "redis"))]
 mod certificates;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
-mod cleanup_limit;
 #[cfg(feature = "etcd")]
 pub mod etcd;
 #[cfg(feature = "redis")]

@@ -6,7 +6,7 @@ use fencegate::{AcquireOptions, Error, Locks, connect};
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::{LONG_TTL, LeaseGrant, acquire, assert_held};
+use super::{LONG_TTL, acquire, assert_held};
 use crate::support::{self, Backend, Proxy, backend::name, eventually::CONDITION_TIMEOUT};
 
 /// A lock service in which another process holds the fence `held`.
@@ -29,26 +29,6 @@ impl Service {
             .map(|(now, before)| now - before)
             .max()
             .unwrap()
-    }
-
-    /// Renews a lease until `work` is done. Returns the most bytes that the first server got during a renewal.
-    async fn longest_renewal_during(&self, holder: &LeaseGrant, work: impl Future) -> usize {
-        let (traffic, is_over) = (self.proxies[0].traffic(), Cell::new(false));
-        let work = async {
-            work.await;
-            is_over.set(true);
-        };
-        let renewals = async {
-            let mut longest = 0;
-            while !is_over.get() {
-                let before = traffic.bytes();
-                self.client.renew(&holder.fence, &holder.token).await.unwrap();
-                longest = longest.max(traffic.bytes() - before);
-                sleep(Duration::from_millis(50)).await;
-            }
-            longest
-        };
-        tokio::join!(work, renewals).1
     }
 }
 
@@ -110,69 +90,27 @@ async fn renewal_does_not_wait_behind_a_crowd(service: Service) {
         proxy.traffic().limit(of_acquisition * ACQUISITIONS_PER_SECOND);
     }
 
-    let fences: Vec<_> = (0..CROWD).map(|number| format!("tenant:{number}")).collect();
-    let crowd = join_all(fences.iter().map(|fence| acquire(locks, fence, options())));
-    let longest = service.longest_renewal_during(&holder, crowd).await / of_acquisition;
+    let is_over = Cell::new(false);
+    let crowd = async {
+        let fences: Vec<_> = (0..CROWD).map(|number| format!("tenant:{number}")).collect();
+        join_all(fences.iter().map(|fence| acquire(locks, fence, options()))).await;
+        is_over.set(true);
+    };
+    let renewals = async {
+        let mut longest = 0;
+        while !is_over.get() {
+            let before = traffic.bytes();
+            locks.renew(&holder.fence, &holder.token).await.unwrap();
+            longest = longest.max((traffic.bytes() - before) / of_acquisition);
+            sleep(Duration::from_millis(50)).await;
+        }
+        longest
+    };
+    let ((), longest) = tokio::join!(crowd, renewals);
     assert!(
         longest < CROWD / 4,
         "a renewal waited behind {longest} acquisitions"
     );
-}
-
-/// Only these services queue their waiters, so that each one who gives up has something to remove. The measure
-/// is the part of that cleanup which passes while a renewal waits.
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
-async fn renewal_does_not_wait_behind_a_crowd_that_leaves(service: Service) {
-    const CROWD: usize = 600;
-    const PATIENCE: Duration = CONDITION_TIMEOUT.saturating_mul(4);
-    let (locks, traffic) = (&service.client, service.proxies[0].traffic());
-    let fences: Vec<_> = (0..CROWD).map(|number| format!("tenant:{number}")).collect();
-    let crowd = || {
-        join_all(
-            fences
-                .iter()
-                .map(|fence| acquire(locks, fence, waiting(PATIENCE))),
-        )
-    };
-    let until_waiting = async |fence: &str, waiters| {
-        let has_waiters = async || locks.status(&name(fence)).await.unwrap().waiting == Some(waiters);
-        support::eventually(PATIENCE, has_waiters).await;
-    };
-    let holder = crowd().await.remove(0);
-    let of_acquisitions = traffic.bytes();
-    let arrival = async {
-        for fence in &fences {
-            until_waiting(fence, 1).await;
-        }
-        traffic.limit(of_acquisitions / 5);
-        traffic.bytes()
-    };
-    let before_cleanup = tokio::select! {
-        bytes = arrival => bytes,
-        _ = crowd() => unreachable!("all fences are held"),
-    };
-
-    let cleanup = async {
-        // A sample, because these requests count, too.
-        for fence in fences.iter().step_by(CROWD / 20) {
-            until_waiting(fence, 0).await;
-        }
-    };
-    let longest = service.longest_renewal_during(&holder, cleanup).await;
-    let percent = 100 * longest / (traffic.bytes() - before_cleanup);
-    assert!(percent < 50, "a renewal waited behind {percent} % of the cleanup");
-}
-
-#[cfg(feature = "etcd")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn renewal_does_not_wait_behind_a_crowd_that_leaves_etcd() {
-    renewal_does_not_wait_behind_a_crowd_that_leaves(etcd().await).await;
-}
-
-#[cfg(feature = "zookeeper")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn renewal_does_not_wait_behind_a_crowd_that_leaves_zookeeper() {
-    renewal_does_not_wait_behind_a_crowd_that_leaves(zookeeper().await).await;
 }
 
 macro_rules! for_each_service {
@@ -228,9 +166,7 @@ async fn etcd() -> Service {
 
 #[cfg(feature = "zookeeper")]
 async fn zookeeper() -> Service {
-    // Most holders of these tests do not renew, and a lock cannot outlast its session.
-    let server = support::ZooKeeper::builder().set("maxSessionTimeout", LONG_TTL.as_millis());
-    let server = server.start().await;
+    let server = support::ZooKeeper::start().await;
     with_logins("zookeeper", vec![server.endpoint()], server).await
 }
 

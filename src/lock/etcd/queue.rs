@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{EtcdLocks, connection::EtcdConnection, held_error, session::EtcdSession};
 use crate::{
-    background_release::UndoGuard,
+    background_release::{self, UndoGuard},
     batches::Priority,
     clock::Moment,
     database::DatabaseId,
@@ -109,6 +109,9 @@ impl EtcdLocks {
     }
 
     /// Waits until `key` is the first one. Returns `false` if its session has ended.
+    ///
+    /// # Cancel safety
+    /// Yes: unless this returns `true`, the key leaves the queue, and the caller must not use the session again.
     pub(super) async fn wait_in_queue(
         &self,
         request: &LockRequest,
@@ -119,12 +122,13 @@ impl EtcdLocks {
         let mut watched: Option<(Vec<u8>, WatchStream)> = None;
         let long_wait = Moment::now() + LONG_WAIT;
         let mut short_session = None;
+        let mut leave = self.leave_on_drop(&request.fence, key, *session, None);
         loop {
             admission::take_turn().await?;
             if !self.sessions.refresh(session).await? {
                 return Ok(false);
             }
-            if let Some((short, _)) = &mut short_session
+            if let Some(short) = &mut short_session
                 && !self.sessions.refresh(short).await?
             {
                 return Ok(false);
@@ -134,13 +138,16 @@ impl EtcdLocks {
                 if short_session.is_none() {
                     return Ok(false);
                 }
+                leave.disarm();
+                leave = self.leave_on_drop(&request.fence, key, *session, short_session);
             }
             let (exists, previous) = self.read_position(&request.fence, key).await?;
             if !exists {
                 return Ok(false);
             }
             let Some(previous) = previous else {
-                let Some((short, revoke)) = short_session else {
+                let Some(short) = short_session else {
+                    leave.disarm();
                     return Ok(true);
                 };
                 let attach = key.attach(short.lease, key.lease);
@@ -149,16 +156,14 @@ impl EtcdLocks {
                 let is_attached =
                     answer.succeeded() || read_key(&answer).is_some_and(|found| found.lease == key.lease);
                 if is_attached {
-                    revoke.disarm();
+                    leave.disarm();
                     self.sessions.keep(short);
                 }
                 return Ok(is_attached);
             };
             if give_up.has_passed() {
-                let attached = short_session
-                    .as_ref()
-                    .map_or(session.lease, |(short, _)| short.lease);
-                self.sessions.revoke(attached).await?;
+                self.leave(&request.fence, key, *session, short_session).await?;
+                leave.disarm();
                 let status = self.status(&request.fence).await?;
                 return Err(held_error(request, status.holder));
             }
@@ -167,7 +172,7 @@ impl EtcdLocks {
                     let pause = match &short_session {
                         None if session.term.ttl > WAITING_TTL => long_wait.remaining(),
                         None => until_shared_poll(session.term),
-                        Some((short, _)) => until_shared_poll(short.term),
+                        Some(short) => until_shared_poll(short.term),
                     };
                     let pause = give_up.remaining().min(pause);
                     admission::give_up_turn();
@@ -179,6 +184,43 @@ impl EtcdLocks {
                 _ => watched = Some((previous.key.clone(), self.watch(&previous.key).await?)),
             }
         }
+    }
+
+    /// Removes a waiting key, which is attached to the short session if it has one.
+    async fn leave(
+        &self,
+        fence: &FenceName,
+        key: &QueueKey,
+        session: EtcdSession,
+        short_session: Option<EtcdSession>,
+    ) -> Result<(), Error> {
+        let attached = short_session.unwrap_or(session);
+        let is_deleted = self.delete_if_attached(fence, key, &attached).await?;
+        for session in short_session.into_iter().chain([session]) {
+            if is_deleted {
+                self.sessions.keep(session);
+            } else {
+                // The key may have moved to the other session. If it was adopted instead, it keeps the name that
+                // this session would give to its next key.
+                self.sessions.revoke(session.lease).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a guard that [removes a waiting key](Self::leave) on drop, unless it is disarmed.
+    fn leave_on_drop(
+        &self,
+        fence: &FenceName,
+        key: &QueueKey,
+        session: EtcdSession,
+        short_session: Option<EtcdSession>,
+    ) -> UndoGuard<impl Future<Output = ()> + Send + use<>> {
+        let (locks, fence, key) = (self.clone(), fence.clone(), key.clone());
+        UndoGuard::new(async move {
+            let leave = || locks.leave(&fence, &key, session, short_session);
+            background_release::retry_until(&fence, Moment::now() + session.term.ttl, leave).await;
+        })
     }
 
     /// Returns whether a key is still in the queue, and the key before it.
@@ -200,12 +242,12 @@ impl EtcdLocks {
         Ok((exists, earlier.take_kvs().pop().map(QueueKey::from)))
     }
 
-    /// Attaches a waiting key to a short session. Returns that session and what revokes it, or `None` if the key may have its old one still.
+    /// Attaches a waiting key to a short session. Returns that session, or `None` if the key may have its old one still.
     async fn attach_to_short_session(
         &self,
         fence: &FenceName,
         key: &QueueKey,
-    ) -> Result<Option<(EtcdSession, UndoGuard<impl Future<Output = ()> + Send + use<>>)>, Error> {
+    ) -> Result<Option<EtcdSession>, Error> {
         let short = self.sessions.take(WAITING_TTL).await?;
         let revoke = self.revoke_on_drop(fence, &short);
         // Sent once: a late duplicate would attach the holder's key to this session.
@@ -213,8 +255,11 @@ impl EtcdLocks {
             .client
             .write_once(fence, key.attach(key.lease, short.lease), Priority::Acquisition)
             .await;
-        let is_attached = attached.is_ok_and(|written| written.answer.succeeded());
-        Ok(is_attached.then_some((short, revoke)))
+        if !attached.is_ok_and(|written| written.answer.succeeded()) {
+            return Ok(None);
+        }
+        revoke.disarm();
+        Ok(Some(short))
     }
 
     /// Watches a key from now on. A watch from an earlier revision gets its events up to 100 ms late.

@@ -7,13 +7,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 
 use super::{client::EtcdClient, connection::EtcdConnection, errors::is_lease_not_found};
-use crate::{
-    background_release,
-    clock::Moment,
-    error::Error,
-    lock::{Term, cleanup_limit::CleanupLimit},
-    name::FenceName,
-};
+use crate::{background_release, clock::Moment, error::Error, lock::Term, name::FenceName};
 
 /// Minimum part of its TTL that a session has left when it begins to serve a lock.
 const MIN_FRESH_PART: f64 = 0.85;
@@ -23,7 +17,6 @@ const MIN_FRESH_PART: f64 = 0.85;
 pub(super) struct SpareSessions {
     client: Arc<EtcdClient>,
     spare: Arc<Mutex<HashMap<i64, Vec<EtcdSession>>>>,
-    cleanups: CleanupLimit,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +34,6 @@ impl SpareSessions {
         Self {
             client,
             spare: Arc::default(),
-            cleanups: CleanupLimit::new(),
         }
     }
 
@@ -124,8 +116,7 @@ impl SpareSessions {
 
     /// Revokes an etcd lease, and retries until it has expired.
     pub(super) async fn revoke_with_retries(self, fence: FenceName, lease: i64, ttl: Duration) {
-        let attempt = || self.cleanups.run(self.revoke(lease));
-        background_release::retry_until(&fence, Moment::now() + ttl, attempt).await;
+        background_release::retry_until(&fence, Moment::now() + ttl, || self.revoke(lease)).await;
     }
 }
 

@@ -29,7 +29,6 @@ use crate::{
     database::DatabaseId,
     lock::{
         LockRequest, admission,
-        cleanup_limit::CleanupLimit,
         slow_servers::{find_faster_connection, in_time},
     },
     name::FenceName,
@@ -81,7 +80,6 @@ pub(super) struct Session {
     /// Bytes of paths that may still be created, and those that this value and its clones have reserved.
     free_znode_bytes: Arc<Semaphore>,
     _reservation: Option<Arc<OwnedSemaphorePermit>>,
-    cleanups: CleanupLimit,
     stand_in: watch::Receiver<Option<Session>>,
     /// The runtime that serves the connection, and a task that ends with it. The task renews the
     /// certificates, and probes the session.
@@ -198,7 +196,6 @@ impl Session {
             free_watch_bytes: Arc::new(Semaphore::new(MAX_WATCHED_BYTES)),
             free_znode_bytes: Arc::new(Semaphore::new(MAX_ZNODE_BYTES)),
             _reservation: None,
-            cleanups: CleanupLimit::new(),
             stand_in,
             runtime_probe: Arc::new(AbortOnDropHandle::new(runtime.spawn(background))),
             runtime,
@@ -487,8 +484,7 @@ impl Session {
                 None => Ok(()),
             }
         };
-        let attempt = || self.cleanups.run(delete());
-        background_release::retry_until(fence, Moment::now() + Duration::MAX, attempt).await;
+        background_release::retry_until(fence, Moment::now() + Duration::MAX, delete).await;
     }
 }
 

@@ -6,6 +6,7 @@ mod costs;
 mod hanging_member;
 mod learner;
 mod leases;
+mod leaving;
 mod load_balancer;
 mod overload;
 mod queue;

@@ -1,0 +1,104 @@
+//! Waiters that leave the queue, because their caller has gone or their wait is over.
+
+use fencegate::{Error, internal::lock::LockService};
+use futures::future::join_all;
+
+use super::*;
+use crate::support::Proxy;
+
+/// Returns the keys of all fences, and the revision of the cluster.
+async fn all_keys(client: &mut Client) -> (Vec<KeyValue>, i64) {
+    let all = GetOptions::new().with_prefix();
+    let mut answer = client.get("fencegate/locks/", Some(all)).await.unwrap();
+    (answer.take_kvs(), answer.header().unwrap().revision())
+}
+
+async fn until_all_keys(client: &mut Client, number: usize) {
+    eventually(CONDITION_TIMEOUT, async || {
+        all_keys(client).await.0.len() == number
+    })
+    .await;
+}
+
+/// Waits until this many keys have moved to a short lease. Nothing else changes a waiter's key.
+async fn until_moved(client: &mut Client, number: usize) {
+    eventually(CONDITION_TIMEOUT, async || {
+        let (keys, _) = all_keys(client).await;
+        keys.iter().filter(|key| key.version() > 1).count() == number
+    })
+    .await;
+}
+
+/// A write for each waiter would delay renewals. If those writes were paced, the keys would block free fences.
+#[tokio::test]
+async fn crowd_leaves_in_a_few_writes() {
+    const CROWD: usize = 200;
+    let server = Etcd::start().await;
+    let (locks, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
+    let acquire = async |number: usize, mut request: LockRequest| {
+        request.fence = format!("f{number}").parse().unwrap();
+        locks.acquire(&request).await.unwrap();
+    };
+    join_all((0..CROWD).map(|number| acquire(number, once()))).await;
+    let crowd = (0..CROWD).map(|number| {
+        let mut request = waiting();
+        // Only the longer TTL makes a key move.
+        request.ttl = Duration::from_secs([30, 600][number % 2]);
+        request.wait = 4 * CONDITION_TIMEOUT;
+        acquire(number, request)
+    });
+    let arrival = async {
+        until_all_keys(&mut client, 2 * CROWD).await;
+        until_moved(&mut client, CROWD / 2).await;
+        // The waiters get the responses to these moves.
+        locks.acquire(&once()).await.unwrap();
+        all_keys(&mut client).await.1
+    };
+    let before = tokio::select! {
+        revision = arrival => revision,
+        _ = join_all(crowd) => unreachable!("all fences are held"),
+    };
+
+    until_all_keys(&mut client, CROWD + 1).await;
+    let writes = all_keys(&mut client).await.1 - before;
+    assert!(writes < CROWD as i64 / 4, "the crowd left in {writes} writes");
+}
+
+#[tokio::test]
+async fn waits_that_time_out_share_a_lease() {
+    let server = Etcd::start().await;
+    let (locks, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
+    locks.acquire(&once()).await.unwrap();
+    for _ in 0..5 {
+        let mut request = waiting();
+        request.wait = Duration::from_millis(20);
+        assert!(matches!(locks.acquire(&request).await, Err(Error::Held { .. })));
+        assert_eq!(keys(&mut client).await.len(), 1);
+    }
+    // The holder's and the waiters'. On a slow machine, there is a short one, too.
+    let leases = lease_count(&mut client).await;
+    assert!((2..=3).contains(&leases), "{leases} leases");
+}
+
+/// The waiter is first, and its key is on the way from the short lease back to the long one.
+#[tokio::test]
+async fn waiter_that_leaves_while_its_key_moves_blocks_nobody() {
+    let server = Etcd::start().await;
+    let proxy = Proxy::start(server.endpoint()).await;
+    let (holder, waiter) = (connect(server.endpoint()).await, connect(proxy.addr()).await);
+    let (held, request, mut client) = (once(), waiting(), plain_client(&server).await);
+    holder.acquire(&held).await.unwrap();
+    let handover = async {
+        until_moved(&mut client, 1).await;
+        // No other request names the key that often.
+        proxy.pause_at_request(|bytes| bytes.windows(8).filter(|part| part == b"locks/f/").count() == 4);
+        holder.release(&held.fence, &held.owner).await.unwrap();
+        proxy.until_faults_fired().await;
+    };
+    tokio::select! {
+        () = handover => {}
+        _ = waiter.acquire(&request) => unreachable!("the move is held back"),
+    }
+    proxy.resume();
+    until_keys(&mut client, 0).await;
+}
