@@ -230,12 +230,17 @@ fn write_once(client: &HttpClient, token: &str, gateway: usize, i: usize) -> (Ht
     (with_key(request, &key), key)
 }
 
+/// Each minute, the gateway also commits its deletion of expired keys. That message ends in `; commit; begin`.
+fn is_commit_of_a_request(bytes: &[u8]) -> bool {
+    bytes.ends_with(b"; commit\0")
+}
+
 /// Loses the answers to commits, and repeats the requests.
 async fn cut_commits(gateway: usize, client: &HttpClient, proxy: &Proxy, database: &PgPool, token: &str) {
     let counter = format!("{gateway}/counter");
     client.put("a", &counter, token, "{}").await.expect(201);
     for i in 0..CONNECTION_CUTS {
-        let cut = proxy.cut_on_request(|bytes| bytes.windows(8).any(|window| window == b"; commit"));
+        let cut = proxy.cut_on_request(is_commit_of_a_request);
         let (request, record) = write_once(client, token, gateway, i);
         request.await.problem(503, "outcome-unknown");
         let cut = tokio::time::timeout(CONDITION_TIMEOUT, cut).await;
