@@ -80,7 +80,7 @@ async fn waits_that_time_out_share_a_lease() {
     assert!((2..=3).contains(&leases), "{leases} leases");
 }
 
-/// The waiter is first, and its key is on the way from the short lease back to the long one.
+/// The waiter is first, and leaves before it has seen that its key is back on the long lease.
 #[tokio::test]
 async fn waiter_that_leaves_while_its_key_moves_blocks_nobody() {
     let server = Etcd::start().await;
@@ -95,10 +95,16 @@ async fn waiter_that_leaves_while_its_key_moves_blocks_nobody() {
         holder.release(&held.fence, &held.owner).await.unwrap();
         proxy.until_faults_fired().await;
     };
+    let mut acquisition = waiter.acquire(&request);
     tokio::select! {
         () = handover => {}
-        _ = waiter.acquire(&request) => unreachable!("the move is held back"),
+        _ = &mut acquisition => unreachable!("the move is held back"),
     }
     proxy.resume();
+    eventually(CONDITION_TIMEOUT, async || {
+        keys(&mut client).await[0].version() == 3
+    })
+    .await;
+    drop(acquisition);
     until_keys(&mut client, 0).await;
 }
