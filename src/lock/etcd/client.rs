@@ -55,6 +55,11 @@ const HEDGE_INTERVAL: Duration = Duration::from_millis(200);
 /// How many batches of writes are sent at the same time. etcd writes them to its disk together where it can.
 const PARALLEL_BATCHES: usize = 4;
 
+/// The same for waiters that leave. Their keys can block free fences, so 4,000 must fit into one round trip.
+const PARALLEL_DEPARTURE_BATCHES: usize = 64;
+
+type Writes = Batches<Txn, Result<Written, EtcdError>>;
+
 /// Connections to the members of a cluster.
 pub(super) struct EtcdClient {
     pub(super) address: EtcdUrl,
@@ -62,7 +67,8 @@ pub(super) struct EtcdClient {
     /// Index of the member that gets the requests, modulo their number.
     preferred: AtomicUsize,
     next_hedge: Mutex<Moment>,
-    writes: Batches<Txn, Result<Written, EtcdError>>,
+    writes: Writes,
+    departures: Writes,
     certificates: Option<Arc<Certificates>>,
     pub(super) last_failure: LastFailure,
 }
@@ -96,6 +102,7 @@ impl EtcdClient {
             preferred: AtomicUsize::new(random as usize),
             next_hedge: Mutex::new(Moment::now()),
             writes: Batches::new(PARALLEL_BATCHES),
+            departures: Batches::new(PARALLEL_DEPARTURE_BATCHES),
             certificates,
             last_failure: LastFailure::default(),
         })
@@ -109,21 +116,39 @@ impl EtcdClient {
         txn: Txn,
         priority: Priority,
     ) -> Result<Written, EtcdError> {
-        let client = self.clone();
-        let written = self
-            .writes
-            .send(Some(fence.as_str()), priority, txn, move |txns| {
-                let client = client.clone();
-                async move { client.write_batch(txns).await }
-            });
-        let written = in_time(written).await?;
-        written.ok_or_else(|| io::Error::other("the task that sends batches has ended"))?
+        self.write_with(&self.writes, fence, txn, priority).await
     }
 
     /// Sends a holder's transaction until it is answered. etcd may execute it several times.
     pub(super) async fn write(self: &Arc<Self>, fence: &FenceName, txn: Txn) -> Result<Written, Error> {
         self.repeat(|| self.write_once(fence, txn.clone(), Priority::Holder))
             .await
+    }
+
+    /// As [`Self::write`], for a waiter that leaves its queue.
+    pub(super) async fn write_departure(
+        self: &Arc<Self>,
+        fence: &FenceName,
+        txn: Txn,
+    ) -> Result<Written, Error> {
+        self.repeat(|| self.write_with(&self.departures, fence, txn.clone(), Priority::Holder))
+            .await
+    }
+
+    async fn write_with(
+        self: &Arc<Self>,
+        others: &Writes,
+        fence: &FenceName,
+        txn: Txn,
+        priority: Priority,
+    ) -> Result<Written, EtcdError> {
+        let client = self.clone();
+        let written = others.send(Some(fence.as_str()), priority, txn, move |txns| {
+            let client = client.clone();
+            async move { client.write_batch(txns).await }
+        });
+        let written = in_time(written).await?;
+        written.ok_or_else(|| io::Error::other("the task that sends batches has ended"))?
     }
 
     async fn write_batch(&self, txns: Vec<Txn>) -> Vec<Result<Written, EtcdError>> {

@@ -194,8 +194,8 @@ impl EtcdLocks {
         session: EtcdSession,
         short_session: Option<EtcdSession>,
     ) -> Result<(), Error> {
-        let attached = short_session.unwrap_or(session);
-        let is_deleted = self.delete_if_attached(fence, key, &attached).await?;
+        let txn = key.delete_if_attached(short_session.unwrap_or(session).lease);
+        let is_deleted = self.client.write_departure(fence, txn).await?.answer.succeeded();
         for session in short_session.into_iter().chain([session]) {
             if is_deleted {
                 self.sessions.keep(session);
@@ -307,8 +307,15 @@ impl QueueKey {
         Compare::create_revision(self.key.clone(), CompareOp::Equal, self.create_revision)
     }
 
-    pub(super) fn has_lease(&self, lease: i64) -> Compare {
+    fn has_lease(&self, lease: i64) -> Compare {
         Compare::lease(self.key.clone(), CompareOp::Equal, lease)
+    }
+
+    /// Deletes the key unless it has moved to another lease.
+    pub(super) fn delete_if_attached(&self, lease: i64) -> Txn {
+        Txn::new()
+            .when([self.exists(), self.has_lease(lease)])
+            .and_then([TxnOp::delete(self.key.clone(), None)])
     }
 
     /// Attaches the key to another lease if it still has the first one, and reads it otherwise.

@@ -1,6 +1,9 @@
-//! Waiters that leave the queue, because their caller has gone or their wait is over.
+//! Waiters that leave the queue: their caller has gone, their wait is over, or another process removes them.
 
-use fencegate::{Error, internal::lock::LockService};
+use fencegate::{
+    Error,
+    internal::lock::{LockService, LockServiceAdmin},
+};
 use futures::future::join_all;
 
 use super::*;
@@ -13,11 +16,8 @@ async fn all_keys(client: &mut Client) -> (Vec<KeyValue>, i64) {
     (answer.take_kvs(), answer.header().unwrap().revision())
 }
 
-async fn until_all_keys(client: &mut Client, number: usize) {
-    eventually(CONDITION_TIMEOUT, async || {
-        all_keys(client).await.0.len() == number
-    })
-    .await;
+async fn until_all_keys(client: &mut Client, number: usize, limit: Duration) {
+    eventually(limit, async || all_keys(client).await.0.len() == number).await;
 }
 
 /// Waits until this many keys have moved to a short lease. Nothing else changes a waiter's key.
@@ -29,12 +29,18 @@ async fn until_moved(client: &mut Client, number: usize) {
     .await;
 }
 
-/// A write for each waiter would delay renewals. If those writes were paced, the keys would block free fences.
+/// Returns how often a request names the fence's queue, or a key in it.
+fn count_keys(bytes: &[u8]) -> usize {
+    bytes.windows(8).filter(|part| part == b"locks/f/").count()
+}
+
+/// A write for each waiter would delay renewals. If the writes took turns, the keys would block free fences.
 #[tokio::test]
-async fn crowd_leaves_in_a_few_writes() {
-    const CROWD: usize = 200;
+async fn crowd_leaves_in_a_few_writes_and_one_round_trip() {
+    const CROWD: usize = 300;
     let server = Etcd::start().await;
-    let (locks, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
+    let proxy = Proxy::start(server.endpoint()).await;
+    let (locks, mut client) = (connect(proxy.addr()).await, plain_client(&server).await);
     let acquire = async |number: usize, mut request: LockRequest| {
         request.fence = format!("f{number}").parse().unwrap();
         locks.acquire(&request).await.unwrap();
@@ -48,18 +54,21 @@ async fn crowd_leaves_in_a_few_writes() {
         acquire(number, request)
     });
     let arrival = async {
-        until_all_keys(&mut client, 2 * CROWD).await;
+        until_all_keys(&mut client, 2 * CROWD, CONDITION_TIMEOUT).await;
         until_moved(&mut client, CROWD / 2).await;
         // The waiters get the responses to these moves.
         locks.acquire(&once()).await.unwrap();
-        all_keys(&mut client).await.1
+        let (_, revision) = all_keys(&mut client).await;
+        proxy.pause_replies();
+        revision
     };
     let before = tokio::select! {
         revision = arrival => revision,
         _ = join_all(crowd) => unreachable!("all fences are held"),
     };
 
-    until_all_keys(&mut client, CROWD + 1).await;
+    // After ten seconds, writes without a response time out and make room for others.
+    until_all_keys(&mut client, CROWD + 1, Duration::from_secs(9)).await;
     let writes = all_keys(&mut client).await.1 - before;
     assert!(writes < CROWD as i64 / 4, "the crowd left in {writes} writes");
 }
@@ -91,7 +100,7 @@ async fn waiter_that_leaves_while_its_key_moves_blocks_nobody() {
     let handover = async {
         until_moved(&mut client, 1).await;
         // No other request names the key that often.
-        proxy.pause_at_request(|bytes| bytes.windows(8).filter(|part| part == b"locks/f/").count() == 4);
+        proxy.pause_at_request(|bytes| count_keys(bytes) == 4);
         holder.release(&held.fence, &held.owner).await.unwrap();
         proxy.until_faults_fired().await;
     };
@@ -107,4 +116,38 @@ async fn waiter_that_leaves_while_its_key_moves_blocks_nobody() {
     .await;
     drop(acquisition);
     until_keys(&mut client, 0).await;
+}
+
+/// The forced release reads the key on its short lease. Before it deletes the key, that lease serves another lock.
+#[tokio::test]
+async fn forced_release_of_a_key_that_moves_ends_no_other_lock() {
+    let server = Etcd::start().await;
+    let proxy = Proxy::start(server.endpoint()).await;
+    let (locks, operator) = (connect(server.endpoint()).await, connect(proxy.addr()).await);
+    let (holder, mut client) = (connect(server.endpoint()).await, plain_client(&server).await);
+    let (held, request, mut other) = (once(), waiting(), once());
+    (other.fence, other.ttl) = ("other".parse().unwrap(), Duration::from_secs(30));
+    holder.acquire(&held).await.unwrap();
+    let mut acquisition = locks.acquire(&request);
+    tokio::select! {
+        () = until_moved(&mut client, 1) => {}
+        _ = &mut acquisition => unreachable!("the fence is held"),
+    }
+    holder.release(&held.fence, &held.owner).await.unwrap();
+    let short_lease = keys(&mut client).await[0].lease();
+
+    proxy.pause_at_request(|bytes| count_keys(bytes) > 1);
+    let meanwhile = async {
+        proxy.until_faults_fired().await;
+        acquisition.await.unwrap();
+        locks.acquire(&other).await.unwrap();
+        assert_eq!(all_keys(&mut client).await.0[1].lease(), short_lease);
+        proxy.resume();
+    };
+    let (released, ()) = tokio::join!(operator.force_release(&held.fence, &held.database), meanwhile);
+    released.unwrap();
+    // A revocation would follow in the background.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert!(keys(&mut client).await.is_empty());
+    locks.renew(&other.fence, &other.owner).await.unwrap();
 }
