@@ -1,6 +1,7 @@
 //! A Postgres server for each test. It starts on a copy of a prepared data folder, which takes a fraction of
 //! a second.
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -212,7 +213,12 @@ impl Postgres {
         self.process.kill9();
         // The kernel keeps a killed server's segment until the next start, which may never come.
         if let Some(segment) = segment {
-            let _ = Command::new("ipcrm").args(["-m", &segment]).output();
+            let mut remove = Command::new("ipcrm");
+            // As its owner, because the tests lack root's capabilities.
+            if let Some((uid, gid)) = other_user() {
+                remove.uid(uid).gid(gid);
+            }
+            let _ = remove.args(["-m", &segment]).output();
         }
     }
 

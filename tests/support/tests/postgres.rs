@@ -52,6 +52,26 @@ async fn kill_9_ends_backends_that_are_busy_or_stopped() {
     server.restart().await;
 }
 
+/// The kernel allows 4,096 segments. After a few runs that leave theirs behind, no Postgres could start.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn kill_9_leaves_no_shared_memory() {
+    use crate::support::{eventually, eventually::CONDITION_TIMEOUT};
+
+    let mut server = Postgres::start().await;
+    let pid_file = std::fs::read_to_string(server.data().join("postmaster.pid")).unwrap();
+    let key_and_id: Vec<_> = pid_file.lines().nth(6).unwrap().split_whitespace().collect();
+    let exists = || {
+        let segments = std::fs::read_to_string("/proc/sysvipc/shm").unwrap();
+        segments
+            .lines()
+            .any(|line| line.split_whitespace().nth(1) == Some(key_and_id[1]))
+    };
+    assert!(exists());
+    server.kill9();
+    eventually(CONDITION_TIMEOUT, async || !exists()).await;
+}
+
 #[tokio::test]
 async fn new_database_is_empty_and_separate() {
     let server = Postgres::start().await;
