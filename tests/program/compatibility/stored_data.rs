@@ -2,7 +2,7 @@
 
 use super::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
-    V0_1_10, V0_1_11, V0_1_12,
+    V0_1_10, V0_1_11, V0_1_12, V0_1_13,
 };
 use crate::{
     support::{Postgres, Session},
@@ -58,6 +58,7 @@ fn sqlite_file_is_opened() {
         (V0_1_10, [1798889503241006, 1798889503264922]),
         (V0_1_11, [1798935514086273, 1798935514096864]),
         (V0_1_12, [1799001429792211, 1799001429798200]),
+        (V0_1_13, [1799077179806539, 1799077179855806]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -138,6 +139,11 @@ async fn twelfth_postgres_database_is_opened() {
 #[tokio::test]
 async fn thirteenth_postgres_database_is_opened() {
     check_database(V0_1_12, "nightly", 1, [1799001428478097, 1799001428485937]).await;
+}
+
+#[tokio::test]
+async fn fourteenth_postgres_database_is_opened() {
+    check_database(V0_1_13, "nightly", 1, [1799077174739942, 1799077174771646]).await;
 }
 
 #[tokio::test]
