@@ -3,6 +3,7 @@
 
 mod migrations;
 mod restored_file;
+mod warnings;
 
 use std::{
     fs::File,
@@ -13,18 +14,16 @@ use std::{
 };
 
 use sqlx::{
-    AssertSqlSafe, Connection, Sqlite, SqliteConnection, SqlitePool, Transaction,
+    Sqlite, SqliteConnection, SqlitePool, Transaction,
     migrate::Migrator,
     sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous},
 };
-// sqlx itself does not export it.
-use sqlx_core::transaction::TransactionManager;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use uuid::Uuid;
 
 use self::{
     migrations::include_migrations,
-    restored_file::{Changes, Remembered},
+    restored_file::{CommitCount, SideFile},
 };
 use super::DatabaseError;
 
@@ -115,7 +114,7 @@ pub struct SqliteFile {
     /// The server run. It consists of the machine's boot, the file's device and inode, and the identity of
     /// this copy.
     run: Arc<str>,
-    changes: Arc<Changes>,
+    side_file: Arc<SideFile>,
 }
 
 /// A transaction that holds the file's write lock from its start. It derefs to sqlx's connection, so you can
@@ -124,9 +123,9 @@ pub struct SqliteFile {
 pub struct SqliteTransaction {
     transaction: Transaction<'static, Sqlite>,
     _writer: OwnedMutexGuard<()>,
-    changes: Arc<Changes>,
-    /// The number of changes before this transaction, if it has changed a token.
-    earlier_changes: Option<i32>,
+    side_file: Arc<SideFile>,
+    /// The database's count of commits, including this one.
+    count: CommitCount,
     /// The hashes of the tokens whose scheduled runs this transaction has completed.
     pub(crate) completed_runs: Vec<[u8; 32]>,
     /// Why this transaction must not commit. Unlike Postgres, SQLite would commit after an error.
@@ -144,7 +143,8 @@ pub fn migrations() -> Migrator {
 impl SqliteFile {
     /// Opens the database file, and creates it if it does not exist. Then creates or upgrades fencegate's
     /// tables. Also creates a small file beside it, whose name ends in `-changes`, to detect a restore from a
-    /// backup.
+    /// backup. For that, fencegate counts its commits in the file's `user_version`, so you must not use that
+    /// value yourself.
     ///
     /// # Errors
     /// - [`DatabaseError::Unavailable`] if the file cannot be opened or written, for example because its
@@ -172,8 +172,7 @@ impl SqliteFile {
         let pool_options = SqlitePoolOptions::new()
             .max_connections(8)
             .acquire_timeout(BUSY_TIMEOUT)
-            .test_before_acquire(false)
-            .after_release(|connection, _| Box::pin(is_outside_transaction(connection)));
+            .test_before_acquire(false);
         let give_up = Instant::now() + OPEN_TIMEOUT;
         let connected = loop {
             match pool_options.clone().connect_with(options.clone()).await {
@@ -183,6 +182,8 @@ impl SqliteFile {
                 {
                     tokio::time::sleep(CREATION_PAUSE).await;
                 }
+                // Another process has the file to itself, as the last one does while it closes the file.
+                Err(sqlx::Error::PoolTimedOut) if Instant::now() < give_up => {}
                 connected => break connected,
             }
         };
@@ -194,14 +195,15 @@ impl SqliteFile {
             },
         )?;
         let metadata = std::fs::metadata(path).map_err(|error| unavailable(&error))?;
+        warnings::warn_if_mounted_alone(path);
         let mut file = Self {
             pool,
             writer: Arc::default(),
             run: format!("{} {}:{}", crate::clock::boot().0, metadata.dev(), metadata.ino()).into(),
-            changes: Arc::new(Changes::open(path).map_err(|error| unavailable(&error))?),
+            side_file: Arc::new(SideFile::open(path).map_err(|error| unavailable(&error))?),
         };
         let copy = loop {
-            match file.set_up().await {
+            match file.set_up(path).await {
                 Err(DatabaseError::Conflict(_)) if Instant::now() < give_up => {
                     tokio::time::sleep(CREATION_PAUSE).await;
                 }
@@ -215,7 +217,7 @@ impl SqliteFile {
     }
 
     /// Creates the tables that are missing, and returns the identity of this copy. It is safe to repeat.
-    async fn set_up(&self) -> Result<Uuid, DatabaseError> {
+    async fn set_up(&self, path: &Path) -> Result<Uuid, DatabaseError> {
         if self.is_migrated().await {
             // Compares the checksums only. With `run`, this future would not be `Send`.
             migrations()
@@ -223,7 +225,9 @@ impl SqliteFile {
                 .await?;
         } else {
             // The migrator has no lock for SQLite, and two processes may open an empty file at once.
-            let mut transaction = self.begin().await?;
+            // This commit is not counted, because that could hide the restore of an old backup.
+            let mut transaction = self.pool.begin_with("begin immediate").await?;
+            warnings::warn_if_user_version_is_taken(&mut transaction, path).await?;
             migrations().run_direct(None, &mut *transaction, false).await?;
             transaction.commit().await?;
         }
@@ -231,29 +235,7 @@ impl SqliteFile {
         sqlx::raw_sql(CREATE_HISTORY).execute(&self.pool).await?;
         sqlx::raw_sql(CREATE_SCHEDULE).execute(&self.pool).await?;
         sqlx::raw_sql(CREATE_INCIDENT_DETAILS).execute(&self.pool).await?;
-        self.copy().await
-    }
-
-    /// Returns the identity of the current copy of the file. If the file was replaced by an older copy, that
-    /// copy gets a new identity: see [`restored_file`].
-    async fn copy(&self) -> Result<Uuid, DatabaseError> {
-        let is_older = |remembered: &Remembered, count: i32| remembered.count.wrapping_sub(count) > 0;
-        if let Some(remembered) = self.changes.read()? {
-            let count = changes(&mut *self.pool.acquire().await?).await?;
-            if !is_older(&remembered, count) {
-                return Ok(remembered.copy);
-            }
-        }
-        // Another process may just be changing a token.
-        let mut transaction = self.begin().await?;
-        let (count, remembered) = (changes(&mut transaction).await?, self.changes.read()?);
-        let copy = match remembered {
-            Some(remembered) if is_older(&remembered, count) => Uuid::new_v4(),
-            Some(remembered) => return Ok(remembered.copy),
-            None => Uuid::nil(),
-        };
-        self.changes.write(Remembered { count, copy })?;
-        Ok(copy)
+        self.side_file.identify_copy(&self.pool).await
     }
 
     /// Returns `false` also if the table of migrations cannot be read.
@@ -294,31 +276,18 @@ impl SqliteFile {
         let timeout = super::queue_deadline().remaining().max(QUEUE_TIMEOUT);
         let writer = tokio::time::timeout(timeout, self.writer.clone().lock_owned()).await;
         let writer = writer.map_err(|_| DatabaseError::Overloaded)?;
-        let transaction = self.pool.begin_with("begin immediate").await?;
+        let mut transaction = self.pool.begin_with("begin immediate").await?;
+        // Count now, while the write lock is certain. After some errors, SQLite rolls back by itself.
+        let count = CommitCount::increment(&mut transaction).await?;
         Ok(SqliteTransaction {
             transaction,
             _writer: writer,
-            changes: self.changes.clone(),
-            earlier_changes: None,
+            side_file: self.side_file.clone(),
+            count,
             completed_runs: Vec::new(),
             abort_cause: None,
         })
     }
-}
-
-/// Returns whether a connection can go back to the pool. When the disk is full, SQLite rolls back by itself.
-/// The rollback of sqlx then fails, and sqlx would refuse every later transaction on the connection.
-async fn is_outside_transaction(connection: &mut SqliteConnection) -> Result<bool, sqlx::Error> {
-    // The connection runs its commands in order, so this waits for the rollback of a dropped transaction.
-    connection.ping().await?;
-    Ok(<Sqlite as sqlx::Database>::TransactionManager::get_transaction_depth(connection) == 0)
-}
-
-/// Returns how often a token has changed.
-async fn changes(connection: &mut SqliteConnection) -> Result<i32, DatabaseError> {
-    Ok(sqlx::query_scalar("pragma user_version")
-        .fetch_one(connection)
-        .await?)
 }
 
 impl SqliteTransaction {
@@ -337,27 +306,15 @@ impl SqliteTransaction {
         if let Some(cause) = self.abort_cause {
             return Err(DatabaseError::Refused(cause));
         }
-        let committed = self.transaction.commit().await.map_err(|error| match error {
+        self.transaction.commit().await.map_err(|error| match error {
             // SQLite has rolled back.
             sqlx::Error::Database(_) => error.into(),
             _ => DatabaseError::outcome_unknown(&error),
-        });
-        if let (Err(_), Some(count)) = (&committed, self.earlier_changes) {
-            self.changes.write_count(count)?;
+        })?;
+        // Only after the commit. Otherwise a transaction that is killed or fails would look like a restore.
+        if let Err(error) = self.side_file.raise_count(self.count).await {
+            tracing::warn!(%error, "commit not counted: a restore of the SQLite file may go unnoticed");
         }
-        committed
-    }
-
-    /// Counts a change for the detection of restores. Every transaction that changes the token of a fence
-    /// must call this.
-    pub(crate) async fn count_change(&mut self) -> Result<(), DatabaseError> {
-        let count = changes(self).await?;
-        let next = count.wrapping_add(1);
-        sqlx::raw_sql(AssertSqlSafe(format!("pragma user_version = {next}")))
-            .execute(&mut **self)
-            .await?;
-        self.changes.write_count(next)?;
-        self.earlier_changes.get_or_insert(count);
         Ok(())
     }
 }

@@ -100,7 +100,6 @@ impl SqliteFences {
         fence: &FenceName,
         next: NewToken<'_>,
     ) -> Result<(), Error> {
-        transaction.count_change().await?;
         match history::present(transaction, self.file.server_run(), fence).await? {
             Some(lease) if next.hash.is_none() => history::record_force_release(transaction, lease).await?,
             Some(lease) if lease.number != next.number => {

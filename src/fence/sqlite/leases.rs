@@ -236,7 +236,6 @@ impl SqliteFences {
             .bind(&token.digest().hash[..])
             .execute(&mut *transaction)
             .await?;
-        transaction.count_change().await?;
         let was_current = released.rows_affected() == 1;
         let was_held = was_current && !has_no_valid_holder;
         let outcome = match release {

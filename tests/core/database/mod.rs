@@ -11,6 +11,7 @@ pub mod roles;
 mod schema;
 mod several_servers;
 mod slow_logins;
+mod sqlite_commit_count;
 mod sqlite_creation;
 mod sqlite_full_disk;
 mod sqlite_history;

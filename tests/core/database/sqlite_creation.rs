@@ -39,3 +39,24 @@ async fn opening_outlasts_a_slow_creator() {
     creation.rollback().await.unwrap();
     opened.await.unwrap();
 }
+
+/// The last process to close the file has it to itself, while it moves the log into it.
+#[tokio::test]
+async fn opening_outlasts_a_process_that_has_the_file_to_itself() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("store.db");
+    SqliteFile::open(&path).await.unwrap().pool().close().await;
+    let mut other = SqliteConnectOptions::new()
+        .filename(&path)
+        .connect()
+        .await
+        .unwrap();
+    let exclusive = sqlx::raw_sql("pragma locking_mode = exclusive; begin exclusive");
+    exclusive.execute(&mut other).await.unwrap();
+
+    let mut opened = pin!(SqliteFile::open(&path));
+    let early = timeout(Duration::from_secs(7), &mut opened).await;
+    assert!(early.is_err(), "{early:?}");
+    other.close().await.unwrap();
+    opened.await.unwrap();
+}

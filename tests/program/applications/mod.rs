@@ -7,5 +7,6 @@ mod http_worker;
 mod job_queue;
 mod languages;
 mod paused_migrations;
+mod shared_sqlite_file;
 mod sqlite_backups;
 mod test_http_client;

@@ -31,3 +31,18 @@ async fn restored_backup_has_its_records_and_none_of_its_leases() {
         terminal.run(&direct(&format!("write a k next --token {}", next.trim())));
     }
 }
+
+#[tokio::test]
+async fn restore_ends_a_lease_whose_writes_it_has_lost() {
+    let mut terminal = Terminal::new();
+    terminal.set("FENCEGATE_STORE", "sqlite:gateway.db");
+    let token = terminal.acquire("ledger");
+    terminal.run(&format!("fencegate write ledger balance 100 --token {token}"));
+    terminal.back_up("gateway.db", "backup.db").await;
+    terminal.run(&format!("fencegate write ledger balance 120 --token {token}"));
+
+    terminal.run(RESTORE);
+    terminal.fail(76, &format!("fencegate lease renew ledger --token {token}"));
+    terminal.fail(77, &format!("fencegate write ledger balance 130 --token {token}"));
+    assert_eq!(terminal.run("fencegate read ledger balance"), "100");
+}
