@@ -5,7 +5,8 @@
 //! restarted and partitioned. The checker compares what clients saw and what Postgres committed with what
 //! fencegate guarantees. Two controls show that this finds errors: clients without fencing have to lose
 //! updates, and each defect in `defects.rs` has to be found. `answers.rs` checks every answer of the gateway
-//! against the tables, and `restarts.rs` checks that no lease is lost while the gateways restart.
+//! against the tables, and `restarts.rs` checks that no lease is lost while the gateways restart. `sqlite/`
+//! sends signals to commands and a gateway that share an SQLite file.
 //!
 //! `make chaos` runs it. [`Options`] are environment variables, for example `make chaos MINUTES=30 FAULT=pause-clients`.
 //! A seed repeats the faults and the choices of clients, and not the scheduling of the machine.
@@ -22,6 +23,7 @@ mod http_fault_proxy;
 mod report;
 mod restarts;
 mod run;
+mod sqlite;
 #[path = "../support/mod.rs"]
 mod support;
 mod timeline;
