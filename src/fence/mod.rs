@@ -282,6 +282,10 @@ pub trait Fences: Jobs + FenceAdmin {
     /// Returns the state that [`Fences::take`] compares.
     async fn state(&self, fence: &FenceName) -> Result<FenceState, Error>;
 
+    /// Returns the part of a fence's state that no client of a gateway can guess. All processes that use this
+    /// database read the same value.
+    fn shared_secret<'a>(&self, state: &'a FenceState) -> &'a str;
+
     /// Sends a cheap request that queues behind the acquisitions of this process, so its duration shows how
     /// long that queue is. Returns whether it has succeeded.
     async fn probe(&self, fence: &FenceName) -> bool {

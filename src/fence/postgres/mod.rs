@@ -126,6 +126,11 @@ impl Fences for PostgresFences {
         "postgres"
     }
 
+    /// The generation is random. The server run is not, and it changes at a restart, which a lock outlasts.
+    fn shared_secret<'a>(&self, state: &'a FenceState) -> &'a str {
+        &state.generation
+    }
+
     fn postgres_pool(&self) -> Option<&database::PrimaryPool> {
         Some(&self.pool)
     }

@@ -48,6 +48,11 @@ impl Fences for SqliteFences {
         })
     }
 
+    /// The server run has the boot id. The generation begins as a small number.
+    fn shared_secret<'a>(&self, state: &'a FenceState) -> &'a str {
+        &state.server_run
+    }
+
     /// Also begins a write transaction, because a read alone would not wait for the file's write lock.
     async fn probe(&self, fence: &FenceName) -> bool {
         self.state(fence).await.is_ok() && self.file.begin().await.is_ok()

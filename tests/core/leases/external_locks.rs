@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use fencegate::{Error, Token};
+use fencegate::{
+    AcquireOptions, Error, Nonce, Token,
+    internal::fence::{TakeCondition, TakeRequest},
+};
+use sha2::{Digest, Sha256};
 
 use crate::support::{
     Backend, Etcd, Postgres, Session,
@@ -219,4 +223,89 @@ async fn next_holder_writes_after_a_restart_during_the_last_turn() {
     let other = backend.locks.take_external(&f, next, "carol").await;
     assert!(other.unwrap_err().is_stale());
     assert_eq!(backend.text("f", "k").await.as_deref(), Some("x"));
+}
+
+/// Returns the nonce that a gateway derives from these values. Up to 0.1.13, the secret was empty.
+fn derived_nonce(number: i64, client: &str, secret: &str) -> Nonce {
+    let input = [
+        b"fencegate external lock\0",
+        &number.to_be_bytes()[..],
+        client.as_bytes(),
+        secret.as_bytes(),
+    ];
+    hex::encode(&Sha256::digest(input.concat())[..16])
+        .parse()
+        .unwrap()
+}
+
+async fn acquire_with_nonce(backend: &Backend, fence: &str, nonce: Nonce) -> Token {
+    let options = AcquireOptions {
+        ttl: LONG_TTL,
+        nonce: Some(nonce),
+        ..AcquireOptions::default()
+    };
+    backend
+        .locks
+        .acquire_grant(&name(fence), options)
+        .await
+        .unwrap()
+        .token
+}
+
+#[tokio::test]
+async fn other_client_cannot_compute_the_token() {
+    let etcd = Etcd::start().await;
+    for database in [Backend::postgres().await, Backend::sqlite().await] {
+        // SQLite then gives the fence the generation 0.
+        let earlier = database.locks.acquire("f", LONG_TTL).await.unwrap();
+        earlier.release().await.unwrap();
+        let backend = Backend::open(&database.url, Some(&etcd_url(&etcd)), LONG_TTL).await;
+        let mut client = EtcdLockClient::connect(&etcd).await;
+        let number = client.lock("f").await;
+        let token = backend
+            .locks
+            .take_external(&name("f"), number, "alice")
+            .await
+            .unwrap();
+        backend.put("f", &token, "k", "x").await.unwrap();
+
+        for guess in ["", "0"] {
+            let nonce = derived_nonce(number, "alice", guess);
+            let own = acquire_with_nonce(&database, &format!("reports{guess}"), nonce).await;
+            let forged = format!("{}-{}", token.number(), own.expose().split_once('-').unwrap().1);
+            backend.assert_stale("f", &forged.parse().unwrap(), "k").await;
+        }
+        client.unlock("f").await;
+    }
+}
+
+#[tokio::test]
+async fn token_of_an_older_gateway_is_kept() {
+    let (backend, mut client) = backend().await;
+    let (fences, f, number) = (backend.locks.fences(), name("f"), client.lock("f").await);
+    let request = TakeRequest {
+        fence: &f,
+        before: &fences.state(&f).await.unwrap(),
+        condition: TakeCondition::Above(number),
+        nonce: &derived_nonce(number, "alice", ""),
+        service: "etcd",
+        label: &format!("external lock {number} of alice"),
+        once: None,
+        ttl: None,
+    };
+    let older = fences.take(&request).await.unwrap().unwrap();
+    assert_eq!(
+        backend.locks.take_external(&f, number, "alice").await.unwrap(),
+        older
+    );
+}
+
+#[tokio::test]
+async fn lease_with_the_nonce_of_an_older_gateway_is_not_given_to_the_holder() {
+    let (backend, mut client) = backend().await;
+    let number = client.lock("f").await;
+    let without_etcd = Backend::open(&backend.url, None, LONG_TTL).await;
+    acquire_with_nonce(&without_etcd, "f", derived_nonce(number, "alice", "")).await;
+    let taken = backend.locks.take_external(&name("f"), number, "alice").await;
+    assert!(matches!(taken, Err(Error::Held { .. })), "{taken:?}");
 }
