@@ -24,7 +24,7 @@ pub use self::{
         refuse,
     },
     path::{PathFence, PathFunction, PathRecord, PathRow, route_not_found},
-    preferences::{PREFERENCE_APPLIED, Preferences},
+    preferences::{PREFERENCE_APPLIED, Preferences, refuse_dry_run},
     query::{
         ListQuery, NoQuery, StrictQuery, check_names, malformed_query, next_page, page_limit, page_number,
     },

@@ -1,7 +1,7 @@
 //! The header `Prefer` (RFC 7240), with the preferences that PostgREST defines.
 //!
 //! The RFC lets a server ignore any preference. Writes of rows, calls and transactions reject those that
-//! would change what is written. The routes of records do not read the header.
+//! would change what is written. The routes of records reject only `tx=rollback`.
 
 use std::collections::BTreeMap;
 
@@ -24,11 +24,9 @@ pub struct Preferences {
 
 impl Preferences {
     pub fn of(headers: &HeaderMap) -> Result<Self, ApiError> {
+        refuse_dry_run(headers)?;
         let values = first_values(headers);
         let value = |name| values.get(name).map(String::as_str);
-        if value("tx") == Some("rollback") {
-            return Err(unsupported("tx=rollback", "every write commits"));
-        }
         Ok(Self {
             returns_rows: value("return") == Some("representation"),
             resolution: match value("resolution") {
@@ -48,6 +46,17 @@ impl Preferences {
             },
         })
     }
+}
+
+/// Rejects `tx=rollback`, because the write would commit.
+pub fn refuse_dry_run(headers: &HeaderMap) -> Result<(), ApiError> {
+    if first_values(headers)
+        .get("tx")
+        .is_some_and(|value| value == "rollback")
+    {
+        return Err(unsupported("tx=rollback", "every write commits"));
+    }
+    Ok(())
 }
 
 /// Returns the first value of each preference, in lower case. In the RFC, a semicolon begins a parameter.
