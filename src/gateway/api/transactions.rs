@@ -79,6 +79,11 @@ pub(super) async fn transact(
     headers: HeaderMap,
     PlainBody(body): PlainBody,
 ) -> Result<Response, ApiError> {
+    // Only the body names the fences. A client that may write to none must not take memory for it.
+    if !client.rights().include_any_fence(Right::Write) {
+        let detail = "the client needs the right write on each fence of the transaction";
+        return Err(ApiError::new(FORBIDDEN, detail));
+    }
     let unsupported = [header::IF_MATCH, header::IF_NONE_MATCH];
     refuse(
         &headers,

@@ -106,6 +106,10 @@ impl Rights {
         self.patterns(right).any(|pattern| pattern.matches(fence))
     }
 
+    pub fn include_any_fence(&self, right: Right) -> bool {
+        self.patterns(right).next().is_some()
+    }
+
     pub fn include_all_fences(&self, right: Right) -> bool {
         self.patterns(right).any(|pattern| pattern.text().is_empty())
     }

@@ -12,8 +12,8 @@ use std::{fmt, time::Duration};
 use axum::http::HeaderName;
 
 use crate::{
-    error::LockHolder, fence::MisplacedToken, http_api::FailedLine, lease::SkipReason, name::FenceName,
-    store::Violation,
+    database::SqlState, error::LockHolder, fence::MisplacedToken, http_api::FailedLine, lease::SkipReason,
+    name::FenceName, store::Violation,
 };
 pub(super) use types::ProblemType;
 
@@ -110,6 +110,20 @@ impl ApiError {
     pub(super) fn misplaced(mut self, token: Option<MisplacedToken>) -> Self {
         if let Some(token) = token {
             self.0.detail = token.to_string();
+        }
+        self
+    }
+
+    /// Moves the refusal of a protected table from the detail to the log. The request's own tokens were
+    /// admitted, so that message names the fence of another row, which may be another tenant's.
+    pub(super) fn hide_other_fence(mut self) -> Self {
+        const REPLACEMENT: &str = "a cascade, a trigger or a function wrote to a protected table under \
+            another fence, which the gateway's log names";
+        let parts = &mut *self.0;
+        if parts.violation.sqlstate.as_deref() == Some(SqlState::TokenStale.code()) {
+            let refusal = std::mem::take(&mut parts.violation.message);
+            parts.detail = parts.detail.replace(&refusal, REPLACEMENT);
+            parts.cause = Some(refusal);
         }
         self
     }

@@ -9,4 +9,5 @@ pub mod jwt;
 mod origin_check;
 mod rights;
 mod secrets;
+mod tenants;
 pub mod tls;
