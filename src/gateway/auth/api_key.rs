@@ -76,6 +76,17 @@ pub fn key_id(key: &str) -> Option<ApiKeyId> {
     (secret.len() == 2 * SECRET_LENGTH).then_some(ApiKeyId(bytes))
 }
 
+/// Masks everything in a message that begins like a key.
+pub(super) fn mask_keys(message: &str) -> String {
+    let is_in_key = |character: char| character.is_ascii_alphanumeric() || character == '_';
+    let mut parts = message.split(API_KEY_PREFIX);
+    let mut masked = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        masked.extend([API_KEY_PREFIX, "...", part.trim_start_matches(is_in_key)]);
+    }
+    masked
+}
+
 fn hash(key: &str) -> [u8; 32] {
     Sha256::digest(key.as_bytes()).into()
 }

@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Deserializer, de::Error};
 
 use super::{
-    api_key::{ApiKeyId, HashedKey, key_id},
+    api_key::{ApiKeyId, HashedKey, key_id, mask_keys},
     principal::Principal,
     rights::Rights,
 };
@@ -58,8 +58,12 @@ pub struct ClientsFile {
 }
 
 impl ClientsFile {
-    /// Parses a file. Errors name the line or the client, and never quote a misplaced string.
+    /// Parses a file. Errors name the line or the client, and never quote a misplaced key.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_toml(text).map_err(|error| mask_keys(&error))
+    }
+
+    fn parse_toml(text: &str) -> Result<Self, String> {
         let file: ClientsToml = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start));
             let line = before.map(|before| format!("line {}: ", before.matches('\n').count() + 1));
@@ -128,7 +132,7 @@ impl ClientsFile {
     }
 }
 
-/// Removes the value from serde's error for a misplaced string, because it may be a plain key.
+/// Removes the value from serde's error for a misplaced string, because it may be a secret of any kind.
 fn without_string(message: &str) -> String {
     let quoted = message.strip_prefix("invalid type: string \"");
     match quoted.and_then(|quoted| quoted.rsplit_once("\", expected ")) {

@@ -62,6 +62,11 @@ const INVALID_FILES: &str = r#"
     [clients.a]\nrights = {}\n[clients.a]\n => line 3
     [clients.a]\nkeys = ["HASHED"]\nrights = {}\n[clients.b]\nkeys = ["HASHED"]\nrights = {} => client "b": the id of a key is listed twice
     [clients.a]\nsubjects = ["s", "s"]\nrights = {} => a JWT subject is listed twice
+    PLAIN = "worker" => line 1: unknown field `fgk_...`, expected `clients`
+    [clients.a]\nPLAIN = ["lease"] => line 2: unknown field `fgk_...`
+    [clients.a]\nrights = { "*" = ["PLAIN"] } => line 2: unknown variant `fgk_...`, expected one of
+    [clients.a]\nrights = { "PLAIN/PLAIN" = [] } => "fgk_.../fgk_..." is not a fence pattern
+    [clients.PLAIN]\nsubjects = ["s", "s"]\nrights = {} => client "fgk_...": a JWT subject
     [clients.a => line 1"#;
 
 #[test]
