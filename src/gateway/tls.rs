@@ -12,7 +12,7 @@ use rustls::{
     RootCertStore, ServerConfig,
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::WebPkiClientVerifier,
+    server::{NoServerSessionStorage, WebPkiClientVerifier},
 };
 use x509_parser::prelude::parse_x509_certificate;
 
@@ -164,6 +164,11 @@ fn load(files: &TlsFiles, texts: &PemTexts) -> Result<ServerConfig, ReferencedFi
         let detail = format!("it does not match the key {}: {error}", files.key.display());
         ReferencedFileError::new(&files.certificate, detail)
     })?;
+    if files.client_ca.is_some() {
+        // A resumed session keeps its client's certificate without a check, even after that has expired.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     warn_if_not_valid_now(&files.certificate, &chain);
     Ok(config)

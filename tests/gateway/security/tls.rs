@@ -1,11 +1,15 @@
 //! TLS and client certificates.
 
-use std::{io::Read, net::TcpStream};
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    sync::Arc,
+};
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose::ServerAuth, KeyPair};
 use rustix::process::Signal;
 use rustls::{
-    AlertDescription, ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    AlertDescription, ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned,
     crypto::ring::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
@@ -55,9 +59,7 @@ fn assert_fails(status: reqwest::Result<u16>, cause: &str) {
     assert!(error.contains(cause), "{error}");
 }
 
-/// Returns the alert with which the gateway rejects a client certificate. The client sends no request,
-/// because unread bytes would reset the connection, and the alert could be lost.
-fn alert_for(authority: &Authority, identity: Option<&(String, String)>, url: &str) -> AlertDescription {
+fn client_config(authority: &Authority, identity: Option<&(String, String)>) -> Arc<ClientConfig> {
     let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(parse(&authority.pem())).unwrap();
@@ -75,12 +77,21 @@ fn alert_for(authority: &Authority, identity: Option<&(String, String)>, url: &s
         }
         None => config.with_no_client_auth(),
     };
+    config.into()
+}
+
+fn connect(config: Arc<ClientConfig>, url: &str) -> StreamOwned<ClientConnection, TcpStream> {
     let socket = TcpStream::connect(url.trim_start_matches("https://")).unwrap();
     socket.set_read_timeout(Some(CONDITION_TIMEOUT)).unwrap();
-    let connection = ClientConnection::new(config.into(), socket.peer_addr().unwrap().ip().into());
-    let error = StreamOwned::new(connection.unwrap(), socket)
-        .read_exact(&mut [0])
-        .unwrap_err();
+    let connection = ClientConnection::new(config, socket.peer_addr().unwrap().ip().into());
+    StreamOwned::new(connection.unwrap(), socket)
+}
+
+/// Returns the alert with which the gateway rejects a client certificate. The client sends no request,
+/// because unread bytes would reset the connection, and the alert could be lost.
+fn alert_for(authority: &Authority, identity: Option<&(String, String)>, url: &str) -> AlertDescription {
+    let mut stream = connect(client_config(authority, identity), url);
+    let error = stream.read_exact(&mut [0]).unwrap_err();
     match error.downcast() {
         Ok(rustls::Error::AlertReceived(alert)) => alert,
         other => panic!("{other:?}"),
@@ -129,6 +140,30 @@ async fn certificate_of_the_authority_identifies_a_client() {
     );
     let plain_url = url.replace("https:", "http:");
     assert_fails(status_of(&without, &plain_url, key).await, "Parse(Version)");
+}
+
+/// Only a full handshake checks whether the client's certificate has expired.
+#[tokio::test]
+async fn sessions_are_resumed_only_without_client_certificates() {
+    let authority = Authority::new();
+    let (program, _clients) = prepare(&authority);
+    let (_client_ca, without_client_ca) = TLS_ARGUMENTS.split_last().unwrap();
+    for (arguments, expected) in [
+        (&TLS_ARGUMENTS[..], HandshakeKind::Full),
+        (without_client_ca, HandshakeKind::Resumed),
+    ] {
+        let (_process, url) = program.serve_at(program.command(arguments)).await;
+        let config = client_config(&authority, Some(&authority.issue_client("worker 7")));
+        let request = || {
+            let mut stream = connect(config.clone(), &url);
+            stream
+                .write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                .unwrap();
+            stream.read_exact(&mut [0]).unwrap();
+            stream.conn.handshake_kind().unwrap()
+        };
+        assert_eq!([request(), request()], [HandshakeKind::Full, expected]);
+    }
 }
 
 #[tokio::test]
