@@ -270,6 +270,32 @@ async fn missing_privileges_are_named() {
 }
 
 #[tokio::test]
+async fn role_that_may_only_read_all_data_gets_a_note() {
+    let (terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
+    let store = format!("--store {}", server.url());
+    terminal.run(&format!("fencegate migrate {store}"));
+    let mut session = Session::open(&server.url()).await;
+    let harmless = "create role reports in role pg_read_all_data;
+        create role editor login in role pg_read_all_data, pg_write_all_data;
+        create role jobs; grant usage on schema fencegate to jobs;
+        create role worker login in role jobs, pg_read_all_data";
+    session.must(harmless).await;
+    let findings = json!(check(&terminal, &store, HEALTHY_STATUS, []));
+    assert!(!findings.to_string().contains("pg_read_all_data"), "{findings}");
+
+    session.must("create role analyst login in role reports").await;
+    check(
+        &terminal,
+        &store,
+        HEALTHY_STATUS,
+        [("note", "mark a job as done: analyst")],
+    );
+    session
+        .must("set role analyst; select fencegate.take('billing')")
+        .await;
+}
+
+#[tokio::test]
 async fn claims_about_a_role_match_what_it_can_do() {
     let (terminal, server) = (Terminal::new(), Postgres::builder().durable().start().await);
     terminal.run(&format!("fencegate migrate --store {}", server.url()));

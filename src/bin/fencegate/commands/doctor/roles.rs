@@ -73,6 +73,16 @@ const DISCONNECTION_QUERY: &str = "
                 then 'grant pg_monitor to ' || n.nspowner::regrole end
       from pg_namespace n where n.nspname = 'fencegate'";
 
+/// The logins that may use the schema only because they are members of `pg_read_all_data`.
+const READERS_QUERY: &str = "
+    select string_agg(quote_ident(r.rolname), ', ' order by r.rolname) from pg_roles r, pg_namespace n
+     where n.nspname = 'fencegate' and r.rolcanlogin and pg_has_role(r.oid, 'pg_read_all_data', 'usage')
+       and not pg_has_role(r.oid, 'pg_write_all_data', 'usage')
+       and not exists (
+           select from aclexplode(coalesce(n.nspacl, acldefault('n', n.nspowner))) a
+            where a.privilege_type = 'USAGE'
+              and case when a.grantee = 0 then true else pg_has_role(r.oid, a.grantee, 'usage') end)";
+
 /// The name is random, so that two checks do not wait for each other.
 const TRIAL_LEASE: &str = "
     with fence as materialized (select 'fencegate:health:' || gen_random_uuid() as name)
@@ -98,6 +108,23 @@ pub async fn check_public_privileges(report: &mut Report, pool: &PrimaryPool) ->
                 "fencegate migrate, as the owner of the schema fencegate. After such a restore, also repeat \
                  your grants, including those that served functions and triggers need",
             );
+    }
+    Ok(())
+}
+
+/// Names the roles that are meant to read only, but may acquire leases.
+pub async fn check_readers(report: &mut Report, pool: &PrimaryPool) -> anyhow::Result<()> {
+    let readers: Option<String> = sqlx::query_scalar(READERS_QUERY)
+        .fetch_one(&mut *begin_without_standby_check(pool).await?)
+        .await?;
+    if let Some(readers) = readers {
+        report
+            .add(
+                Note,
+                format!("members of pg_read_all_data may take any fence, and mark a job as done: {readers}"),
+            )
+            .why("that role may use every schema, and so call the functions of leases")
+            .remedy("revoke pg_read_all_data from these roles, and grant them select on your own tables");
     }
     Ok(())
 }
