@@ -8,6 +8,9 @@ insert into invoice select generate_series(1, 50);
 create table payment (id serial, invoice int) partition by list (invoice);
 create table payment_default partition of payment default;
 
+create table stock (id int primary key, bin1 int, bin2 int);
+insert into stock values (1, 0, 0);
+
 create table log (id uuid primary key, at timestamptz, message text);
 
 create view paid_twice as select invoice from payment group by 1 having count(*) > 1;

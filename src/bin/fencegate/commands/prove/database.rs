@@ -1,7 +1,8 @@
 //! The test database of `prove`: triggers that report changes, and locks that stop a write.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -85,6 +86,10 @@ const TABLES_QUERY: &str = "
        and n.nspname not in ('pg_catalog', 'information_schema', 'fencegate')
        and has_table_privilege(c.oid, 'trigger') and ($1 = '{}' or c.oid = any ($1))";
 
+const COLUMNS_QUERY: &str = "
+    select distinct lower(a.attname::text) from pg_attribute a join pg_class c on c.oid = a.attrelid
+     where c.relkind in ('r', 'p', 'v', 'm', 'f') and c.relpersistence <> 't' and not c.relispartition";
+
 const UNWATCHED_TABLE_QUERY: &str = "
     select min(c.oid::regclass::text) from pg_class c join pg_namespace n on n.oid = c.relnamespace
      where c.relkind in ('r', 'p') and c.relpersistence <> 't'
@@ -152,6 +157,7 @@ pub struct TestDatabase {
     /// for the stopped write before it can drop the triggers.
     control: PgListener,
     tables: Vec<i32>,
+    columns: Arc<HashSet<String>>,
     /// The sessions that were there before the command first started.
     other_sessions: Vec<i32>,
 }
@@ -266,11 +272,13 @@ impl TestDatabase {
             .map_err(DatabaseError::from)?;
         control.listen_all([WRITE_CHANNEL, ROW_CHANNEL]).await?;
         sqlx::raw_sql(CONTROL_SETTINGS).execute(&mut control).await?;
+        let columns: Vec<String> = sqlx::query_scalar(COLUMNS_QUERY).fetch_all(&mut control).await?;
         let mut database = Self {
             address,
             triggers,
             control,
             tables: Vec::new(),
+            columns: Arc::new(columns.into_iter().collect()),
             other_sessions: Vec::new(),
         };
         database.other_sessions = database.new_sessions().await?;
@@ -362,6 +370,7 @@ impl TestDatabase {
                     session,
                     table,
                     statement,
+                    known_columns: self.columns.clone(),
                 },
                 table_key: oid.0.cast_signed(),
             });
@@ -499,7 +508,11 @@ impl TestDatabase {
                 (_, "") => return Ok(()),
                 (ROW_CHANNEL, row) => commits.rows.push(serde_json::from_str(row)?),
                 (_, write) => {
-                    let WriteNotification { transaction, write } = serde_json::from_str(write)?;
+                    let WriteNotification {
+                        transaction,
+                        mut write,
+                    } = serde_json::from_str(write)?;
+                    write.known_columns = self.columns.clone();
                     commits.transactions.entry(transaction).or_default().push(write);
                 }
             }
