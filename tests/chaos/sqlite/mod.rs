@@ -1,5 +1,7 @@
 //! A storm of signals on SQLite. Several `run` and `lease` commands and a gateway share one file, and get
 //! SIGKILL, SIGINT and SIGSTOP at random times. `judge.rs` checks what their clients have seen.
+//!
+//! A commit is a tiny part of a command's life. So half of the signals wait for the next commit of any process.
 
 mod judge;
 
@@ -11,7 +13,7 @@ use std::{
 
 use fencegate::{SqliteFile, Token};
 use futures::future::join_all;
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_process};
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::time::sleep;
@@ -22,6 +24,7 @@ use crate::support::{
     eventually::CONDITION_TIMEOUT,
     gateway::{HttpClient, Program},
     ports::Port,
+    process::pid,
     random::Random,
 };
 
@@ -123,7 +126,8 @@ impl Storm {
         while Instant::now() < self.end {
             let (mut gateway, _) = self.program.serve_at(self.command(&["serve", &listen])).await;
             sleep(random.millis(500, 2000)).await;
-            send_signal(&gateway, Signal::STOP, &mut random).await;
+            gateway.stop();
+            resume_later(&gateway, &mut random).await;
             sleep(random.millis(500, 2000)).await;
             gateway.end_by(*random.pick(&[Signal::KILL, Signal::INT])).await;
         }
@@ -236,7 +240,15 @@ impl Storm {
         let is_signalled = random.percent(SIGNALLED_PERCENT);
         if is_signalled {
             sleep(self.command_duration.get() * random.below(100) as u32 / 100).await;
-            send_signal(&process, *random.pick(&SIGNALS), random).await;
+            let signal = *random.pick(&SIGNALS);
+            if random.percent(50) {
+                self.signal_at_next_commit(&process, signal).await;
+            } else {
+                process.signal(signal);
+            }
+            if signal == Signal::STOP {
+                resume_later(&process, random).await;
+            }
         }
         eventually(CONDITION_TIMEOUT, async || process.ended().is_some()).await;
         if !is_signalled {
@@ -247,6 +259,20 @@ impl Storm {
         } else {
             Err(process.log())
         }
+    }
+
+    /// Sends a signal as soon as the count of commits changes. A timer of the runtime would be too coarse.
+    async fn signal_at_next_commit(&self, process: &Process, signal: Signal) {
+        let (side_file, process) = (self.folder().join("store.db-changes"), pid(process.id()));
+        let give_up = Instant::now() + self.command_duration.get();
+        let watch = move || {
+            let before = std::fs::read(&side_file).unwrap();
+            while std::fs::read(&side_file).unwrap() == before && Instant::now() < give_up {
+                std::thread::sleep(Duration::from_micros(200));
+            }
+            kill_process(process, signal).unwrap();
+        };
+        tokio::task::spawn_blocking(watch).await.unwrap();
     }
 
     fn record_grant(
@@ -266,18 +292,15 @@ impl Storm {
     }
 }
 
-/// Sends a signal. A stopped process continues after a while, and sometimes only after its lease has expired.
-async fn send_signal(process: &Process, signal: Signal, random: &mut Random) {
-    process.signal(signal);
-    if signal == Signal::STOP {
-        let pause = if random.percent(5) {
-            TTL * 3 / 2
-        } else {
-            random.millis(0, 100)
-        };
-        sleep(pause).await;
-        process.cont();
-    }
+/// Resumes a stopped process after a while, and sometimes only after its lease has expired.
+async fn resume_later(process: &Process, random: &mut Random) {
+    let pause = if random.percent(5) {
+        TTL * 3 / 2
+    } else {
+        random.millis(0, 100)
+    };
+    sleep(pause).await;
+    process.cont();
 }
 
 fn ttl_flag() -> String {
