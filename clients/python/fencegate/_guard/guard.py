@@ -58,6 +58,7 @@ _ENTER = for_each(ENTER_ON_PRIMARY)
 _CHECK_TOKEN = for_each("fencegate.enter(fence, token)")
 _ENTER_SESSION = for_each("fencegate.enter_session(fence, token)")
 _LEAVE_SESSION = for_each("fencegate.leave_session(fence, token)")
+_RESET_TOKENS = "reset fencegate.token"
 # In a transaction that may write, Postgres itself reports such a snapshot, as a serialization failure.
 _IS_STALE_IN_SNAPSHOT = for_each(
     """current_setting('transaction_read_only') = 'on'
@@ -100,6 +101,8 @@ class Session:
     # The fences and tokens of the leases that the marked transaction has entered.
     entered: Sequence[Mapping[str, str]] = ()
     is_pooled: bool | None = None
+    # Whether the session has left its fences in a transaction, whose rollback would bring the tokens back.
+    may_have_leftover_tokens: bool = False
 
 
 sessions: weakref.WeakKeyDictionary[Any, Session] = weakref.WeakKeyDictionary()
@@ -177,6 +180,12 @@ class Guard(ABC):
         await self.execute("begin")
         return await self.execute(sql, *parameters)
 
+    async def execute_and_commit(self, sql: str) -> None:
+        """Runs a command while no transaction is open, and commits it even if the driver begins one."""
+        await self.execute(sql)
+        if self.is_in_transaction():
+            await self.execute("commit")
+
     async def send_with_enter(self, tokens: Tokens, send: Callable[[], Awaitable[object]]) -> bool:
         """Enters the fences and sends a plain statement, in one round trip. False if it has not run."""
         return False
@@ -247,6 +256,15 @@ class Guard(ABC):
                 await self.execute("rollback")
             raise
 
+    def can_reset_leftover_tokens(self) -> bool:
+        return self.session.may_have_leftover_tokens and not self.is_in_transaction()
+
+    async def reset_leftover_tokens(self) -> None:
+        """Call it before a transaction may begin. Its writes would carry the tokens of an earlier script."""
+        if self.can_reset_leftover_tokens():
+            await self.execute_and_commit(_RESET_TOKENS)
+            self.session.may_have_leftover_tokens = False
+
     async def _check_for_fence(self) -> None:
         with sending(commits=False):
             if not await self.execute(HAS_UNFENCED_WRITE):
@@ -288,6 +306,7 @@ class Guard(ABC):
 
     async def _read(self, text: Callable[[], Text]) -> Statement | None:
         """Finds the caller's leases of this database. Returns None if the statement needs no guard."""
+        await self.reset_leftover_tokens()
         leases, store = held(), self.session.store
         if not leases or self.is_pipelined() or not (self.is_in_transaction() and self.is_marked()):
             self.session.entered = ()
@@ -541,6 +560,7 @@ class Guard(ABC):
     async def _leave(self) -> None:
         self.session.entered = ()
         was_open = self.is_in_transaction()
+        self.session.may_have_leftover_tokens |= was_open
         for lease in self._leases:
             if was_open:  # The transaction takes over from the session.
                 await self.execute(_TRY_ENTER, *_arrays([lease]))
@@ -554,7 +574,7 @@ class Guard(ABC):
                 await self.execute("set local role to default")
                 await self.execute(_LEAVE_SESSION, *_arrays([lease]))
         if self._has_copied_tokens:
-            await self.execute("reset fencegate.token")
+            await self.execute(_RESET_TOKENS)
         if self.is_in_transaction() and not was_open:  # The driver has begun it.
             await self.execute("commit")
 

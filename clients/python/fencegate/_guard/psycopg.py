@@ -240,6 +240,32 @@ def _guard_copy_async(original: Method) -> Method:
     return asynccontextmanager(copy)
 
 
+# The first statement of these blocks comes too late for the reset, because their transaction has begun.
+def _reset_before_block(original: Method) -> Method:
+    def block(connection: Any, *arguments: Any, **options: Any) -> Iterator[Any]:
+        session = sessions.get(connection)
+        if session and (guard := PsycopgGuard(connection, session)).can_reset_leftover_tokens():
+            with session.mutex:
+                complete(guard.reset_leftover_tokens())
+        with original(connection, *arguments, **options) as opened:
+            yield opened
+
+    return contextmanager(block)
+
+
+def _reset_before_block_async(original: Method) -> Method:
+    async def block(connection: Any, *arguments: Any, **options: Any) -> AsyncIterator[Any]:
+        session = sessions.get(connection)
+        # Check before taking the mutex: a guarded statement that begins a pipeline has it already.
+        if session and (guard := AsyncPsycopgGuard(connection, session)).can_reset_leftover_tokens():
+            async with session.mutex:
+                await guard.reset_leftover_tokens()
+        async with original(connection, *arguments, **options) as opened:
+            yield opened
+
+    return asynccontextmanager(block)
+
+
 def _committing(connection: Any) -> AbstractContextManager[None]:
     note_commit(connection)
     return committing(connection)
@@ -321,6 +347,9 @@ def _check_commit_async(name: str, original: Method) -> Method:
 for _name in ("commit", "tpc_prepare", "tpc_commit"):
     replace_method(unwrap(psycopg.Connection), _name, partial(_check_commit, _name))
     replace_method(unwrap(psycopg.AsyncConnection), _name, partial(_check_commit_async, _name))
+for _name in ("transaction", "pipeline"):
+    replace_method(unwrap(psycopg.Connection), _name, _reset_before_block)
+    replace_method(unwrap(psycopg.AsyncConnection), _name, _reset_before_block_async)
 replace_method(psycopg.Transaction, "__exit__", partial(_check_commit, "__exit__"))
 replace_method(psycopg.AsyncTransaction, "__aexit__", partial(_check_commit_async, "__aexit__"))
 replace_method(unwrap(psycopg.Connection), "commit", within(_committing))

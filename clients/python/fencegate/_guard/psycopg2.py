@@ -62,6 +62,13 @@ class Psycopg2Guard(Guard):
     async def begin_with(self, sql: str, *parameters: Secret) -> bool:
         return await self.execute(f"begin; {sql}", *parameters)
 
+    async def execute_and_commit(self, sql: str) -> None:
+        await self.execute(sql)
+        # psycopg2 has begun this transaction for the application's statement, and would begin no other.
+        # Its own `commit` would invalidate a named cursor that is about to run.
+        if self.is_in_transaction():
+            await self.execute("commit and chain")
+
     async def close(self) -> None:
         self.connection.close()
 
