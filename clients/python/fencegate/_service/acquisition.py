@@ -8,6 +8,7 @@ import time
 import uuid
 import weakref
 from collections.abc import Callable, Sequence
+from concurrent import futures
 from contextlib import ExitStack, suppress
 
 from .._drivers import Secret
@@ -27,9 +28,14 @@ SELF_WAIT_WARNING = 5.0
 # Between two requests during an outage.
 OUTAGE_PAUSE = 0.25
 UNDO_PAUSE = 0.5
+STOP_POLL_INTERVAL = 0.1
 
 # The leases that this process has acquired: by which service, and which thread or task has called it.
 _acquired: weakref.WeakKeyDictionary[Lease, tuple[LockService, object]] = weakref.WeakKeyDictionary()
+
+
+class Stopped(Exception):
+    """The caller's event `stop` has ended the wait."""
 
 
 class Acquisition:
@@ -66,6 +72,31 @@ class Acquisition:
                 return lease
         lease._release(unused=True)
         raise self.lock_held()
+
+    def run_until(self, stop: threading.Event) -> Lease:
+        """As `run`, but raises Stopped once the event is set, even while a request is blocked."""
+        if stop.is_set():
+            raise Stopped
+        acquired: futures.Future[Lease] = futures.Future()
+
+        def run() -> None:
+            try:
+                acquired.set_result(self.run())
+            except BaseException as error:
+                acquired.set_exception(error)
+
+        thread = in_thread(run)
+        try:
+            # Not `stop.wait`, which takes the event's mutex: `stop.set` in a signal handler could deadlock.
+            while not (stop.is_set() or acquired.done()):
+                futures.wait([acquired], STOP_POLL_INTERVAL)
+            if stop.is_set():
+                raise Stopped
+            return acquired.result()
+        except BaseException:
+            join_at_exit(thread)  # Its last request may still be granted.
+            self.cancel()
+            raise
 
     def cancel(self) -> None:
         """Ends the wait, from another thread. A lease that was granted in the same moment is released."""

@@ -49,6 +49,8 @@ class Options(NamedTuple):
     # A refusal is a skipped run, and has to tell its reason.
     may_skip: bool = False
     is_leader: bool = False
+    # Ends the wait of a blocking caller.
+    stop: threading.Event | None = None
 
     @property
     def is_job(self) -> bool:
