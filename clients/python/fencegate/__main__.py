@@ -9,11 +9,11 @@ import re
 import sys
 from collections.abc import Sequence
 from contextlib import closing
-from pathlib import Path
 from typing import Any
 
-from ._connection.connection import connect_to
+from ._connection.connection import BlockingConnection, connect_to
 from ._lease.errors import sqlstate
+from ._service.migration import OWNER_REMEDY, install_schema, renew_protections
 
 # The units that the CLI `fencegate` reads, by their seconds.
 _SPELLINGS = {
@@ -30,62 +30,23 @@ _UNITS = {unit: seconds for seconds, units in _SPELLINGS.items() for unit in uni
 # Control characters, line separators, and marks that change the direction of text.
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 _REMEDIES = {
-    "migrate": "Run this as the owner of the database. Other roles need only usage on the schema fencegate.",
+    "migrate": OWNER_REMEDY,
     "grant": "Run `grant usage on schema fencegate to ROLE`.",
     "upgrade": "The database lacks fencegate's schema, or has an old one: run `python -m fencegate migrate`.",
 }
 
 
-def migrate(connection: Any) -> None:
-    """Installs or upgrades the schema. The script takes its own lock, and never downgrades."""
-    script = read_schema()
-    ((existed,),) = query(connection, "select to_regnamespace('fencegate') is not null")
-    begin = "begin isolation level read committed, read write;"
-    said = messages(connection, f"{begin} set local client_min_messages = notice; {script}\n; commit")
-    # The script renews only the protections whose tables it can lock at once. The procedure waits for them.
-    said = [(level, text) for level, text in said if "renew_protections" not in text]
-    unchanged = [text for level, text in said if level == "NOTICE"]
-    if not unchanged and query(connection, "select to_regproc('fencegate.renew_protections')::text")[0][0]:
-        said += messages(connection, "call fencegate.renew_protections()")
-    for level, text in said:
-        if level == "WARNING":
-            print(f"warning: {text}", file=sys.stderr)
+def migrate(driver: Any) -> None:
+    ((existed,),) = query(driver, "select to_regnamespace('fencegate') is not null")
+    with closing(BlockingConnection(driver)) as connection:
+        notices = install_schema(connection)
+        unchanged = [notice.text for notice in notices if notice.level == "NOTICE"]
+        if not unchanged:
+            notices += renew_protections(connection)
+    for notice in notices:
+        if notice.level == "WARNING":
+            print(f"warning: {notice.text}", file=sys.stderr)
     print(*unchanged or ["the schema fencegate is up to date" if existed else "created the schema fencegate"])
-
-
-def read_schema() -> str:
-    """Reads in text mode, which turns CRLF into LF. In a checkout, the file is a link to sql/schema.sql."""
-    folder = Path(__file__).parent
-    script = (folder / "schema.sql").read_text(encoding="utf-8")
-    # Without symbolic links, as on Windows, Git writes the target's path into the file.
-    return (folder / script).read_text(encoding="utf-8") if script.startswith("../") else script
-
-
-def messages(connection: Any, sql: str) -> list[tuple[str, str]]:
-    """Runs a script, and returns the level and the text of each message of the server."""
-    said: list[tuple[str, str]] = []
-
-    def note(notice: Any) -> None:
-        parts = (notice.message_primary, notice.message_detail, notice.message_hint)
-        said.append((notice.severity_nonlocalized, "\n".join(filter(None, parts))))
-
-    if hasattr(connection, "add_notice_handler"):
-        connection.add_notice_handler(note)
-        connection.execute(sql)
-        connection.remove_notice_handler(note)
-        return said
-    connection.notices = notices = _Notices()
-    connection.cursor().execute(sql)
-    # psycopg2 has only the text, in the server's language. An unknown level is shown as a warning.
-    split = (notice.strip().partition(":") for notice in notices)
-    return [(level if level == "NOTICE" else "WARNING", text.strip()) for level, _, text in split]
-
-
-class _Notices(list[str]):
-    """psycopg2 shortens a plain list to 50 notices."""
-
-    def __delitem__(self, _: Any) -> None:
-        pass
 
 
 def status(connection: Any, fence: str | None, limit: int) -> None:
