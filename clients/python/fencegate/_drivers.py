@@ -27,6 +27,10 @@ class Secret(str):
         return sys.modules["psycopg2.extensions"].QuotedString(self)
 
 
+def unsupported_driver(name: str) -> TypeError:
+    return TypeError(f"this client needs Postgres, with psycopg, psycopg2 or asyncpg, and cannot use {name}")
+
+
 def array(values: Iterable[str]) -> Secret:
     """Returns the text of an array, for a parameter. The application may send lists as JSON."""
     quoted = ('"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"' for value in values)

@@ -74,6 +74,13 @@ def test_block(heading, sql):
     assert sql("select paid from invoice where id = 7")
 
 
+def test_other_databases(sql: Sql, unpaid: None) -> None:
+    connection = test_django.connection
+    locks = fencegate.Client(connection)
+    run(PAGE["Other databases"], Invoice=test_django.Invoice, connection=connection, locks=locks)
+    assert sql("select paid from invoice where id = 7")
+
+
 def test_session_that_is_older_than_the_lock_sees_the_last_holders_update(sql: Sql) -> None:
     def lock_after_another_holder(name: str) -> fencegate.Lock:
         sql("update invoice set paid = false")

@@ -12,6 +12,7 @@ from django.db import connections, transaction
 from django.db.backends.signals import connection_created
 
 from .._connection.connection import CONNECTION_DEFAULTS, BlockingConnection, Connection
+from .._drivers import unsupported_driver
 from .._guard.install import guard_connection, instances
 from .._guard.methods import replace_method
 from .._lease.enter import is_in_test_case
@@ -38,6 +39,8 @@ class GuardedAlias(Database):
 
     def _open(self) -> Connection:
         wrapper = connections[self._alias]
+        if not wrapper.Database.__name__.startswith("psycopg"):
+            raise unsupported_driver(wrapper.display_name)
         settings = {**CONNECTION_DEFAULTS, **wrapper.get_connection_params()}
         settings.pop("pool", None)
         # Django's own cursors write parameters into the statement, and Postgres would log the token.
@@ -62,7 +65,7 @@ class GuardedAlias(Database):
         if blocks and not (is_in_test or getattr(blocks[-1], "_from_testcase", False)):
             raise RuntimeError("acquire the lock outside atomic(): it would be released before the commit")
         # Outside a request, Django keeps a broken connection. A leader would never write again.
-        if wrapper.connection is not None and wrapper.connection.closed and not wrapper.in_atomic_block:
+        if getattr(wrapper.connection, "closed", False) and not wrapper.in_atomic_block:
             wrapper.close()
         _guard(wrapper)
 

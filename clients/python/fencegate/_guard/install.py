@@ -8,7 +8,7 @@ import importlib
 from types import ModuleType
 from typing import Any
 
-from .._drivers import unwrap
+from .._drivers import unsupported_driver, unwrap
 from .guard import GuardedStore, Session, needs_guard, sessions
 
 
@@ -22,7 +22,7 @@ def guard_connection(connection: Any, store: GuardedStore) -> None:
         elif store.requires_lease:  # The engines of `execution_options` share one pool.
             sessions[connection].store = store
     elif needs_guard(store):
-        raise TypeError(f"cannot guard a {type(connection).__name__}: use psycopg, psycopg2 or asyncpg")
+        raise unsupported_driver(type(connection).__module__)
 
 
 def observe_connection(connection: Any) -> None:
