@@ -32,7 +32,7 @@ def migrate(database: Database) -> list[str]:
 
 def install_schema(connection: Connection) -> list[Notice]:
     """The script takes its own lock, and never downgrades. If it changes nothing, a NOTICE says why."""
-    notices = connection.run_script(f"{_BEGIN}; {_read_schema()}\n; commit")
+    notices = connection.run_script(f"{_BEGIN}; {read_schema()}\n; commit")
     return [notice for notice in notices if "renew_protections" not in notice.text]
 
 
@@ -41,7 +41,7 @@ def renew_protections(connection: Connection) -> list[Notice]:
     return connection.run_script("call fencegate.renew_protections()")
 
 
-def _read_schema() -> str:
+def read_schema() -> str:
     """Reads in text mode, which turns CRLF into LF. In a checkout, the file is a link to sql/schema.sql."""
     folder = Path(__file__).parents[1]
     script = (folder / "schema.sql").read_text(encoding="utf-8")
