@@ -3,6 +3,7 @@ import type { EventEmitter } from 'node:events'
 import { AS_TEXT, type Connection, type PostgresJs } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { isFatal, isLostAnswer, MISSING_GRANT, sqlstate, surviveErrors } from '../lease/errors.ts'
+import { ConnectionLimit } from './connection-limit.ts'
 import { Semaphore } from './semaphore.ts'
 import type { CreatePool } from './settings.ts'
 
@@ -123,6 +124,14 @@ export class PgConnections extends Connections {
   readonly #idle = new Set<OwnConnection>()
   /** Connections that were idle when another one failed. The same firewall may have cut them off. */
   readonly #suspect = new WeakSet<OwnConnection>()
+  readonly #limit = new ConnectionLimit<OwnConnection>({
+    checkOut: () => this.#checkOut(),
+    checkIn: (connection) => {
+      this.#idle.add(connection)
+      connection.release()
+    },
+    hasIdle: () => this.#idle.size > 0,
+  })
 
   constructor(createPool: CreatePool, onSuccess: () => void) {
     super(onSuccess)
@@ -130,13 +139,12 @@ export class PgConnections extends Connections {
   }
 
   async lend(): Promise<OwnConnection> {
-    for (;;) {
-      const pool = await (this.#pool ??= this.#openPool())
-      const connection = await pool.connect()
-      surviveErrors(connection)
-      this.#idle.delete(connection)
-      if (!this.#suspect.has(connection)) return connection
-      discard(connection)
+    // At a connection limit, the caller must not take the last connection from the renewals.
+    const reserved = await this.#limit.enter(REQUEST_TIMEOUT)
+    try {
+      return await this.#checkOut()
+    } finally {
+      this.#limit.leave(reserved)
     }
   }
 
@@ -157,7 +165,7 @@ export class PgConnections extends Connections {
   }
 
   protected async run(text: string, values: Values, timeout: number): Promise<readonly unknown[]> {
-    const connection = await this.lend()
+    const connection = await this.#limit.enter(timeout)
     const run = async (text: string, values?: Values) => {
       const query = { text, values, rowMode: 'array', types: AS_TEXT, query_timeout: timeout }
       const { rows } = await connection.query(query).catch(rethrowFatalAsLost)
@@ -171,17 +179,28 @@ export class PgConnections extends Connections {
       // A failover may lose this commit. As after a lost answer, the caller repeats its request.
       if (sources.has(STANDBY_WAIT)) throw new Error('the wait for a synchronous standby was cancelled')
       connection.off('notice', onNotice)
-      this.#idle.add(connection)
-      connection.release()
+      this.#limit.leave(connection)
       return row
     } catch (error) {
       // It may be broken, or in a transaction.
       discard(connection)
+      this.#limit.leave()
       if (isLostAnswer(error)) {
         this.unansweredAt = now()
         for (const idle of this.#idle) this.#suspect.add(idle)
       }
       throw error
+    }
+  }
+
+  async #checkOut(): Promise<OwnConnection> {
+    for (;;) {
+      const pool = await (this.#pool ??= this.#openPool())
+      const connection = await pool.connect()
+      surviveErrors(connection)
+      this.#idle.delete(connection)
+      if (!this.#suspect.has(connection)) return connection
+      discard(connection)
     }
   }
 

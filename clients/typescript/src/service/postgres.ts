@@ -34,6 +34,11 @@ const LONGEST_TAKEOVER = 5000
 /** The caller's wait is over by then, so the name of the holder is not worth more. */
 const HOLDERS_TIMEOUT = 2000
 const LEFT_OPEN_TIMEOUT = 5000
+/**
+ * A slower request counts as blocked. Its waiter starts no listener, which could take the role's last
+ * connection from the renewals.
+ */
+const BLOCKED_REQUEST_TIME = 1000
 
 const HOLDERS = `select json_agg(holder)::text from (
   select label, service, expires_at is null as has_no_end from fencegate.fences
@@ -89,6 +94,7 @@ export class PostgresLeases implements LeaseProvider {
     try {
       for (;;) {
         const wait = waiter.remaining
+        const requestedAt = now()
         attempt = this.#tryToAcquire(request, nonce, wait)
         const answer = await waiter.unlessAborted(attempt).catch((error: unknown): undefined => {
           // A waiter goes on while Postgres restarts.
@@ -114,10 +120,12 @@ export class PostgresLeases implements LeaseProvider {
           hasWarned = true
           warn(`waiting, because ${(await this.lockHeld(request)).message}`)
         }
-        unsubscribe ??= this.#listener.subscribe(nonce, () => waiter.wake())
+        if (now() - requestedAt < BLOCKED_REQUEST_TIME) {
+          unsubscribe ??= this.#listener.subscribe(nonce, () => waiter.wake())
+        }
         const pause = answer?.pause ?? DEFAULT_PAUSE
         // Two slots that are released at once notify the same waiter. The next one has to poll.
-        await waiter.pause(request.limit ? pause : this.#listener.stretch(pause))
+        await waiter.pause(request.limit || !unsubscribe ? pause : this.#listener.stretch(pause))
       }
     } catch (error) {
       // A job repeats its request after an outage, and its nonce must not be given up meanwhile.
