@@ -2,14 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { types } from 'node:util'
 import { bindLeases } from '../lease/context.ts'
-import {
-  AlreadyCompleted,
-  ignore,
-  isOutage,
-  OpenTransactionError,
-  OutcomeUnknown,
-  warn,
-} from '../lease/errors.ts'
+import { AlreadyCompleted, ignore, isOutage, OutcomeUnknown, warn } from '../lease/errors.ts'
 import { beginTerm, resign } from '../lease/leaders.ts'
 import type { Lease } from '../lease/lease.ts'
 import { bindGenerator, warnOfReturnedWork } from '../lease/work.ts'
@@ -61,12 +54,7 @@ async function settle<T>(lease: Lease, work: Work<T>): Promise<PromiseSettledRes
 }
 
 async function release<T>(lease: Lease, outcome: PromiseSettledResult<T>): Promise<T> {
-  const wasHeld = await lease.release({ failed: outcome.status === 'rejected' }).catch((error: unknown) => {
-    if (!(error instanceof OpenTransactionError)) {
-      warn(`could not release the lock "${lease.name}" yet: ${String(error)}`)
-    } else if (outcome.status === 'fulfilled') throw error
-    return !lease.ownSignal.aborted
-  })
+  const wasHeld = await lease.releaseAfterWork({ failed: outcome.status === 'rejected' })
   if (outcome.status === 'fulfilled' && lease.hasCompletedOuterJob) return outcome.value
   const error: unknown = outcome.status === 'rejected' ? outcome.reason : undefined
   if (error instanceof OutcomeUnknown || error instanceof AlreadyCompleted) throw error

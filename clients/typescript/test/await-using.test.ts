@@ -1,0 +1,41 @@
+/** The end of an `await using` block. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { Client } from 'fencegate'
+import pg from 'pg'
+import { startProxy } from './proxy.js'
+import { fence, isHeld, isPaid, other, until, url, warningsOf } from './setup.js'
+
+const PAY = 'update invoice set paid = true where id = 1'
+
+test('an outage of the release after committed work is only a warning', async (t) => {
+  await other.query('update invoice set paid = false')
+  const [proxy, warnings, name] = [await startProxy(t, url), warningsOf(t), fence()]
+  const pool = new pg.Pool({ connectionString: proxy.url })
+  const locks = new Client(pool)
+  t.after(() => Promise.all([locks.close(), pool.end()]))
+  {
+    await using lease = await locks.lock(name, { ttl: 600_000 })
+    await lease.wrap(() => pool.query(PAY))()
+    proxy.cut(true)
+  }
+  assert.equal(await isPaid(1), true)
+  await until(() => warnings.some((warning) => warning.includes('could not release')))
+  proxy.cut(false)
+  await until(async () => !(await isHeld(name)))
+})
+
+test('a write that is left open is an error', async (t) => {
+  await other.query('update invoice set paid = false')
+  const pool = new pg.Pool({ connectionString: url })
+  const locks = new Client(pool)
+  t.after(() => Promise.all([locks.close(), pool.end()]))
+  const connection = await pool.connect()
+  await assert.rejects(async () => {
+    await using lease = await locks.lock(fence())
+    await connection.query('begin')
+    await lease.wrap(() => connection.query(PAY))()
+  }, /still open/)
+  connection.release(true)
+  assert.equal(await isPaid(1), false)
+})
