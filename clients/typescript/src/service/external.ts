@@ -26,7 +26,8 @@ export class ExternalLocks {
     this.#leases = leases
   }
 
-  async take(request: TakeRequest): Promise<Grant> {
+  async take(given: TakeRequest): Promise<Grant> {
+    const request = { ...given, name: await this.#textOf(given.name) }
     const grant = this.#leases.externalGrant({ name: request.name, token: await this.#takeToken(request) })
     return {
       ...grant,
@@ -37,6 +38,13 @@ export class ExternalLocks {
         return (await renewExternalLock(request)) ? grant.renew(timeout) : undefined
       },
     }
+  }
+
+  /** Plain JavaScript can pass any value as a name, such as a number. It means the text that the driver sends. */
+  async #textOf(name: string): Promise<string> {
+    if (typeof name === 'string') return name
+    const [text] = await this.#query('select $1::text', [name])
+    return text ?? name
   }
 
   async #takeToken(request: TakeRequest): Promise<string> {
