@@ -25,6 +25,13 @@ export interface Connection {
   sync(): void
 }
 
+/** A notice or a warning of the server, in node-postgres. */
+export interface Notice {
+  code: string
+  message: string
+  hint?: string
+}
+
 /** `sql` of postgres.js, outside or inside a transaction. */
 export interface PostgresJs {
   unsafe(query: string, parameters: never[]): PromiseLike<readonly unknown[]>

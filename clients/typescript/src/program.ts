@@ -3,6 +3,7 @@
 import { createRequire } from 'node:module'
 import { resolve } from 'node:path'
 import { parseArgs } from 'node:util'
+import { OWNER_REMEDY } from './client/migration.ts'
 import { migrate } from './integrations/migrate.ts'
 import { findProgram, findStartFailure, runProgram } from './integrations/platform.ts'
 import { parseDuration, showHistory, showStatus, type Connection } from './integrations/reports.ts'
@@ -84,8 +85,7 @@ function explain(error: unknown): string {
     ECONNREFUSED: 'Does Postgres run at this address?',
     ENOTFOUND: 'Does Postgres run at this address?',
     '28000': 'Name the role in the address: postgres://USER@HOST/DATABASE',
-    '42501':
-      'Run this as the owner of the database. Other roles need `grant usage on schema fencegate to ROLE`.',
+    '42501': OWNER_REMEDY,
     '3F000': migrate,
     '42883': migrate,
   }

@@ -1,6 +1,6 @@
 /** The client's own connections. Those of the program may all be busy when a lease has to be renewed. */
 import type { EventEmitter } from 'node:events'
-import { AS_TEXT, type Connection, type PostgresJs } from '../drivers.ts'
+import { AS_TEXT, type Connection, type Notice, type PostgresJs } from '../drivers.ts'
 import { now, within } from '../lease/clock.ts'
 import { isFatal, isLostAnswer, MISSING_GRANT, sqlstate, surviveErrors } from '../lease/errors.ts'
 import { ConnectionLimit } from './connection-limit.ts'
@@ -11,6 +11,8 @@ export const REQUEST_TIMEOUT = 10_000
 const CONNECT_TIMEOUT = 5000
 /** Above a third of the default ttl, so that renewals keep their connection. */
 const IDLE_TIMEOUT = 15_000
+/** The longest timer. With 0, node-postgres would apply the `query_timeout` of the application's pool. */
+const NO_TIMEOUT = 2 ** 31 - 1
 
 /**
  * How many requests of each kind run at once. The others wait their turn. So a burst of acquisitions delays
@@ -104,6 +106,8 @@ export abstract class Connections {
     }
   }
 
+  /** Runs several commands without a deadline. Returns the server's notices, if the driver shows them. */
+  abstract runScript(text: string): Promise<Notice[]>
   /** Writes a statement to an idle connection, if there is one. */
   abstract sendAtExit(text: string, values: Values): void
   /** Returns a connection for the caller alone, if the driver has these. */
@@ -146,6 +150,23 @@ export class PgConnections extends Connections {
     } finally {
       this.#limit.leave(reserved)
     }
+  }
+
+  async runScript(text: string): Promise<Notice[]> {
+    const connection = await this.#limit.enter(REQUEST_TIMEOUT)
+    const notices: Notice[] = []
+    const onNotice = (notice: Notice) => notices.push(notice)
+    connection.on('notice', onNotice)
+    try {
+      await connection.query({ text, query_timeout: NO_TIMEOUT })
+    } catch (error) {
+      discard(connection)
+      this.#limit.leave()
+      throw error
+    }
+    connection.off('notice', onNotice)
+    this.#limit.leave(connection)
+    return notices
   }
 
   sendAtExit(text: string, values: Values): void {
@@ -238,6 +259,11 @@ export class PostgresJsConnections extends Connections {
   constructor(sql: PostgresJs, onSuccess: () => void) {
     super(onSuccess)
     this.#sql = sql
+  }
+
+  async runScript(text: string): Promise<Notice[]> {
+    await this.#sql.unsafe(text, [])
+    return []
   }
 
   sendAtExit(): void {

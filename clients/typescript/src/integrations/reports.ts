@@ -1,11 +1,6 @@
 /** `npx fencegate status` and `npx fencegate history` */
+import type { Notice } from '../drivers.ts'
 import { printable } from '../lease/errors.ts'
-
-export interface Notice {
-  code: string
-  message: string
-  hint?: string
-}
 
 /** What the commands use of a `Client` of node-postgres. */
 export interface Connection {

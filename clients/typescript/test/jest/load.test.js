@@ -4,6 +4,7 @@ const { Pool } = require('pg')
 test('a lock', async () => {
   const pool = new Pool({ connectionString: process.env.DATABASE_URL })
   const locks = new Client(pool)
+  await locks.migrate()
   await locks.lock(`jest-${process.pid}`, async ({ name }) => {
     await pool.query('select 1')
     await expect(locks.lock(name, { wait: 0 })).rejects.toBeInstanceOf(LockHeld)
