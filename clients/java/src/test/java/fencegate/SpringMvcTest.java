@@ -30,6 +30,7 @@ import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.web.bind.annotation.PathVariable;
 import org.springframework.web.bind.annotation.PostMapping;
+import org.springframework.web.bind.annotation.RequestAttribute;
 import org.springframework.web.bind.annotation.RestController;
 import org.springframework.web.context.ContextLoaderListener;
 import org.springframework.web.context.support.AnnotationConfigWebApplicationContext;
@@ -45,8 +46,13 @@ class SpringMvcTest {
 
     @PostMapping("/{id}/{moment}")
     @Transactional
-    public String pay(@PathVariable("id") int id, @PathVariable("moment") String moment)
+    public String pay(
+        @PathVariable("id") int id,
+        @PathVariable("moment") String moment,
+        @RequestAttribute(FencingTokenFilter.LEASE) Lease lease)
         throws SQLException {
+      assertEquals(PREFIX + id, lease.name());
+      assertEquals(Lease.class.getName(), FencingTokenFilter.LEASE, "the name in earlier releases");
       if (moment.equals("before")) {
         steal(PREFIX + id);
       }

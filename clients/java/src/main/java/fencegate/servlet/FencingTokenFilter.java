@@ -32,7 +32,7 @@ public final class FencingTokenFilter implements Filter {
    * The name of the request attribute that has the {@link Lease}. To guard asynchronous work, pass
    * it through {@link Lease#wrap}.
    */
-  public static final String LEASE = Lease.class.getName();
+  public static final String LEASE = "fencegate.Lease";
 
   private static final int MAX_CAUSES = 20;
 
