@@ -1,5 +1,6 @@
 package fencegate;
 
+import static org.postgresql.core.TransactionState.FAILED;
 import static org.postgresql.core.TransactionState.IDLE;
 import static org.postgresql.core.TransactionState.OPEN;
 
@@ -44,6 +45,9 @@ final class Enter {
   private final Set<Token> inTransaction = new HashSet<>();
 
   private final List<Token> inSession = new ArrayList<>();
+
+  /** Whether the session has adopted the tokens of an open transaction, along with its own. */
+  private boolean hasCopiedTokens;
 
   /**
    * Whether the guard sees where this connection's transactions end. XA ends one and begins the
@@ -178,10 +182,12 @@ final class Enter {
   private boolean session(String sql, Collection<Grant> grants) throws SQLException {
     for (Grant grant : grants) {
       if (!inSession.contains(grant.token)) {
+        boolean isInTransaction = connection.state() != IDLE;
         if (!connection.withoutBegin(() -> present(sql, grant))) {
           return false;
         }
         inSession.add(grant.token);
+        hasCopiedTokens |= isInTransaction;
       }
     }
     return true;
@@ -211,8 +217,10 @@ final class Enter {
 
   void leaveSession() throws SQLException {
     try {
-      for (Token token : inSession) {
-        connection.withoutBegin(() -> leave(token));
+      if (isInSession() && connection.state() == FAILED) {
+        connection.outsideFailedTransaction(this::leaveAll);
+      } else if (isInSession()) {
+        leaveAll();
       }
     } catch (SQLException e) {
       // The connection's next user must not inherit a token.
@@ -220,7 +228,21 @@ final class Enter {
     } finally {
       inSession.clear();
       inTransaction.clear();
+      hasCopiedTokens = false;
     }
+  }
+
+  private Void leaveAll() throws SQLException {
+    for (Token token : inSession) {
+      connection.withoutBegin(() -> leave(token));
+    }
+    if (hasCopiedTokens) {
+      connection.resetTokens();
+    }
+    if (connection.state() != IDLE) {
+      LeftoverTokens.note(connection);
+    }
+    return null;
   }
 
   private boolean leave(Token token) throws SQLException {

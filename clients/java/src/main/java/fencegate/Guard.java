@@ -232,11 +232,17 @@ final class Guard implements Grant.Transaction {
     return connection.isAutocommit();
   }
 
+  /** Call it before anything that may begin a transaction. */
+  void resetLeftoverTokens() throws SQLException {
+    LeftoverTokens.reset(connection);
+  }
+
   /** Runs a call that sends these texts to the server. */
   <T> T execute(List<String> texts, Preamble preamble, Mode mode, SqlCall<T> call)
       throws SQLException {
     user = Thread.currentThread();
     isBetweenTransactions = false;
+    resetLeftoverTokens();
     leases.noteLeasesOfOtherClients();
     if (!isActive()) {
       if (!hasLease()) {

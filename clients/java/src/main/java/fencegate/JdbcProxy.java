@@ -119,6 +119,7 @@ final class JdbcProxy implements Guard.Handler {
       case "rollback" ->
           first == null ? guard.rollback(call) : guard.rollbackToSavepoint(first, call);
       case "setSavepoint" -> {
+        guard.resetLeftoverTokens();
         Object savepoint = call.run();
         guard.writes.setSavepoint(savepoint);
         yield savepoint;
@@ -134,7 +135,10 @@ final class JdbcProxy implements Guard.Handler {
       case "executeBatch", "executeLargeBatch" -> executeBatch(call);
       case "insertRow", "updateRow", "deleteRow", "alterUserPassword" -> write(call);
       case "fastpathCall" -> send(WRITE, Mode.ONCE, call);
-      case "startCopy" -> guard.checksStatements() ? startCopy(call) : call.run();
+      case "startCopy" -> {
+        guard.resetLeftoverTokens();
+        yield guard.checksStatements() ? startCopy(call) : call.run();
+      }
       default -> name.startsWith("exec") ? execute(first, call) : call.run();
     };
   }

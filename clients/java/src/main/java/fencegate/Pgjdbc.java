@@ -29,6 +29,9 @@ final class Pgjdbc {
       having not bool_or(mode = 'RowShareLock')
           or bool_or(locktype in ('relation', 'object') and mode not in ('AccessShareLock', 'RowShareLock'))""";
 
+  private static final String BEGIN_AND_FAIL =
+      "begin; do $$ begin raise 'an earlier statement of this transaction failed'; end $$";
+
   private final Connection connection;
   private BaseConnection driver;
 
@@ -42,6 +45,11 @@ final class Pgjdbc {
       driver = connection.unwrap(BaseConnection.class);
     }
     return driver;
+  }
+
+  /** Without a lease, a guarded pool also works with another driver. */
+  boolean hasDriver() throws SQLException {
+    return driver != null || connection.isWrapperFor(BaseConnection.class);
   }
 
   TransactionState state() throws SQLException {
@@ -180,6 +188,29 @@ final class Pgjdbc {
   void begin() throws SQLException {
     try (Statement statement = connection.createStatement()) {
       statement.execute("begin");
+    }
+  }
+
+  /**
+   * Restores the tokens that the session had at its login. The driver begins no transaction for it.
+   */
+  void resetTokens() throws SQLException {
+    driver().execSQLUpdate("reset fencegate.token");
+  }
+
+  /**
+   * Runs a call although the transaction has failed. It rolls that transaction back, and leaves
+   * another failed one, so that the program still cannot commit.
+   */
+  void outsideFailedTransaction(SqlCall<?> call) throws SQLException {
+    driver().execSQLUpdate("rollback");
+    call.run();
+    try {
+      driver().execSQLUpdate(BEGIN_AND_FAIL);
+    } catch (SQLException e) {
+      if (state() != FAILED) {
+        throw e;
+      }
     }
   }
 
