@@ -213,6 +213,14 @@ async fn script_leaves_no_token_and_no_transaction_in_the_pool() {
         ("begin; select add_entry(1); commit", ""),
         ("begin; commit; select 1 / 0", "division by zero"),
         ("begin; select add_entry(2)", "left its transaction open"),
+        (
+            "begin; select add_entry(4); commit; begin; select add_entry(5)",
+            "left its transaction open",
+        ),
+        (
+            "begin; select add_entry(6); commit; begin; select 1 / 0; commit",
+            "division by zero",
+        ),
     ] {
         let result = db
             .execute(script)
@@ -227,7 +235,7 @@ async fn script_leaves_no_token_and_no_transaction_in_the_pool() {
             "ZF003"
         );
     }
-    assert_eq!(rows(&mut session).await, "1");
+    assert_eq!(rows(&mut session).await, "1 4 6");
 }
 
 #[tokio::test]
