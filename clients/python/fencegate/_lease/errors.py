@@ -147,8 +147,8 @@ def framework_remedy() -> str:
     if "fastapi" not in sys.modules:
         return ""
     return (
-        ". If the lock and the session are dependencies of FastAPI, declare the lock first, and give both "
-        'scope="function"'
+        ". If the lock and the session are dependencies of FastAPI, commit in a dependency that depends on "
+        'the lock, and give both scope="function"'
     )
 
 
