@@ -1,5 +1,6 @@
 """Runs the Python code of the manual, with the addresses of the test servers."""
 
+import contextlib
 import os
 import re
 import signal
@@ -77,7 +78,8 @@ def test_block(heading, sql):
 def test_other_databases(sql: Sql, unpaid: None) -> None:
     connection = test_django.connection
     locks = fencegate.Client(connection)
-    run(PAGE["Other databases"], Invoice=test_django.Invoice, connection=connection, locks=locks)
+    names = {"Invoice": test_django.Invoice, "connection": connection, "contextlib": contextlib}
+    run(PAGE["Other databases"], locks=locks, **names)
     assert sql("select paid from invoice where id = 7")
 
 

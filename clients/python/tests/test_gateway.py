@@ -5,6 +5,7 @@ import re
 import socket
 import subprocess
 import sys
+import threading
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -396,3 +397,16 @@ def test_block_without_an_open_write_succeeds(
         with suppress(psycopg.DataError):
             connection.execute(ending)
     assert sql(PAID) == ([1] if ending == "commit and chain" else None)
+
+
+def test_stop_ends_the_wait_of_a_candidate(gateways: Variables, fence: str) -> None:
+    stop = threading.Event()
+    with Network(gateways["etcd"]) as network, ThreadPoolExecutor() as threads:
+        with Client(gateway=gateways["etcd"]).lock(fence):
+            candidate = threads.submit(
+                Client(gateway=network.url).lead, fence, pytest.fail, stop=stop, ttl=600
+            )
+            eventually(lambda: network.accepted)
+            stop.set()
+            assert candidate.result(30) is None  # The gateway would respond only after 50 seconds.
+        assert Client(gateway=gateways["etcd"]).lock(fence, wait=60).acquire().release()
