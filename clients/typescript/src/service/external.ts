@@ -40,7 +40,7 @@ export class ExternalLocks {
     }
   }
 
-  /** Plain JavaScript can pass any value as a name, such as a number. It means the text that the driver sends. */
+  /** Plain JavaScript can pass any value as a name, such as a number. It means what the driver sends. */
   async #textOf(name: string): Promise<string> {
     if (typeof name === 'string') return name
     const [text] = await this.#query('select $1::text', [name])
