@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 73;
+    revision constant int := 74;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -185,6 +185,7 @@ as $$
         ('check_rows', ''),
         ('check_schema_change', ''),
         ('check_statement', ''),
+        ('check_tokens', 'relation'),
         ('check_write', 'fence,relation,is_report'),
         ('claim_idempotency_key', 'key'),
         ('clock', ''),
@@ -225,6 +226,7 @@ as $$
         ('has_new_partition', 'relation'),
         ('has_parent', 'relation'),
         ('has_succeeded', 'fence,token'),
+        ('has_unchecked_token', ''),
         ('has_written', 'pid'),
         ('history', null),
         ('history_of', 'fence'),
@@ -295,6 +297,7 @@ as $$
         ('protect_schema', 'target,fence'),
         ('protected_schema', null),
         ('protected_table', null),
+        ('protection_of', 'target'),
         ('protections', ''),
         ('prune_history', 'fence,outcome,all_fences'),
         ('prune_rejections', 'keep'),
@@ -360,6 +363,7 @@ as $$
         ('stored_answer', 'key'),
         ('stored_fence', 'fence,fence_column'),
         ('suspend_waiter', 'fence,nonce'),
+        ('tables_in_schema', 'schema'),
         ('tables_under', 'view'),
         ('take', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
         ('take_as_owner', 'fence,number,over,server_run,generation,service,label,nonce,once,ttl'),
@@ -470,7 +474,8 @@ declare
         select c.oid from pg_class c
           left join (values (1, 'idempotency_key', 20270101000100), (2, 'record', 20261228000101),
                             (3, 'waiter', 20261227000000), (4, 'current_token', null),
-                            (5, 'ended_lease', 20261231000500), (6, 'rejection', 20261231000500)
+                            (5, 'ended_lease', 20261231000500), (6, 'rejection', 20261231000500),
+                            (7, 'protected_table', 20270104000000)
                     ) t (place, name, version) on t.name = c.relname
          where c.relnamespace = 'fencegate'::regnamespace and (c.relkind = 'v' or t.name is not null)
            and c.oid::regclass::text in (select o.identity from fencegate.schema_objects() o where o.is_own)
@@ -1168,6 +1173,13 @@ end;
 $$;
 alter sequence fencegate.durable_commit owned by fencegate.migration.version;
 $file$)
+,(20270104000000, 'allow optional mode',
+  '12f5a1122d0bbec50ff7cb16103f13e8cf00b03e9719416a71b3e58cebc55e4774ca2dcdaf8137570d116ec6f382335a', $file$
+-- In optional mode, both `fence` and `fence_column` are null.
+alter table fencegate.protected_table
+    drop constraint if exists protected_table_mode_check,
+    add constraint protected_table_mode_check check (mode in ('enforce', 'report', 'optional'));
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1193,7 +1205,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 73$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 74$$;
 
 
 -- sql/fences/clock.sql
@@ -4222,6 +4234,9 @@ $file$;
 execute $file$
 -- Trigger of a protected table, for whole statements. Arguments: `fence` or `fence_column`, its value, the mode,
 -- and the prefix of a fence column if it has one.
+--
+-- In optional mode, the first argument is `any`. The row triggers then call this function, too, because the
+-- check does not depend on the row.
 create or replace function fencegate.check_statement() returns trigger
     language plpgsql volatile security definer set search_path = pg_catalog, pg_temp
 as $$
@@ -4231,6 +4246,8 @@ declare
 begin
     if tg_argv[0] = 'fence' then
         is_done := fencegate.check_write(tg_argv[1], tg_relid, tg_argv[2] = 'report') is null;
+    elsif tg_argv[0] = 'any' then
+        is_done := fencegate.check_tokens(tg_relid) is null;
     elsif fencegate.is_lifted(tg_relid) then
         return null;
     elsif tg_argv[2] = 'report' then
@@ -4314,6 +4331,8 @@ execute $file$
 --                           Each level has its own, for the time when it is detached.
 --   fencegate_insert, ...   are a second line for a fence column: see fencegate.check_rows.
 --   fencegate_statement     sees truncate. With one fence, it refuses a statement before any work is done.
+--
+-- Optional mode has the triggers of a table with one fence, but they fire only in a transaction with a token.
 create or replace function fencegate.wanted_triggers(
     target regclass, fence text, fence_column name, mode text, operations text[]
 ) returns table (relation regclass, name name, definition text)
@@ -4321,7 +4340,10 @@ create or replace function fencegate.wanted_triggers(
 as $$
 declare
     by_column boolean := fence_column is not null;
+    is_optional boolean := mode = 'optional';
+    row_check text := case when is_optional then 'check_statement' else 'check_row' end;
     arguments text := case
+        when is_optional then format('%L, %L, %L', 'any', '', mode)
         when by_column then concat(format('%L, %L, %L', 'fence_column', fence_column, mode),
                                    ', ' || quote_literal(fence))
         else format('%L, %L, %L', 'fence', fence, mode) end;
@@ -4329,6 +4351,9 @@ declare
     -- Mixes a row's fence into its key for fencegate.is_first_row. In the column's own collation, two names
     -- may count as one.
     hash constant text := 'hashtextextended(coalesce(%s.%I::text, '''') collate "C", %s)';
+    -- It spares a writer without a token every call of our functions. Keep it short: Postgres reads a
+    -- trigger's condition again for each statement.
+    has_token constant text := 'current_setting(''fencegate.token'', true) <> ''''';
     -- Both are null for a table that is not in a partition tree.
     parts oid[];
     levels int[];
@@ -4372,11 +4397,12 @@ begin
             condition := concat(
                 case when event <> all (operations)
                      then format('pg_partition_root(%L) is not null and ', relation) end,
-                case when part.level > 0
+                case when part.level > 0 and not is_optional
                      then format('not fencegate.inherits_trigger(%L, %L) and ', relation, name) end,
-                format('fencegate.is_first_row(%s)', key));
+                case when is_optional then has_token || ' and fencegate.has_unchecked_token()'
+                     else format('fencegate.is_first_row(%s)', key) end);
             definition := format(template, name, 'after ' || event, relation,
-                                 format('for each row when (%s)', condition), 'check_row', arguments);
+                                 format('for each row when (%s)', condition), row_check, arguments);
             return next;
         end loop;
 
@@ -4407,7 +4433,8 @@ begin
         end if;
         if events is not null then
             name := 'fencegate_statement';
-            definition := format(template, name, 'before ' || array_to_string(events, ' or '), relation, '',
+            definition := format(template, name, 'before ' || array_to_string(events, ' or '), relation,
+                                 case when is_optional then format('when (%s)', has_token) end,
                                  'check_statement', arguments);
             return next;
         end if;
@@ -4470,7 +4497,8 @@ create or replace function fencegate.trigger_arguments(fence text, fence_column 
     language sql stable
 begin atomic
     select string_agg(convert_to(a.argument, current_setting('server_encoding')) || '\x00', '' order by a.n)
-      from unnest(case when fence_column is null then array['fence', fence, mode]
+      from unnest(case when mode = 'optional' then array['any', '', mode]
+                       when fence_column is null then array['fence', fence, mode]
                        else array['fence_column', fence_column::text, mode, rtrim(fence, '/')] end)
            with ordinality a (argument, n);
 end;
@@ -4897,6 +4925,7 @@ execute $file$
 --
 --   fence_prefix => 'tenant:'  puts the row whose fence column is 7 under the fence tenant:7
 --   mode => 'report'           lets every write pass, and stores those that it would have refused: fencegate.rejection
+--   mode => 'optional'         takes no fence: lets writes without a token pass, and refuses any stale token
 --   operations => 'update, delete'   leaves inserts free: any client may add a job, and only its current worker may finish it
 --
 -- It locks the table against writers for a moment: set lock_timeout first on a busy one.
@@ -4911,6 +4940,9 @@ declare
     guarded text[] := regexp_split_to_array(lower(btrim(operations)), '\s*,\s*');
     fence_or_prefix text := coalesce(fence, nullif(fence_prefix, ''));
     child regclass;
+    -- Optional mode replaces only what the target has passed on to the tables under it: these arguments.
+    former bytea := case mode when 'optional' then (fencegate.protection_of(target)).arguments end;
+    takeover_warning text := fencegate.takeover_warning();
     role record;
 begin
     select c.* into relation from pg_class c where c.oid = target;
@@ -4927,13 +4959,16 @@ begin
         raise exception 'only the owner of % may protect it', target
             using errcode = 'insufficient_privilege',
                   hint = format('Connect as %s, or as a member of that role.', relation.relowner::regrole);
-    elsif mode is null or mode not in ('enforce', 'report') then
+    elsif mode is null or mode not in ('enforce', 'report', 'optional') then
         raise exception 'there is no mode "%"', mode
-            using errcode = 'invalid_parameter_value', hint = 'The modes are enforce and report.';
+            using errcode = 'invalid_parameter_value', hint = 'The modes are enforce, report and optional.';
     elsif guarded is null or not guarded <@ array['insert', 'update', 'delete'] then
         raise exception 'operations => "%" is not a list of operations', operations
             using errcode = 'invalid_parameter_value', hint = 'Name one or more of insert, update and delete: operations => ''update, delete''';
-    elsif num_nulls(fence, fence_column) <> 1 then
+    elsif mode = 'optional' and num_nonnulls(fence_or_prefix, fence_column) > 0 then
+        raise exception 'optional mode takes no fence, because it checks the tokens of all fences'
+            using errcode = 'invalid_parameter_value', hint = 'Give only the table and the mode.';
+    elsif mode <> 'optional' and num_nulls(fence, fence_column) <> 1 then
         raise exception 'a table must be protected by either one fence or one column'
             using errcode = 'invalid_parameter_value', hint = 'Give either fence => or fence_column =>.';
     elsif fence_prefix <> '' and fence_column is null then
@@ -4957,6 +4992,22 @@ begin
         perform fencegate.require_fence_name(fence);
     end if;
 
+    if mode = 'optional' then
+        select t.relid into child from pg_partition_tree(target) t, fencegate.protection_of(t.relid) p
+         where t.level > 0 and not p.is_optional and p.arguments is distinct from former limit 1;
+        if found then
+            raise exception 'optional mode would weaken the protection of %, a partition of %', child, target
+                using errcode = 'invalid_parameter_value',
+                      hint = 'Protect the partitioned table in another mode, or unprotect it first.';
+        end if;
+        -- This mode is for all tables of a schema, and one warning is enough for them.
+        if takeover_warning is not null and exists (
+            select from pg_trigger t where t.tgargs = (select fencegate.trigger_arguments(null, null, mode)))
+        then
+            takeover_warning := null;
+        end if;
+    end if;
+
     perform fencegate.create_triggers(target, fence_or_prefix, fence_column, mode, guarded);
     if relation.relkind = 'p' then
         -- A partition may have been protected before it became one.
@@ -4964,6 +5015,8 @@ begin
            from pg_partition_tree(target) p where p.level > 0;
     else
         for child in select i.inhrelid from pg_inherits i where i.inhparent = target loop
+            continue when mode = 'optional'
+                      and (fencegate.protection_of(child)).arguments <> coalesce(former, '');
             perform fencegate.protect(child, fence, fence_column, mode, operations, fence_prefix);
         end loop;
     end if;
@@ -4976,9 +5029,9 @@ begin
         raise warning 'the partition % is a foreign table: its server can commit after the lease', child
             using hint = 'Postgres cannot end that commit. Keep the rows that need a fence in this database.';
     end loop;
-    if fencegate.takeover_warning() is not null
+    if takeover_warning is not null
        and not exists (select from pg_inherits i where i.inhrelid = target) then
-        raise warning '%', fencegate.takeover_warning();
+        raise warning '%', takeover_warning;
     end if;
     if fencegate.pattern_warning(fence_or_prefix) is not null
        and not exists (select from pg_inherits i where i.inhrelid = target) then
@@ -5005,7 +5058,7 @@ $file$;
 -- sql/protections/lost_protections.sql
 execute $file$
 -- Lists each table of fencegate.broken_protections once, with the statement that protects it again, and with
--- a warning that says both. `fence` is null if a column names the fence.
+-- a warning that says both. `fence` is null if a column names the fence, and in optional mode.
 create or replace function fencegate.lost_protections()
     returns table (protected_table text, fence text, problem text, remedy text, warning text)
     language sql stable security definer set search_path = pg_catalog, pg_temp set jit = off
@@ -5096,6 +5149,30 @@ create or replace function fencegate.protect(
 as $$ select fencegate.protect(target, fence, fence_column::text, mode, operations, fence_prefix) $$;
 $file$;
 
+-- sql/protections/protection_of.sql
+execute $file$
+-- Describes the protection of one table, even if the table has lost its triggers. `arguments` are those of
+-- pg_trigger.tgargs. All results are null for a table without protection, and `operations` also for a
+-- partition.
+create or replace function fencegate.protection_of(
+    target regclass, out arguments bytea, out operations text[], out is_optional boolean
+)
+    language plpgsql stable security definer set search_path = pg_catalog, pg_temp set jit = off
+    set plan_cache_mode = force_generic_plan
+as $$
+begin
+    select fencegate.trigger_arguments(p.fence, p.fence_column, p.mode), p.operations
+      into arguments, operations
+      from pg_class c join pg_namespace n on n.oid = c.relnamespace
+     cross join lateral (select * from fencegate.protections() p
+                          where (p.schema_name, p.table_name) = (n.nspname, c.relname) offset 0) p
+     where c.oid = target;
+    arguments := coalesce((select t.tgargs from fencegate.own_triggers(target) t limit 1), arguments);
+    is_optional := arguments = fencegate.trigger_arguments(null, null, 'optional');
+end;
+$$;
+$file$;
+
 -- sql/protections/remember_protection.sql
 execute $file$
 -- Stores the arguments of fencegate.protect, or deletes them where `mode` is null. Table owners call it through protect and unprotect, and
@@ -5153,6 +5230,23 @@ execute $file$
 create or replace function fencegate.stored_fence(fence text, fence_column name) returns text
     language sql immutable parallel safe
     return case when fence_column is null then fence else fence || '/' end;
+$file$;
+
+-- sql/protections/tables_in_schema.sql
+execute $file$
+-- Returns the tables that `fencegate protect --all-tables` considers. A partitioned table stands for its
+-- partitions, even if it is in another schema. The tables of extensions are left out.
+create or replace function fencegate.tables_in_schema(schema regnamespace) returns setof regclass
+    language plpgsql stable set search_path = pg_catalog, pg_temp set jit = off
+as $$
+begin
+    return query
+        select distinct coalesce(pg_partition_root(c.oid), c.oid::regclass) from pg_class c
+         where c.relnamespace = schema and c.relkind in ('r', 'p')
+           and not exists (select from pg_depend d
+                            where (d.classid, d.objid, d.deptype) = (c.tableoid, c.oid, 'e'));
+end;
+$$;
 $file$;
 
 -- sql/records/new_version.sql
@@ -5632,7 +5726,8 @@ begin
         return query values ('PROTECTED TABLES'), ('not shown: only operators may see them'), ('');
     else
         cells := array(
-            select array[t.name, concat(rtrim(p.fence, '/'), '(in column ' || p.fence_column || ')'),
+            select array[t.name, concat(rtrim(p.fence, '/'), '(in column ' || p.fence_column || ')',
+                                        case p.mode when 'optional' then '(any)' end),
                          case when t.name in (select b.protected_table from fencegate.broken_protections() b)
                               then 'NOT PROTECTED' else p.mode end]
               from fencegate.protections() p, format('%I.%I', p.schema_name, p.table_name) t (name)
@@ -6214,6 +6309,64 @@ end;
 $$;
 $file$;
 
+-- sql/tables/check_tokens.sql
+execute $file$
+-- Checks a write to a table in optional mode: each token of this transaction must be the current token of its
+-- fence, whichever fence that is. The triggers do not call it if the setting fencegate.token is empty.
+--
+-- The word `required` in that setting is no token. As a role's default, it makes a missing token an error:
+-- PGOPTIONS replaces the default, and fencegate.enter adds to it.
+--
+-- An admitted token stays current until the transaction ends, so each is checked only once. A rollback to a
+-- savepoint gives up the token's lock, and resets fencegate.checked_tokens, too. A session can forge that
+-- setting, but it could as well drop its token.
+create or replace function fencegate.check_tokens(relation oid) returns void
+    language plpgsql volatile
+as $$
+declare
+    tokens text := current_setting('fencegate.token', true);
+    checked text := current_setting('fencegate.checked_tokens', true);
+    unchecked text := tokens;
+    token text;
+    hash bytea;
+    fence text;
+    -- False if the write passes for a reason that may not hold for the next one, such as a lifted protection.
+    are_admitted boolean := true;
+    -- As in fencegate.check_write.
+    is_done boolean;
+begin
+    if tokens = checked then
+        return;
+    elsif tokens = 'required' then
+        if not fencegate.is_lifted(relation) then
+            is_done := fencegate.refuse('required', null, null, null, relation::regclass::text) is null;
+        end if;
+        return;
+    -- New tokens come first: see fencegate.add_token.
+    elsif right(tokens, length(checked) + 1) = ' ' || checked then
+        unchecked := left(tokens, -length(checked) - 1);
+    end if;
+
+    foreach token in array string_to_array(unchecked, ' ') loop
+        continue when token in ('', 'required');
+        hash := fencegate.token_hash(token);
+        fence := fencegate.fence_of_token(hash);
+        if fence is not null then
+            continue when fencegate.admits(fence, hash);
+            -- The fence has just changed hands, or its lease awaits a renewal.
+            is_done := fencegate.check_write(fence, relation, false) is null;
+        elsif not fencegate.is_lifted(relation) then
+            is_done := fencegate.refuse('unknown', null, token, null, relation::regclass::text) is null;
+        end if;
+        are_admitted := false;
+    end loop;
+    if are_admitted then
+        checked := set_config('fencegate.checked_tokens', tokens, true);
+    end if;
+end;
+$$;
+$file$;
+
 -- sql/tables/check_write.sql
 execute $file$
 -- Checks, for a write to a protected table, that this transaction has the current token of the fence: from fencegate.enter, or from the
@@ -6302,6 +6455,20 @@ create or replace function fencegate.has_parent(relation regclass) returns boole
 as $$
 begin
     return exists (select from pg_catalog.pg_inherits i where i.inhrelid operator(pg_catalog.=) relation);
+end;
+$$;
+$file$;
+
+-- sql/tables/has_unchecked_token.sql
+execute $file$
+-- The condition of the row triggers in optional mode: returns whether fencegate.check_tokens has yet to admit
+-- a token of this transaction. Its names are qualified for the same reason as in fencegate.is_first_row.
+create or replace function fencegate.has_unchecked_token() returns boolean
+    language plpgsql volatile
+as $$
+begin
+    return (pg_catalog.current_setting('fencegate.token') operator(pg_catalog.=)
+            pg_catalog.current_setting('fencegate.checked_tokens', true)) is not true;
 end;
 $$;
 $file$;
@@ -6752,6 +6919,7 @@ $file$;
 execute $file$
 -- Raises the refusal of a write. One SQLSTATE for each reason:
 --   ZF001 stale, ZF002 not-renewed, ZF003 missing or no-fence, ZF004 malformed token or name, ZF005 not in a transaction, ZF006 truncate.
+-- A table in optional mode has no fence to name. It has the reasons unknown (ZF001) and required (ZF003).
 create or replace function fencegate.refuse(reason text, fence text, tokens text, current bigint, relation text) returns void
     language plpgsql volatile
 as $$
@@ -6761,6 +6929,8 @@ declare
     code text;
     cause text;
     advice text;
+    other_database constant text :=
+        'connect your client, or `fencegate run` with DATABASE_URL, to this database.';
 begin
     case reason
     when 'stale' then
@@ -6775,15 +6945,30 @@ begin
             advice := 'Pass the token exactly as it was granted. After a restore or a failover, acquire the fence again.';
         elsif number::numeric > current then
             cause := format('fence "%s": token %s is from another database, the newest one here is %s', fence, number, current);
-            advice := 'Let `fencegate run` use this database: set DATABASE_URL. After a restore or a failover, acquire the fence again.';
+            advice := 'After a restore or a failover, acquire the fence again. Otherwise ' || other_database;
         else
             cause := format('fence "%s": token %s is stale, ', fence, number) || case
                 when current is null or current = 0 then 'no token was ever granted'
                 when current::text = number then 'its lease was released'
                 else 'the current token is ' || current end;
             advice := 'Roll back and acquire the fence again.' || case when number::numeric < current
-                then ' If `fencegate run` still holds it, it uses another database: set DATABASE_URL.' else '' end;
+                then ' If you still hold the lock, it is in another database: ' || other_database else '' end;
         end if;
+    when 'unknown' then
+        code := 'ZF001';
+        if fencegate.is_token(tokens) then
+            cause := format('token %s is stale, or from another database', number);
+            advice := 'Roll back and acquire the fence again. If you hold no lock, this process may have '
+                      'inherited the token in PGOPTIONS: see docs/unchanged-job.md.';
+        else
+            cause := 'the setting fencegate.token is not a valid token';
+            advice := 'Pass the token exactly as it was granted.';
+        end if;
+    when 'required' then
+        code := 'ZF003';
+        cause := 'this transaction has no token, and its setting fencegate.token requires one';
+        advice := 'Write under your client''s lock, or start the program with `fencegate run`. If you have, '
+                  'a driver or a pooler may have dropped PGOPTIONS: see docs/troubleshooting.md.';
     when 'not-renewed' then
         code := 'ZF002';
         cause := format('fence "%s": the database server was restarted, or `vacuum full` ran, and the lease of token %s has not been renewed since',
@@ -6792,7 +6977,7 @@ begin
     when 'missing' then
         code := 'ZF003';
         cause := format('fence "%s": this transaction has no token', fence)
-            || case when current_setting('fencegate.token', true) <> ''
+            || case when current_setting('fencegate.token', true) not in ('', 'required')
                     then ', because its setting fencegate.token is not a valid token' else '' end;
         advice := format('Write under your client''s lock, or start the program with `fencegate run %s -- ...`. ',
                          case when fence ~ '^[\w.:@%+-]+$' then fence else '''' || replace(fence, '''', '''\''''') || '''' end)
@@ -7423,6 +7608,8 @@ grant execute on function
     fencegate.broken_protections(),
     fencegate.lost_protections(),
     fencegate.protections(),
+    fencegate.protection_of(regclass),
+    fencegate.tables_in_schema(regnamespace),
     fencegate.trigger_arguments(text, name, text),
     fencegate.partition_tree(regclass),
     fencegate.tables_under(oid),
@@ -7494,6 +7681,7 @@ execute $file$
 grant execute on function
     fencegate.statement_seed(),
     fencegate.is_first_row(bigint),
+    fencegate.has_unchecked_token(),
     fencegate.has_parent(regclass),
     fencegate.has_new_partition(regclass),
     fencegate.check_row(),
@@ -7575,7 +7763,7 @@ select n.nspname, c.relname, c.oid, fencegate.stored_fence(p.fence, p.fence_colu
             then array_remove(p.operations, 'delete') else p.operations end
   from fencegate.present_protections() p
   join pg_class c on c.oid = p.relation join pg_namespace n on n.oid = c.relnamespace
- where p.mode in ('enforce', 'report')
+ where p.mode in ('enforce', 'report', 'optional')
 on conflict do nothing;
 
 insert into fencegate.protected_schema (name, fence, schema)

@@ -9,6 +9,8 @@ grant execute on function
     fencegate.broken_protections(),
     fencegate.lost_protections(),
     fencegate.protections(),
+    fencegate.protection_of(regclass),
+    fencegate.tables_in_schema(regnamespace),
     fencegate.trigger_arguments(text, name, text),
     fencegate.partition_tree(regclass),
     fencegate.tables_under(oid),

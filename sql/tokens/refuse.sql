@@ -1,5 +1,6 @@
 -- Raises the refusal of a write. One SQLSTATE for each reason:
 --   ZF001 stale, ZF002 not-renewed, ZF003 missing or no-fence, ZF004 malformed token or name, ZF005 not in a transaction, ZF006 truncate.
+-- A table in optional mode has no fence to name. It has the reasons unknown (ZF001) and required (ZF003).
 create or replace function fencegate.refuse(reason text, fence text, tokens text, current bigint, relation text) returns void
     language plpgsql volatile
 as $$
@@ -9,6 +10,8 @@ declare
     code text;
     cause text;
     advice text;
+    other_database constant text :=
+        'connect your client, or `fencegate run` with DATABASE_URL, to this database.';
 begin
     case reason
     when 'stale' then
@@ -23,15 +26,30 @@ begin
             advice := 'Pass the token exactly as it was granted. After a restore or a failover, acquire the fence again.';
         elsif number::numeric > current then
             cause := format('fence "%s": token %s is from another database, the newest one here is %s', fence, number, current);
-            advice := 'Let `fencegate run` use this database: set DATABASE_URL. After a restore or a failover, acquire the fence again.';
+            advice := 'After a restore or a failover, acquire the fence again. Otherwise ' || other_database;
         else
             cause := format('fence "%s": token %s is stale, ', fence, number) || case
                 when current is null or current = 0 then 'no token was ever granted'
                 when current::text = number then 'its lease was released'
                 else 'the current token is ' || current end;
             advice := 'Roll back and acquire the fence again.' || case when number::numeric < current
-                then ' If `fencegate run` still holds it, it uses another database: set DATABASE_URL.' else '' end;
+                then ' If you still hold the lock, it is in another database: ' || other_database else '' end;
         end if;
+    when 'unknown' then
+        code := 'ZF001';
+        if fencegate.is_token(tokens) then
+            cause := format('token %s is stale, or from another database', number);
+            advice := 'Roll back and acquire the fence again. If you hold no lock, this process may have '
+                      'inherited the token in PGOPTIONS: see docs/unchanged-job.md.';
+        else
+            cause := 'the setting fencegate.token is not a valid token';
+            advice := 'Pass the token exactly as it was granted.';
+        end if;
+    when 'required' then
+        code := 'ZF003';
+        cause := 'this transaction has no token, and its setting fencegate.token requires one';
+        advice := 'Write under your client''s lock, or start the program with `fencegate run`. If you have, '
+                  'a driver or a pooler may have dropped PGOPTIONS: see docs/troubleshooting.md.';
     when 'not-renewed' then
         code := 'ZF002';
         cause := format('fence "%s": the database server was restarted, or `vacuum full` ran, and the lease of token %s has not been renewed since',
@@ -40,7 +58,7 @@ begin
     when 'missing' then
         code := 'ZF003';
         cause := format('fence "%s": this transaction has no token', fence)
-            || case when current_setting('fencegate.token', true) <> ''
+            || case when current_setting('fencegate.token', true) not in ('', 'required')
                     then ', because its setting fencegate.token is not a valid token' else '' end;
         advice := format('Write under your client''s lock, or start the program with `fencegate run %s -- ...`. ',
                          case when fence ~ '^[\w.:@%+-]+$' then fence else '''' || replace(fence, '''', '''\''''') || '''' end)
