@@ -1,19 +1,24 @@
 //! `fencegate protect` and `unprotect`: they call the SQL functions of the same names.
 
+mod all_tables;
+
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 use fencegate::{
     DatabaseError, FenceName,
     internal::{
-        database::{SqlState, postgres},
+        database::{
+            SqlState,
+            postgres::{self, PrimaryPool},
+        },
         text::shell_word,
     },
 };
 use serde_json::json;
 use sqlx::{
-    PgConnection, Postgres, Row,
+    PgConnection, Postgres, Row, Transaction,
     postgres::{PgArguments, PgDatabaseError, PgRow, types::Oid},
     query::Query,
 };
@@ -21,9 +26,13 @@ use sqlx::{
 use crate::{
     args::{StoreArgs, values},
     output::{OutputArgs, note},
+    usage_error,
 };
 
 const ALL_OPERATIONS: &str = "insert,update,delete";
+
+/// What protects a table in optional mode, in messages.
+const ANY_FENCE: &str = "any fence, in optional mode";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ProtectionMode {
@@ -31,20 +40,22 @@ enum ProtectionMode {
     Enforce,
     /// Allow the write, and report it in `fencegate rejections`
     Report,
+    /// Allow a write without a token, and refuse a stale token of any fence. Takes no fence
+    Optional,
 }
 
 #[derive(Args)]
 #[command(
     after_help = "Only the owner of the table may protect it. Protecting it again replaces the previous \
-        protection.\n\nTABLE is quoted as in SQL, or written as it is: invoice, billing.invoice, \
-        '\"Invoice\"', Invoice."
+        protection, except with --all-tables.\n\nTABLE is quoted as in SQL, or written as it is: invoice, \
+        billing.invoice, '\"Invoice\"', Invoice."
 )]
 pub struct ProtectCommand {
     /// The fence: only its current token may write to the table
     #[arg(
         long,
         value_name = "NAME",
-        required_unless_present_any = ["fence_column", "column", "fence_prefix"],
+        required_unless_present_any = ["fence_column", "column", "fence_prefix", "mode", "all_tables"],
         conflicts_with_all = ["fence_column", "column"]
     )]
     fence: Option<FenceName>,
@@ -63,26 +74,38 @@ pub struct ProtectCommand {
     )]
     fence_prefix: Option<String>,
     /// What happens to writes without the current token
-    #[arg(long, value_name = "MODE", default_value = "enforce")]
+    // clap waives the requirement beside a flag that conflicts with --fence, such as --fence-column.
+    #[arg(long, value_name = "MODE", default_value = "enforce",
+          requires_ifs = [("enforce", "fence"), ("report", "fence")])]
     mode: ProtectionMode,
     /// Protected operations: with update,delete every client may insert
     #[arg(long, value_name = "OPERATION,...", default_value = ALL_OPERATIONS)]
     operations: String,
+    /// With --mode optional: protect each table of this schema that has no other protection
+    #[arg(
+        long,
+        value_name = "SCHEMA",
+        conflicts_with_all = ["table", "fence", "fence_column", "column", "fence_prefix", "operations"]
+    )]
+    all_tables: Option<String>,
+    /// The table, with its partitions
+    #[arg(value_name = "TABLE", required_unless_present = "all_tables")]
+    table: Option<String>,
     #[command(flatten)]
-    table: TableArgs,
+    shared: SharedArgs,
 }
 
 #[derive(Args)]
 pub struct UnprotectCommand {
-    #[command(flatten)]
-    table: TableArgs,
-}
-
-#[derive(Args)]
-struct TableArgs {
     /// The table, with its partitions
     #[arg(value_name = "TABLE")]
     table: String,
+    #[command(flatten)]
+    shared: SharedArgs,
+}
+
+#[derive(Args)]
+struct SharedArgs {
     /// How long to wait for transactions that use the table. Other writers wait meanwhile, too
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
     lock_timeout: Duration,
@@ -94,10 +117,19 @@ struct TableArgs {
 
 impl ProtectCommand {
     pub async fn run(self) -> anyhow::Result<()> {
+        match (&self.all_tables, self.mode) {
+            (Some(schema), ProtectionMode::Optional) => all_tables::protect(&self.shared, schema).await,
+            (Some(_), _) => usage_error("--all-tables needs --mode optional"),
+            (None, _) => self.protect_table().await,
+        }
+    }
+
+    async fn protect_table(&self) -> anyhow::Result<()> {
         let fence = self.fence.as_ref().map(FenceName::as_str);
         let mode = match self.mode {
             ProtectionMode::Enforce => "enforce",
             ProtectionMode::Report => "report",
+            ProtectionMode::Optional => "optional",
         };
         // Like the table's name, the column's name is either quoted as in SQL, or taken literally.
         let unquote = |name: &String| match name.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
@@ -121,12 +153,22 @@ impl ProtectCommand {
                 .bind(&self.operations)
                 .bind(prefix)
         };
-        let (table, protected_by) = self.table.execute(protect).await?;
+        let pool = self.shared.connect()?;
+        let mut transaction = self.shared.begin(&pool).await?;
+        if self.mode == ProtectionMode::Optional {
+            require_optional_mode(&mut transaction).await?;
+        }
+        let table = self.table.as_deref().context("no table")?;
+        let (table, protected_by) = execute(transaction, table, protect).await?;
         let source = describe_source(
             fence.or(written_column.map(String::as_str)).unwrap_or_default(),
             prefix,
         );
-        if let Some(old) = protected_by.filter(|old| *old != source) {
+        let stored_source = match fence.or(column.as_deref()) {
+            Some(name) => describe_source(name, prefix),
+            None => ANY_FENCE.to_owned(),
+        };
+        if let Some(old) = protected_by.filter(|old| *old != stored_source) {
             note(&format!("until now, {table} was protected by {old}"));
         }
         let mut protected = json!({
@@ -135,7 +177,7 @@ impl ProtectCommand {
         if !prefix.is_empty() {
             protected["fence_prefix"] = prefix.into();
         }
-        self.table.output.print(&protected, || {
+        self.shared.output.print(&protected, || {
             let fence = fence.map_or_else(|| format!("the fence in the column {source}"), str::to_owned);
             let operations = match self.operations.as_str() {
                 ALL_OPERATIONS => "writes",
@@ -149,6 +191,11 @@ impl ProtectCommand {
                     "{table} accepts {operations} without the current token of {fence}, and reports them: \
                         fencegate rejections"
                 ),
+                ProtectionMode::Optional => {
+                    format!(
+                        "{table} refuses {operations} with a stale token, and accepts those without a token"
+                    )
+                }
             }
         })
     }
@@ -165,9 +212,11 @@ fn describe_source(name: &str, prefix: &str) -> String {
 impl UnprotectCommand {
     pub async fn run(self) -> anyhow::Result<()> {
         let unprotect = |table| sqlx::query("select fencegate.unprotect($1::oid)").bind(table);
-        let (table, protected_by) = self.table.execute(unprotect).await?;
+        let pool = self.shared.connect()?;
+        let transaction = self.shared.begin(&pool).await?;
+        let (table, protected_by) = execute(transaction, &self.table, unprotect).await?;
         let was_protected = protected_by.is_some();
-        self.table
+        self.shared
             .output
             .print(&json!({"table": table, "was_protected": was_protected}), || {
                 if was_protected {
@@ -205,19 +254,18 @@ const MISSING_GRANT_QUERY: &str = "
         current_user, n.nspowner::regrole)
       from pg_namespace n where n.nspname = 'fencegate' and not has_schema_privilege(n.oid, 'usage')";
 
-impl TableArgs {
-    /// Executes a statement on the table. Returns the table's qualified name, and the fence or fence column
-    /// of its previous protection.
-    async fn execute<'q>(
-        &self,
-        statement: impl FnOnce(Oid) -> Query<'q, Postgres, PgArguments>,
-    ) -> anyhow::Result<(String, Option<String>)> {
+impl SharedArgs {
+    fn connect(&self) -> anyhow::Result<PrimaryPool> {
         let url = self.store.required_url()?;
         if url.starts_with("sqlite:") {
             bail!("only tables in Postgres can be protected, and the database is SQLite");
         }
-        let pool = postgres::connect(&url, &postgres::PoolSize::default())?;
-        let mut transaction = postgres::begin(&pool).await?;
+        Ok(postgres::connect(&url, &postgres::PoolSize::default())?)
+    }
+
+    /// Begins a transaction with the lock timeout. Fails if the role may not use fencegate.
+    async fn begin(&self, pool: &PrimaryPool) -> anyhow::Result<Transaction<'static, Postgres>> {
+        let mut transaction = postgres::begin(pool).await?;
         let timeout = self.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
         let set_timeout = sqlx::query("select set_config('lock_timeout', $1, true)");
         let set_timeout = set_timeout.bind(format!("{timeout}ms"));
@@ -230,18 +278,39 @@ impl TableArgs {
         {
             bail!(error);
         }
-        let row = find_table(&mut transaction, &self.table).await?;
-        statement(row.try_get("oid")?)
-            .execute(&mut *transaction)
-            .await
-            .map_err(explain)?;
-        transaction.commit().await.map_err(explain)?;
-        let protected_by = match row.try_get::<Option<Vec<String>>, _>("arguments")?.as_deref() {
-            Some([_, source, _, prefix, ..]) => Some(describe_source(source, prefix)),
-            _ => None,
-        };
-        Ok((row.try_get("name")?, protected_by))
+        Ok(transaction)
     }
+}
+
+/// Fails on the schema of an earlier release, whose own error would say that there is no such mode.
+async fn require_optional_mode(connection: &mut PgConnection) -> anyhow::Result<()> {
+    let query = sqlx::query_scalar::<_, bool>("select to_regproc('fencegate.check_tokens') is not null");
+    if query.fetch_one(connection).await.map_err(explain)? {
+        Ok(())
+    } else {
+        Err(DatabaseError::NotMigrated("the schema lacks optional mode".into()).into())
+    }
+}
+
+/// Executes a statement on a table, and commits. Returns the table's qualified name, and the fence or fence
+/// column of its previous protection.
+async fn execute<'q>(
+    mut transaction: Transaction<'_, Postgres>,
+    table: &str,
+    statement: impl FnOnce(Oid) -> Query<'q, Postgres, PgArguments>,
+) -> anyhow::Result<(String, Option<String>)> {
+    let row = find_table(&mut transaction, table).await?;
+    statement(row.try_get("oid")?)
+        .execute(&mut *transaction)
+        .await
+        .map_err(explain)?;
+    transaction.commit().await.map_err(explain)?;
+    let protected_by = match row.try_get::<Option<Vec<String>>, _>("arguments")?.as_deref() {
+        Some([_, _, mode, ..]) if mode == "optional" => Some(ANY_FENCE.to_owned()),
+        Some([_, source, _, prefix, ..]) => Some(describe_source(source, prefix)),
+        _ => None,
+    };
+    Ok((row.try_get("name")?, protected_by))
 }
 
 /// Finds a table, and returns its row of `TABLE_QUERY`.
