@@ -258,6 +258,11 @@ pub trait Fences: Jobs + FenceAdmin {
         false
     }
 
+    /// Returns whether the connections so far have led to a connection pooler.
+    fn is_behind_pooler(&self) -> bool {
+        false
+    }
+
     /// Returns whether the database keeps a queue of waiters, for fences and for their slots.
     fn has_queue(&self) -> bool {
         false
@@ -485,6 +490,11 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Returns whether a table is protected in optional mode. Every client may ask.
+    async fn has_optional_tables(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Returns the tables that have lost their protection, or `None` if the schema is too old to tell. Takes
     /// no lock on them.
     async fn lost_protections(&self) -> Result<Option<Vec<LostProtection>>, Error> {
@@ -498,7 +508,7 @@ pub trait FenceAdmin: fmt::Debug + Send + Sync {
 pub struct LostProtection {
     /// Its name, with its schema.
     pub table: String,
-    /// Its fence; null if a column names the fence of each row.
+    /// Its fence; null if a column names the fence of each row, and in optional mode.
     pub fence: Option<String>,
     /// What has happened to the protection.
     pub problem: String,
@@ -506,18 +516,21 @@ pub struct LostProtection {
     pub remedy: String,
 }
 
-/// A table that accepts writes only with the current token of a fence.
+/// A table whose triggers check the tokens of its writers.
 #[derive(Debug, Serialize)]
 pub struct ProtectedTable {
     /// Its name, with its schema.
     pub table: String,
-    /// The fence, unless a column names it in each row.
+    /// The fence, unless a column names it in each row, or the mode is `optional`.
     pub fence: Option<String>,
     /// The column that names the fence.
     pub column: Option<String>,
     /// What precedes the column's text in the fence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence_prefix: Option<String>,
-    /// `enforce` or `report`, or `NOT PROTECTED` if its triggers were dropped or changed.
+    /// `enforce`, `report` or `optional`, or `NOT PROTECTED` if its triggers were dropped or changed.
     pub mode: String,
+    /// Whether it is known to have been protected in optional mode, even if it is not protected any more.
+    #[serde(skip)]
+    pub is_optional: bool,
 }

@@ -139,6 +139,10 @@ impl Fences for PostgresFences {
         self.pool.is_short_of_connections()
     }
 
+    fn is_behind_pooler(&self) -> bool {
+        self.pool.is_pooled()
+    }
+
     fn acquisition_connections(&self) -> usize {
         self.pool.shares().acquisitions
     }
@@ -559,6 +563,10 @@ impl FenceAdmin for PostgresFences {
 
     async fn protected_tables(&self) -> Result<Vec<ProtectedTable>, Error> {
         protections::all(&self.pool).await
+    }
+
+    async fn has_optional_tables(&self) -> Result<bool, Error> {
+        protections::has_optional(&self.pool).await
     }
 
     async fn lost_protections(&self) -> Result<Option<Vec<LostProtection>>, Error> {

@@ -10,7 +10,7 @@ use crate::{
 };
 
 const ALL_QUERY: &str = r#"
-    select t.name as "table", p.fence_column as "column",
+    select t.name as "table", p.fence_column as "column", p.mode = 'optional' as is_optional,
            case when p.fence_column is null then p.fence end as fence,
            case when p.fence_column is not null then rtrim(p.fence, '/') end as fence_prefix,
            case when t.name in (select b.protected_table from fencegate.broken_protections() b)
@@ -33,9 +33,15 @@ pub(super) async fn all(pool: &database::PrimaryPool) -> Result<Vec<ProtectedTab
             column: row.try_get("column")?,
             fence_prefix: row.try_get("fence_prefix")?,
             mode: row.try_get("mode")?,
+            is_optional: row.try_get("is_optional")?,
         })
     };
     rows.iter().map(table).collect()
+}
+
+pub(super) async fn has_optional(pool: &database::PrimaryPool) -> Result<bool, Error> {
+    let query = || sqlx::query("select from fencegate.present_protections() where mode = 'optional' limit 1");
+    Ok(database::optional(pool, query).await?.is_some())
 }
 
 pub(super) async fn lost(pool: &database::PrimaryPool) -> Result<Option<Vec<LostProtection>>, Error> {

@@ -46,6 +46,11 @@ impl BackendArgs {
         Ok(self.gateway.client()?.is_none() && self.servers.is_local_by_default()?)
     }
 
+    /// Returns the URL of the database, if the arguments or the environment have one.
+    pub fn store_url(&self) -> Option<String> {
+        self.servers.store_url()
+    }
+
     /// Connects. Creates an SQLite file that does not exist.
     pub async fn connect(&self) -> anyhow::Result<Backend> {
         if let Some(client) = self.gateway.client()? {

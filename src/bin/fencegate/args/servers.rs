@@ -67,6 +67,10 @@ impl ServerArgs {
         self.store.store = Some(url);
     }
 
+    pub fn store_url(&self) -> Option<String> {
+        self.store.url()
+    }
+
     pub fn are_given(&self) -> bool {
         self.store.url().is_some() || self.locks().is_some()
     }

@@ -54,10 +54,11 @@ pub struct ServeCommand {
     monitor_job: Vec<FenceName>,
     /// Serve the rows of this table in Postgres; repeat it for more tables
     ///
-    /// A protected table needs only its name. For another one, add the fence that guards it, or the column
-    /// that names the fence of each row: invoice:fence=billing, account:fence-column=ledger. A view is
-    /// served for reading, and needs its key: unpaid:key=id:fence=billing. If the column has 7 for the fence
-    /// tenant:7, add the prefix: invoice:fence-column=tenant_id:fence-prefix=tenant:
+    /// A protected table needs only its name, except in optional mode. For another one, add the fence that
+    /// guards it, or the column that names the fence of each row: invoice:fence=billing,
+    /// account:fence-column=ledger. A view is served for reading, and needs its key:
+    /// unpaid:key=id:fence=billing. If the column has 7 for the fence tenant:7, add the prefix:
+    /// invoice:fence-column=tenant_id:fence-prefix=tenant:
     #[arg(long, value_name = "TABLE,...", env, value_delimiter = ',')]
     table: Vec<Table>,
     /// Let the holder of a fence call this function in Postgres: pay_invoice:fence=billing, or with a fence

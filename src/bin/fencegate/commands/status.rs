@@ -214,6 +214,7 @@ fn with_lost_protections(mut tables: Vec<ProtectedTable>, lost: &[LostProtection
                 column: None,
                 fence_prefix: None,
                 mode: "NOT PROTECTED".into(),
+                is_optional: false,
             });
         }
     }
@@ -329,7 +330,13 @@ fn format_tables(tables: &[ProtectedTable]) -> String {
             .as_ref()
             .map(|column| format!("{prefix}(in column {column})"));
         let fence = protected.fence.clone().or(column);
-        let fence = fence.unwrap_or_else(|| "(in a column)".into());
+        // A lost protection does not tell why it has no fence.
+        let placeholder = if protected.is_optional {
+            "(any)"
+        } else {
+            "(any, or in a column)"
+        };
+        let fence = fence.unwrap_or_else(|| placeholder.into());
         [protected.table.clone(), fence, protected.mode.clone()]
     });
     table(["TABLE", "FENCE", "MODE"], rows)

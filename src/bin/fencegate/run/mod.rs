@@ -2,6 +2,7 @@
 //! `prove` to start its copies.
 
 pub mod acquisition;
+pub mod dropped_token;
 pub mod interruptions;
 pub mod job;
 mod process_tree;

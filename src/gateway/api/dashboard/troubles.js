@@ -66,7 +66,10 @@ function troublesSection(troubles, { jobs }) {
   });
 }
 
-/** Lists all tables, or those that a fence may guard. A table with a fence column may have rows of any. */
+/**
+ * Lists all tables, or those that a fence may guard. Any fence may guard a table that has a fence column, or
+ * is in optional mode.
+ */
 function lostProtectionAlerts({ lost_protections: all = [] }, fence = '') {
   const tables = all.filter((lost) => !fence || (lost.fence ?? fence) === fence);
   if (!tables.length) return null;

@@ -13,6 +13,8 @@ mod migration;
 #[cfg(feature = "postgres")]
 mod misplaced_objects;
 #[cfg(feature = "postgres")]
+mod optional_mode;
+#[cfg(feature = "postgres")]
 mod patterns;
 #[cfg(feature = "postgres")]
 mod pgpool;

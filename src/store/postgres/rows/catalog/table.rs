@@ -33,6 +33,8 @@ pub(super) struct RelationDescription {
     /// The fence of its protection, or the prefix of `fence_column`.
     fence: Option<String>,
     fence_column: Option<String>,
+    /// Whether it is protected in optional mode, which has no fence.
+    is_optional: bool,
     may_select: bool,
     has_row_security: bool,
     has_citus: bool,
@@ -270,6 +272,10 @@ fn choose_fence(table: &Table, relation: &RelationDescription) -> Result<TableFe
             format!("it is protected with another fence, fence column or prefix. Write only --table {name}")
         }
         (Some(fence), _) | (_, Some(fence)) => return Ok(fence),
+        (None, None) if relation.is_optional => format!(
+            "it is protected in optional mode, which names no fence. Write --table {name}:fence=FENCE or \
+             --table {name}:fence-column=COLUMN"
+        ),
         (None, None) => format!(
             "no fence guards it. Run `fencegate protect`, or write --table {name}:fence=FENCE or \
              --table {name}:fence-column=COLUMN"
