@@ -50,6 +50,7 @@ class Migration(migrations.Migration):
     operations = [
         migrations.RunSQL("create table shop_invoice (id serial primary key, paid bool)"),
         migrations.RunSQL("select fencegate.protect('shop_invoice', 'billing')"),
+        migrations.RunSQL("create table note (n int); select fencegate.protect('note', mode => 'optional')"),
     ]
 """,
     "shop/jobs.py": """
@@ -78,6 +79,18 @@ class Committing(TransactionTestCase):
         self.assertRaisesRegex(RuntimeError, "autocommit", lift_protections)
 
     test_again = test_job_is_due_and_the_table_is_protected
+
+class OptionalMode(TestCase):
+    def write(self, token):
+        with transaction.atomic(), connection.cursor() as cursor:
+            cursor.execute("select set_config('fencegate.token', %s, true)", [token])
+            lift_protections()
+            cursor.execute("insert into note values (1)")
+
+    def test_table_is_lifted_only_if_a_token_is_required(self):
+        self.write("")
+        self.assertRaisesRegex(DatabaseError, "is stale", self.write, "1-" + "0" * 32)
+        self.write("required")
 
 class RollingBack(TestCase):
     def setUp(self):
@@ -119,4 +132,4 @@ def test_django_recipe(tmp_path: Path, fence: str) -> None:
     settings = f"SECRET_KEY = 'x'\nINSTALLED_APPS = ['shop']\nDATABASES = {{'default': {database!r}}}\n"
     settings += "REQUIRE_LEASE = True\n"
     files = DJANGO_SHOP | {"settings.py": settings + SETTINGS, "tests.py": DJANGO_TESTS + MORE_DJANGO_TESTS}
-    assert "Ran 5 tests" in run_project(tmp_path, files, "django test --noinput --settings=settings")
+    assert "Ran 6 tests" in run_project(tmp_path, files, "django test --noinput --settings=settings")

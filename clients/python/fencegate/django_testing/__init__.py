@@ -13,10 +13,12 @@ from .._lease.context import unguarded
 
 __all__ = ["force_release", "lift_protections", "reset"]
 
+# Unless the role requires a token, lifting a table in optional mode would only let stale writes pass.
 _LIFT = """
     select fencegate.lift_protection(p.relation, 'fencegate.django_testing')
       from fencegate.present_protections() p join pg_class c on c.oid = p.relation
-     where pg_has_role(c.relowner, 'usage')"""
+     where pg_has_role(c.relowner, 'usage')
+       and (p.mode <> 'optional' or current_setting('fencegate.token', true) = 'required')"""
 
 
 def force_release(name: str, using: str = DEFAULT_DB_ALIAS) -> None:
