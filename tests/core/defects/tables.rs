@@ -42,6 +42,25 @@ defects! {
     "lift covers a partition of another owner" is_lifted: "(l.relation = is_lifted.relation" => "(true",
         "tables::lifted_protections::lift_covers_a_partition_that_its_transaction_adds"
         fails "theirs values ('b') left: Ok(0)";
+    "optional mode accepts an unknown token" check_tokens:
+        "elsif not fencegate.is_lifted(relation) then" => "elsif false then",
+        "tables::optional_mode::every_token_of_a_write_must_be_current"
+        fails "left: Ok(0) right: Err(\"ZF001\")";
+    "optional mode does not hold off the next holder" check_tokens:
+        "continue when fencegate.admits(fence, hash)" => "continue",
+        "tables::optional_mode::takeover_ends_the_open_write_of_a_job_and_spares_the_application"
+        fails "the stale transaction has committed";
+    "optional mode remembers a token after the commit" check_tokens:
+        "tokens, true);\n    end if" => "tokens, false);\n    end if",
+        "tables::optional_mode::earlier_write_does_not_excuse_a_stale_one" fails "values (0) left: Ok(0)";
+    "optional mode remembers the token of a lifted write" check_tokens: "are_admitted := false;" => "",
+        "tables::optional_mode::lifted_table_does_not_excuse_a_write_to_another_one" fails "left: Ok(0)";
+    "optional mode skips the rows of a new partition" has_unchecked_token: "is not true" => "is true",
+        "tables::protected_tables::later_partitions_of_partitions_are_protected"
+        fails "insert into p2 values (12) left: Ok(0)";
+    "optional mode weakens a child" protect: "<> coalesce(former, '')" => "is null and false",
+        "tables::optional_mode::parent_weakens_no_protection_that_a_table_under_it_has_by_itself"
+        fails "own optional";
     "disabled trigger goes unnoticed" broken_protections: "and t.tgenabled <> 'A'" => "and false",
         "tables::protected_tables::broken_protections_are_listed"
         fails "disable trigger fencegate_statement left: \"\"";

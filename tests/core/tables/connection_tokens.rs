@@ -101,6 +101,9 @@ async fn psql_writes_with_the_token_of_its_connection() {
         assert!(error.contains("write to public.t refused"), "{error}");
         assert!(!error.contains(&stale), "the error shows the token: {error}");
     }
+    // The server cannot tell which of the two has sent the token.
+    let error = String::from_utf8(psql(&backend.url, &stale, "delete from t").stderr).unwrap();
+    assert!(error.contains("your client, or `fencegate run`"), "{error}");
     assert_eq!(session.run("select from t").await, Ok(2));
 }
 

@@ -1,12 +1,13 @@
 //! Generated statements on generated protected tables, judged by the rows that changed: each one needed the
-//! current token of its fence, and a holder is never refused.
+//! current token of its fence, and a holder is never refused. In optional mode, every writer without a stale
+//! token counts as a holder.
 //!
 //! Each statement runs on an unprotected twin, too, which tells what a refused one would have changed.
 //! `FENCEGATE_SEED=7` repeats one table, and `FENCEGATE_TABLES=5000` tries more of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::protected_tables::with;
+use super::protected_tables::{OPTIONAL, with};
 use crate::support::{
     Backend, Session,
     random::{Random, seeds},
@@ -90,10 +91,11 @@ struct Table {
     operations: &'static str,
     /// What precedes `f`, `g` and `h` in the names of its fences.
     prefix: &'static str,
+    is_optional: bool,
 }
 
 impl Table {
-    fn new(random: &mut Random) -> Self {
+    fn new(random: &mut Random, is_optional: bool) -> Self {
         let layout = &LAYOUTS[random.below(LAYOUTS.len())];
         let mut operations = vec!["insert, update, delete", "update, delete", "insert", "delete"];
         if !layout
@@ -107,9 +109,12 @@ impl Table {
         }
         Self {
             layout,
-            fence_column: *random.pick(&[None, Some("owner"), Some("owner"), Some("fence")]),
+            fence_column: random
+                .pick(&[None, Some("owner"), Some("owner"), Some("fence")])
+                .filter(|_| !is_optional),
             operations: *random.pick(&operations),
             prefix: *random.pick(&PREFIXES),
+            is_optional,
         }
     }
 
@@ -117,6 +122,7 @@ impl Table {
     fn definition(&self) -> String {
         let by = match self.fence_column {
             Some(column) => format!("fence_column => '{column}', fence_prefix => '{}'", self.prefix),
+            None if self.is_optional => OPTIONAL.into(),
             None => format!("fence => '{}f'", self.prefix),
         };
         let protect = format!(
@@ -308,6 +314,15 @@ async fn try_write(
 
 #[tokio::test]
 async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
+    try_generated_writes(false).await;
+}
+
+#[tokio::test]
+async fn optional_mode_refuses_exactly_the_writers_with_a_stale_token() {
+    try_generated_writes(true).await;
+}
+
+async fn try_generated_writes(is_optional: bool) {
     let backend = Backend::postgres().await;
     let mut session = backend.session().await;
     let version = session.text("show server_version_num").await;
@@ -323,7 +338,7 @@ async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
     let (mut accepted, mut free, mut refused, mut faults) = (0, 0, 0, Vec::new());
     for seed in seeds("FENCEGATE_TABLES", 120) {
         let mut random = Random::new(seed);
-        let table = Table::new(&mut random);
+        let table = Table::new(&mut random, is_optional);
         let (stale, current) = &tokens_by_prefix[table.prefix];
         let other_prefix = PREFIXES.into_iter().find(|prefix| *prefix != table.prefix);
         let (_, of_other_prefix) = &tokens_by_prefix[other_prefix.unwrap()];
@@ -363,6 +378,13 @@ async fn changed_rows_needed_their_tokens_and_holders_are_never_refused() {
                         held.insert(fence.to_owned());
                     }
                 }
+            }
+            if is_optional {
+                if statements.random.percent(25) {
+                    tokens.clear();
+                }
+                let has_stale = stale.iter().any(|token| tokens.contains(&token.as_str()));
+                held = BTreeSet::from_iter((!has_stale).then(|| "f".to_owned()));
             }
             let isolation = *statements.random.pick(&ISOLATION_LEVELS);
             session.begin(isolation).await;

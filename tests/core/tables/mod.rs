@@ -5,6 +5,7 @@ mod fence_prefixes;
 mod generated_writes;
 mod lifted_protections;
 mod lost_protections;
+mod optional_mode;
 mod protected_tables;
 mod report_mode;
 mod rows_of_statements;

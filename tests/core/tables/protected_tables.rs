@@ -5,12 +5,18 @@ use regex::Regex;
 
 use crate::support::{Backend, Postgres, Session, session::ISOLATION_LEVELS};
 
+/// The argument of `protect` for optional mode. The session of such a table requires a token, so the same
+/// writes are refused as with one fence.
+pub(super) const OPTIONAL: &str = "mode => 'optional'";
+
 /// A database with the fences `f` and `g`, and a session of the tables' owner.
 pub(super) struct ProtectedTable {
     pub(super) backend: Backend,
     pub(super) session: Session,
     f: Token,
     g: Token,
+    /// A stale token, if the table is in optional mode.
+    stale: Option<Token>,
 }
 
 pub(super) async fn with(tables: &str) -> ProtectedTable {
@@ -18,11 +24,18 @@ pub(super) async fn with(tables: &str) -> ProtectedTable {
     let mut session = backend.session().await;
     let (f, g) = (session.acquire("f").await, session.acquire("g").await);
     session.must(tables).await;
+    let mut stale = None;
+    if tables.contains(OPTIONAL) {
+        session.must("set fencegate.token = 'required'").await;
+        stale = Some(session.take("h").await);
+        session.take("h").await;
+    }
     ProtectedTable {
         backend,
         session,
         f,
         g,
+        stale,
     }
 }
 
@@ -41,7 +54,7 @@ pub(super) async fn twins(tables: &str) -> [ProtectedTable; 2] {
 
 impl ProtectedTable {
     /// Checks that a write is refused without the token of `f`, and accepted with it at each isolation level.
-    /// Rolls it back.
+    /// In optional mode, also tries it with a stale token, and with an empty setting. Rolls it back.
     pub(super) async fn needs_f(&mut self, write: &str) {
         assert_eq!(self.session.run(write).await, Err("ZF003".into()), "{write}");
         for isolation in ISOLATION_LEVELS {
@@ -50,6 +63,14 @@ impl ProtectedTable {
                 Ok(()),
                 "{write} at {isolation}"
             );
+        }
+        let Some(stale) = &self.stale else { return };
+        for (token, expected) in [(stale.expose(), Err("ZF001".into())), (String::new(), Ok(()))] {
+            self.session
+                .must(&format!("begin; set local fencegate.token = '{token}'"))
+                .await;
+            assert_eq!(self.session.run(write).await.map(drop), expected, "{write}");
+            self.session.must("rollback").await;
         }
     }
 
@@ -85,43 +106,52 @@ impl ProtectedTable {
 
 #[tokio::test]
 async fn one_fence_protects_a_table() {
-    let tables = "create table t (id int primary key, n int); insert into t values (1, 1), (2, 2);
-         select fencegate.protect('t', fence => 'f')";
-    for mut table in twins(tables).await {
-        for write in [
-            "insert into t values (3, 3)",
-            "insert into t values (1, 3) on conflict do nothing",
-            "insert into t values (1, 3) on conflict (id) do update set n = 3",
-            "update t set n = 3",
-            "update t set n = 3 where false",
-            "delete from t",
-            "truncate t",
-            "with w as (delete from t returning 1) select * from w",
-            "copy t from program 'seq 10 20 | sed s/$/,1/' with (format csv)",
-            "do $$ begin update t set n = 4; end $$",
-        ] {
-            table.needs_f(write).await;
-        }
-        // PostgreSQL 14 has no merge.
-        if table
-            .session
-            .text("select current_setting('server_version_num')::int >= 150000")
-            .await
-            == "t"
-        {
-            let merge = "merge into t using (values (1), (9)) v (id) on t.id = v.id
+    for by in ["fence => 'f'", OPTIONAL] {
+        let tables = format!(
+            "create table t (id int primary key, n int); insert into t values (1, 1), (2, 2);
+             select fencegate.protect('t', {by})"
+        );
+        for mut table in twins(&tables).await {
+            for write in [
+                "insert into t values (3, 3)",
+                "insert into t values (1, 3) on conflict do nothing",
+                "insert into t values (1, 3) on conflict (id) do update set n = 3",
+                "update t set n = 3",
+                "update t set n = 3 where false",
+                "delete from t",
+                "truncate t",
+                "with w as (delete from t returning 1) select * from w",
+                "copy t from program 'seq 10 20 | sed s/$/,1/' with (format csv)",
+                "do $$ begin update t set n = 4; end $$",
+            ] {
+                table.needs_f(write).await;
+            }
+            // PostgreSQL 14 has no merge.
+            if table
+                .session
+                .text("select current_setting('server_version_num')::int >= 150000")
+                .await
+                == "t"
+            {
+                let merge = "merge into t using (values (1), (9)) v (id) on t.id = v.id
                      when matched then update set n = 5 when not matched then insert values (9, 9)";
-            table.needs_f(merge).await;
+                table.needs_f(merge).await;
+            }
+            // The token of another fence helps only in optional mode.
+            table.session.begin("read committed").await;
+            table.session.enter("g", &table.g).await.unwrap();
+            let expected = if by == OPTIONAL {
+                Ok(0)
+            } else {
+                Err("ZF001".into())
+            };
+            assert_eq!(table.session.run("update t set n = 0").await, expected);
+            table.session.must("rollback").await;
+            table
+                .session
+                .must("select fencegate.unprotect('t'); update t set n = 0")
+                .await;
         }
-        // The token of another fence does not help.
-        table.session.begin("read committed").await;
-        table.session.enter("g", &table.g).await.unwrap();
-        assert_eq!(table.session.run("update t set n = 0").await, Err("ZF001".into()));
-        table.session.must("rollback").await;
-        table
-            .session
-            .must("select fencegate.unprotect('t'); update t set n = 0")
-            .await;
     }
 }
 
@@ -251,7 +281,7 @@ async fn only_the_named_operations_are_protected() {
 
 #[tokio::test]
 async fn present_and_later_partitions_are_protected() {
-    for by in ["fence => 'f'", "fence_column => 'fence'"] {
+    for by in ["fence => 'f'", "fence_column => 'fence'", OPTIONAL] {
         let protect = format!("select fencegate.protect('t', {by})");
         let mut table = with(&format!(
             "create table t (id int, fence text default 'f') partition by range (id);
@@ -310,6 +340,7 @@ async fn later_partitions_of_partitions_are_protected() {
     for (by, trigger) in [
         ("fence => 'f'", "fencegate_statement"),
         ("fence_column => 'fence'", "fencegate_insert"),
+        (OPTIONAL, "fencegate_statement"),
     ] {
         let mut table = with(&format!(
             "create table t (id int, fence text default 'f') partition by range (id);
@@ -360,37 +391,43 @@ async fn tables_that_inherit_are_protected() {
 /// An update that moves a row to another partition deletes it from its own.
 #[tokio::test]
 async fn row_does_not_leave_a_protected_table_that_became_a_partition() {
-    let mut table = with(
-        "create table parent (id int) partition by range (id); create table t (id int); insert into t values (1);
-         create table other partition of parent for values from (10) to (20);
-         select fencegate.protect('t', fence => 'f', operations => 'update');
-         alter table parent attach partition t for values from (0) to (9)",
-    )
-    .await;
-    table.needs_f("update parent set id = 2").await;
-    table.needs_f("update parent set id = 12").await;
+    for by in ["fence => 'f'", OPTIONAL] {
+        let mut table = with(&format!(
+            "create table parent (id int) partition by range (id);
+             create table t (id int); insert into t values (1);
+             create table other partition of parent for values from (10) to (20);
+             select fencegate.protect('t', {by}, operations => 'update');
+             alter table parent attach partition t for values from (0) to (9)"
+        ))
+        .await;
+        table.needs_f("update parent set id = 2").await;
+        table.needs_f("update parent set id = 12").await;
+    }
 }
 
 /// Statements on the parent fire no statement trigger of the table.
 #[tokio::test]
 async fn table_stays_protected_when_it_becomes_a_partition() {
-    let mut table = with(
-        "create table parent (id int) partition by range (id); create table t (id int); insert into t values (1);
-         select fencegate.protect('t', fence => 'f');
-         alter table parent attach partition t for values from (0) to (9)",
-    )
-    .await;
-    for protect in ["", "select fencegate.protect('parent', fence => 'f')"] {
-        table.session.must(protect).await;
-        for write in [
-            "update parent set id = 2",
-            "insert into parent values (3)",
-            "truncate parent",
-        ] {
-            table.needs_f(write).await;
+    for by in ["fence => 'f'", OPTIONAL] {
+        let mut table = with(&format!(
+            "create table parent (id int) partition by range (id);
+             create table t (id int); insert into t values (1);
+             select fencegate.protect('t', {by});
+             alter table parent attach partition t for values from (0) to (9)"
+        ))
+        .await;
+        for protect in ["", &format!("select fencegate.protect('parent', {by})")] {
+            table.session.must(protect).await;
+            for write in [
+                "update parent set id = 2",
+                "insert into parent values (3)",
+                "truncate parent",
+            ] {
+                table.needs_f(write).await;
+            }
+            let broken = table.session.run("select fencegate.broken_protections()").await;
+            assert_eq!(broken, Ok(0));
         }
-        let broken = table.session.run("select fencegate.broken_protections()").await;
-        assert_eq!(broken, Ok(0));
     }
 }
 
@@ -428,37 +465,46 @@ async fn statements_on_an_unprotected_parent_are_checked() {
 
 #[tokio::test]
 async fn cascades_from_an_unprotected_table_are_checked() {
-    let tables = "create table parent (id int primary key);
-         create table t (parent int references parent on delete cascade on update cascade, fence text default 'f');
-         insert into parent values (1); insert into t values (1);
-         select fencegate.protect('t', fence => 'f')";
-    for mut table in twins(tables).await {
-        table.needs_f("delete from parent").await;
-        table.needs_f("update parent set id = 2").await;
-        table
-            .session
-            .must("select fencegate.protect('t', fence_column => 'fence')")
-            .await;
-        table.needs_f("delete from parent").await;
+    for by in ["fence => 'f'", OPTIONAL] {
+        let tables = format!(
+            "create table parent (id int primary key);
+             create table t (parent int references parent on delete cascade on update cascade,
+                             fence text default 'f');
+             insert into parent values (1); insert into t values (1);
+             select fencegate.protect('t', {by})"
+        );
+        for mut table in twins(&tables).await {
+            table.needs_f("delete from parent").await;
+            table.needs_f("update parent set id = 2").await;
+            if by != OPTIONAL {
+                let protect = "select fencegate.protect('t', fence_column => 'fence')";
+                table.session.must(protect).await;
+                table.needs_f("delete from parent").await;
+            }
+        }
     }
 }
 
 /// `session_replication_role` switches ordinary triggers off.
 #[tokio::test]
 async fn replica_role_does_not_pass() {
-    let tables = "create table plain (id int);
-         create function refuse() returns trigger language plpgsql as $$ begin raise 'refused'; end $$;
-         create trigger refuse before insert on plain for each row execute function refuse();
-         create table t (id int); insert into t values (1); select fencegate.protect('t', fence => 'f');
-         set session_replication_role = replica; insert into plain values (1)";
-    for mut table in twins(tables).await {
-        for write in [
-            "insert into t values (2)",
-            "update t set id = 2",
-            "delete from t",
-            "truncate t",
-        ] {
-            assert_eq!(table.session.run(write).await, Err("ZF003".into()), "{write}");
+    for by in ["fence => 'f'", OPTIONAL] {
+        let tables = format!(
+            "create table plain (id int);
+             create function refuse() returns trigger language plpgsql as $$ begin raise 'refused'; end $$;
+             create trigger refuse before insert on plain for each row execute function refuse();
+             create table t (id int); insert into t values (1); select fencegate.protect('t', {by});
+             set session_replication_role = replica; insert into plain values (1)"
+        );
+        for mut table in twins(&tables).await {
+            for write in [
+                "insert into t values (2)",
+                "update t set id = 2",
+                "delete from t",
+                "truncate t",
+            ] {
+                assert_eq!(table.session.run(write).await, Err("ZF003".into()), "{write}");
+            }
         }
     }
 }
@@ -507,6 +553,9 @@ async fn requests_that_make_no_sense_are_refused() {
         ("protect('t', fence => 'f', fence_column => 'id')", "22023"),
         ("protect('t', fence => 'f', mode => 'log')", "22023"),
         ("protect('t', fence => 'f', mode => null)", "22023"),
+        ("protect('t', fence => 'f', mode => 'optional')", "22023"),
+        ("protect('t', fence_column => 'id', mode => 'optional')", "22023"),
+        ("protect('t', fence_prefix => 'p', mode => 'optional')", "22023"),
         ("protect('t', fence => 'f', operations => 'upsert')", "22023"),
         ("protect('t', fence => 'f', operations => '')", "22023"),
         ("protect('t', fence => 'f', operations => null)", "22023"),

@@ -1,6 +1,6 @@
 //! Tables whose column names the fence of each row: a statement is checked once for each fence, and no row gets past that.
 
-use super::protected_tables::{twins, with};
+use super::protected_tables::{OPTIONAL, twins, with};
 use crate::support::{Postgres, Session, postgres::command, session::ISOLATION_LEVELS};
 
 /// Two fences may be one in the column's collation.
@@ -187,7 +187,7 @@ async fn statements_on_a_later_parent_are_checked() {
 
 #[tokio::test]
 async fn detached_partition_stays_protected() {
-    for by in ["fence => 'f'", "fence_column => 'fence'"] {
+    for by in ["fence => 'f'", "fence_column => 'fence'", OPTIONAL] {
         let mut table = with(&format!(
             "create table t (id int, fence text default 'f') partition by range (id); create table t1 partition of t for values from (0) to (10);
              select fencegate.protect('t', {by}); alter table t detach partition t1"
@@ -221,7 +221,7 @@ async fn row_that_moves_within_a_detached_partition_needs_both_tokens() {
 /// Their rows are in no transition table.
 #[tokio::test]
 async fn foreign_partitions_are_protected() {
-    for by in ["fence => 'f'", "fence_column => 'fence'"] {
+    for by in ["fence => 'f'", "fence_column => 'fence'", OPTIONAL] {
         let mut table =
             with("create extension postgres_fdw; create table far (id int, fence text default 'f')").await;
         let port = table.session.text("select current_setting('port')").await;
@@ -232,7 +232,7 @@ async fn foreign_partitions_are_protected() {
                  create user mapping for postgres server far options (user 'postgres');
                  create table t (id int, fence text default 'f') partition by range (id); create table t1 partition of t for values from (0) to (10);
                  create foreign table t2 partition of t for values from (10) to (20) server far options (table_name 'far');
-                 select fencegate.protect('t', {by})"
+                 select fencegate.protect('t', {by}); set fencegate.token = 'required'"
             ))
             .await;
         for write in [

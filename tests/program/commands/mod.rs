@@ -6,6 +6,7 @@ mod doctor_and_serve;
 mod history;
 mod incidents;
 mod leases;
+mod optional_mode;
 mod protected_tables;
 mod prove;
 mod records;

@@ -109,7 +109,7 @@ async fn upgrade_with_a_longer_pause_succeeds_beside_long_transactions() {
 
 #[tokio::test]
 async fn upgrade_that_gives_up_names_the_session_of_a_long_transaction() {
-    join_all(["fences", "record"].map(give_up_behind_a_report_on)).await;
+    join_all(["fences", "record", "protected_table"].map(give_up_behind_a_report_on)).await;
 }
 
 async fn give_up_behind_a_report_on(relation: &str) {
