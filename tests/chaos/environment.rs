@@ -12,7 +12,7 @@ use fencegate::Locks;
 use sqlx::{Executor, PgPool};
 
 use crate::{
-    client::ROWS_TABLE,
+    client::{OPTIONAL_TABLE, ROWS_TABLE},
     defects::Defect,
     http_fault_proxy::HttpFaultProxy,
     support::{Etcd, EtcdCluster, Postgres, Process, Proxy, Redis, ZooKeeper, gateway::Program, ports::Port},
@@ -24,6 +24,8 @@ const AUDIT_SCHEMA: &str = "
     create schema chaos;
     create table chaos.unfenced_record (fence text, key text, value bytea not null, primary key (fence, key));
     create table chaos.fenced_row (fence text, key text, value bytea, token bigint, primary key (fence, key));
+    create table chaos.optional_row (like chaos.fenced_row including all);
+    select fencegate.protect('chaos.optional_row', mode => 'optional');
     create table chaos.record_write (
         sequence bigserial primary key, fence text, key text, operation text, based_on text, token bigint,
         xid text default pg_current_xact_id()::text
@@ -50,6 +52,10 @@ const AUDIT_SCHEMA: &str = "
     -- By this name the gateway takes it for one of fencegate's own, and still writes rows in one statement.
     create trigger fencegate_chaos after insert or update on chaos.fenced_row
         for each row execute function chaos.log_record_write();
+    create trigger fencegate_chaos after insert or update on chaos.optional_row
+        for each row when (new.token is not null) execute function chaos.log_record_write();
+    -- Otherwise fencegate takes it for one of its own triggers that was replaced.
+    alter table chaos.optional_row enable always trigger fencegate_chaos;
     create trigger chaos after insert or update on fencegate.current_token
         for each row execute function chaos.log_token_change();
 ";
@@ -248,7 +254,7 @@ impl GatewayProcess {
         let (program, port) = (Program::new(), Port::reserve());
         let arguments = format!(
             "serve --listen 127.0.0.1:{} --store {store_url} --locks {locks_url} \
-             --table {ROWS_TABLE}:fence-column=fence",
+             --table {ROWS_TABLE}:fence-column=fence,{OPTIONAL_TABLE}:fence-column=fence",
             port.number()
         );
         let (process, _) = program.serve_at(command(&program, &arguments)).await;

@@ -1,7 +1,8 @@
 //! Fault injection into running clients and servers, with a check of their history, in the manner of Jepsen.
 //!
 //! Clients lease fences, and read and write records or rows, over HTTP, from Rust and in SQL. Some workloads
-//! use two lock services at once. Meanwhile clients, gateways, lock servers and Postgres are paused, killed,
+//! use two lock services at once, and some share a table in optional mode with clients that have no token.
+//! Meanwhile clients, gateways, lock servers and Postgres are paused, killed,
 //! restarted and partitioned. The checker compares what clients saw and what Postgres committed with what
 //! fencegate guarantees. Two controls show that this finds errors: clients without fencing have to lose
 //! updates, and each defect in `defects.rs` has to be found. `answers.rs` checks every answer of the gateway

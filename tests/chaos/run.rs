@@ -10,14 +10,14 @@ use tokio::time::Instant;
 use crate::{
     checker::{self, CommittedWrite, Guarantee, History, TokenChange, Violation},
     client::{
-        Workload,
+        OPTIONAL_TABLE, Workload,
         processes::{ClientProcesses, ProcessConfig},
     },
     defects::Defect,
     environment::{Deployment, Environment, LockService},
     fault_injector::FaultInjector,
     fault_schedule::{Fault, FaultSchedule},
-    history::{self, Event, RecordId},
+    history::{self, Event, EventKind, Output, RecordId},
     report::Statistics,
     support::{self, eventually::CONDITION_TIMEOUT},
     timeline, value_name,
@@ -90,6 +90,7 @@ impl Run {
         let mut all_violations = Vec::new();
         for (workload, (history, not_available)) in workloads.iter().zip(join_all(histories).await) {
             if !workload.is_fenced {
+                assert_no_write_needed_a_token(&history);
                 statistics.lost_without_fencing += checker::count_lost_updates(&history);
                 continue;
             }
@@ -131,6 +132,7 @@ impl Run {
             has_single_client: number % 4 == 3 || self.defect == Some(Defect::ReleasedTokenStaysCurrent),
             has_two_services: self.service != LockService::Postgres && matches!(number % 5, 0 | 2),
             has_rows: (number as u64).wrapping_add(self.seed).is_multiple_of(2),
+            is_optional: (number as u64).wrapping_add(self.seed).is_multiple_of(4),
             clients: Vec::new(),
         }
     }
@@ -160,6 +162,18 @@ impl Run {
         };
         read_database(&mut history, deployment, workload).await.unwrap();
         (history, violations)
+    }
+}
+
+/// A table in optional mode must refuse no client without a token. The history has only the errors' texts.
+fn assert_no_write_needed_a_token(history: &History) {
+    for event in &history.events {
+        if let EventKind::Return(Output::Refused(error)) = &event.kind {
+            assert!(
+                !error.contains(&format!("write to {OPTIONAL_TABLE} refused")),
+                "{error}"
+            );
+        }
     }
 }
 

@@ -75,7 +75,7 @@ impl Client {
         let gateway = self.random_gateway();
         let token = self.random.percent(60).then(|| leases.token(&record.fence));
         if self.workload.has_rows {
-            return with_timeout(rows::read(&gateway, token, record)).await;
+            return with_timeout(rows::read(&gateway, self.workload.table(), token, record)).await;
         }
         let (fence, key) = parse_record_id(record);
         let read = match token {
@@ -94,7 +94,7 @@ impl Client {
         for _ in 0..attempts {
             let (gateway, key) = (self.random_gateway(), idempotency_key.clone());
             let request = match self.workload.has_rows {
-                true => rows::send_writes(gateway, leases, writes, key).left_future(),
+                true => rows::send_writes(gateway, self.workload.table(), leases, writes, key).left_future(),
                 false => send_writes(gateway, leases, writes, key).right_future(),
             };
             match tokio::time::timeout(REQUEST_TIMEOUT, request).await {

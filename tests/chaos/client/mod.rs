@@ -27,12 +27,15 @@ const TIMEOUT_ERROR: &str = "no response in time";
 /// The table of workloads with rows.
 pub const ROWS_TABLE: &str = "chaos.fenced_row";
 
+/// A table like [`ROWS_TABLE`] in optional mode, which workloads with and without fencing share.
+pub const OPTIONAL_TABLE: &str = "chaos.optional_row";
+
 /// Two fences with their records, and the clients that compete for them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Workload {
     pub number: usize,
     pub fences: Vec<String>,
-    /// Without fencing, clients write to a table that checks no token.
+    /// Without fencing, clients write without a token.
     pub is_fenced: bool,
     /// A single client pauses between leases, so that a fence stays released for a while.
     pub has_single_client: bool,
@@ -40,6 +43,8 @@ pub struct Workload {
     pub has_two_services: bool,
     /// With fencing, the records are rows of an ordinary table, which the gateways serve.
     pub has_rows: bool,
+    /// The rows are in [`OPTIONAL_TABLE`], and clients in SQL leave the check of their tokens to that table.
+    pub is_optional: bool,
     /// The clients of one process.
     pub clients: Vec<Interface>,
 }
@@ -47,6 +52,7 @@ pub struct Workload {
 impl Workload {
     pub fn table(&self) -> &'static str {
         match (self.is_fenced, self.has_rows) {
+            _ if self.is_optional => OPTIONAL_TABLE,
             (true, false) => "fencegate.record",
             (true, true) => ROWS_TABLE,
             (false, _) => "chaos.unfenced_record",

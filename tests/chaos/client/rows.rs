@@ -8,16 +8,17 @@ use fencegate::{
 };
 use serde_json::json;
 
-use super::{HeldLeases, ROWS_TABLE};
+use super::HeldLeases;
 use crate::history::{RecordId, RecordValue, RecordWrite};
 
 pub(super) async fn read(
     gateway: &GatewayClient,
+    table: &str,
     token: Option<Token>,
     record: &RecordId,
 ) -> Result<Option<RecordValue>, ClientError> {
     let (fence, key) = locate(record);
-    let table = gateway.table(&fence, ROWS_TABLE);
+    let table = gateway.table(&fence, table);
     let row: Option<Row> = match token {
         Some(token) => table.read_with(&token, &key).await?,
         None => table.read(&key).await?,
@@ -30,6 +31,7 @@ pub(super) async fn read(
 
 pub(super) async fn send_writes(
     gateway: GatewayClient,
+    table: &str,
     leases: &HeldLeases,
     writes: &[RecordWrite],
     idempotency_key: Option<String>,
@@ -46,13 +48,13 @@ pub(super) async fn send_writes(
             idempotency_key,
             ..WriteOptions::default()
         };
-        let table = gateway.table(&fence, ROWS_TABLE);
+        let table = gateway.table(&fence, table);
         return table.put(&token, &key, &columns, &options).await.map(drop);
     }
     let mut transaction = TransactionRequest::new();
     for (fence, key, token, columns) in writes.iter().map(parts) {
         transaction = transaction.token(&fence, &token);
-        transaction = transaction.put_row(&fence, ROWS_TABLE, &key, &columns, Condition::Always);
+        transaction = transaction.put_row(&fence, table, &key, &columns, Condition::Always);
     }
     gateway
         .transact(&transaction, idempotency_key.as_ref())

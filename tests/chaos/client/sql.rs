@@ -1,10 +1,11 @@
 //! Access in SQL: a transaction calls `fencegate.enter` and writes, or only writes if the workload uses no fencing.
+//! In optional mode, it only sets its tokens, as `fencegate run` does for an unchanged program.
 
 use sqlx::{AssertSqlSafe, Connection, PgConnection};
 
 use super::{
-    Client, HeldLeases, Interface, LeaseAbandoned, REQUEST_TIMEOUT, ROWS_TABLE, TIMEOUT_ERROR, rust,
-    with_timeout,
+    Client, HeldLeases, Interface, LeaseAbandoned, OPTIONAL_TABLE, REQUEST_TIMEOUT, ROWS_TABLE,
+    TIMEOUT_ERROR, rust, with_timeout,
 };
 use crate::history::{Input, Output, RecordId, RecordValue, RecordWrite, TokenNumber};
 
@@ -77,7 +78,11 @@ impl Client {
             None => with_timeout(PgConnection::connect(&self.process.config.store_url)).await?,
         };
         with_timeout(sqlx::query("begin").execute(&mut connection)).await?;
-        if self.workload.is_fenced {
+        if self.workload.is_fenced && self.workload.is_optional {
+            let tokens: Vec<_> = leases.tokens().iter().map(|(_, token)| token.expose()).collect();
+            let set = sqlx::query("select set_config('fencegate.token', $1, true)").bind(tokens.join(" "));
+            with_timeout(set.execute(&mut connection)).await?;
+        } else if self.workload.is_fenced {
             for (fence, token) in leases.tokens() {
                 let enter = sqlx::query("select fencegate.enter($1, $2)")
                     .bind(fence.to_string())
@@ -129,7 +134,7 @@ pub(super) async fn read_record(
     Ok(value.map(|bytes| serde_json::from_slice(&bytes).unwrap()))
 }
 
-/// Writes in the same way as the gateway, or without a token to the table without fencing.
+/// Writes in the same way as the gateway, or without a token if the workload uses no fencing.
 pub(super) async fn write_record(
     connection: &mut PgConnection,
     table: &str,
@@ -137,22 +142,21 @@ pub(super) async fn write_record(
     token: Option<TokenNumber>,
 ) -> sqlx::Result<()> {
     let statement = match token {
-        Some(_) if table == ROWS_TABLE => {
-            "insert into chaos.fenced_row (fence, key, value, token) values ($1, $2, $3, $4)
+        Some(_) if [ROWS_TABLE, OPTIONAL_TABLE].contains(&table) => format!(
+            "insert into {table} (fence, key, value, token) values ($1, $2, $3, $4)
              on conflict (fence, key) do update set value = excluded.value, token = excluded.token"
-        }
-        Some(_) => {
-            "insert into fencegate.record as r (fence, key, value, content_type, version, token)
+        ),
+        Some(_) => "insert into fencegate.record as r (fence, key, value, content_type, version, token)
              values ($1, $2, $3, 'application/json', fencegate.new_version(), $4)
              on conflict (fence, key) do update set value = excluded.value, token = excluded.token,
                  version = greatest(excluded.version, r.version + 1), updated_at = clock_timestamp()"
-        }
-        None => {
-            "insert into chaos.unfenced_record (fence, key, value) values ($1, $2, $3)
+            .to_owned(),
+        None => format!(
+            "insert into {table} (fence, key, value) values ($1, $2, $3)
              on conflict (fence, key) do update set value = excluded.value"
-        }
+        ),
     };
-    let mut query = sqlx::query(statement)
+    let mut query = sqlx::query(AssertSqlSafe(statement))
         .bind(&write.record.fence)
         .bind(&write.record.key)
         .bind(serde_json::to_vec(&write.value).unwrap());
