@@ -16,6 +16,7 @@ mod sql_reference;
 mod troubleshooting;
 mod tutorial;
 mod tutorial_curl;
+mod unchanged_job;
 
 use regex::Regex;
 
