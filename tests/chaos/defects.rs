@@ -22,14 +22,17 @@ pub enum Defect {
     ReleasedTokenStaysCurrent,
     /// Idempotency keys are not found again.
     IdempotencyKeysForgotten,
+    /// A table in optional mode accepts every token.
+    OptionalModeChecksNothing,
 }
 
 impl Defect {
-    pub const ALL: [Self; 4] = [
+    pub const ALL: [Self; 5] = [
         Self::StaleTokenEnters,
         Self::OpenTransactionsContinue,
         Self::ReleasedTokenStaysCurrent,
         Self::IdempotencyKeysForgotten,
+        Self::OptionalModeChecksNothing,
     ];
 
     pub fn statement(self) -> &'static str {
@@ -56,13 +59,17 @@ impl Defect {
                  create trigger chaos before insert on fencegate.idempotency_key
                      for each row execute function chaos.forget_key()"
             }
+            Self::OptionalModeChecksNothing => {
+                "create or replace function fencegate.check_tokens(relation oid) returns void
+                 language plpgsql volatile as 'begin end'"
+            }
         }
     }
 
     /// Returns a guarantee that the defect violates, and a fault under which it does.
     fn violates(self) -> (Guarantee, Fault) {
         match self {
-            Self::StaleTokenEnters | Self::OpenTransactionsContinue => {
+            Self::StaleTokenEnters | Self::OpenTransactionsContinue | Self::OptionalModeChecksNothing => {
                 (Guarantee::NoStaleWrite, Fault::PauseClients)
             }
             Self::ReleasedTokenStaysCurrent => (Guarantee::NoStaleWrite, Fault::HttpFaults),
