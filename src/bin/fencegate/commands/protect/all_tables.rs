@@ -36,15 +36,15 @@ const PROTECT: &str = "
                operations => coalesce(array_to_string(p.operations, ','), 'insert,update,delete'))
       from fencegate.protection_of($1::oid) p where p.is_optional is not false";
 
-struct Table {
+struct ListedTable {
     oid: Oid,
     /// Qualified, and quoted for SQL.
     name: String,
     is_owned: bool,
-    state: State,
+    state: ProtectionState,
 }
 
-enum State {
+enum ProtectionState {
     /// It has no protection, or is in optional mode and lacks triggers, for example on a new partition.
     NeedsProtection,
     Optional,
@@ -58,7 +58,7 @@ enum State {
 
 /// What has happened to each table.
 #[derive(Default, Serialize)]
-struct Summary {
+struct SchemaSummary {
     schema: String,
     protected: Vec<String>,
     already_optional: Vec<String>,
@@ -75,9 +75,9 @@ struct FailedTable {
 pub(super) async fn protect(args: &SharedArgs, schema: &str) -> anyhow::Result<()> {
     let pool = args.connect()?;
     let (schema, tables) = list_tables(args.begin(&pool).await?, schema).await?;
-    let mut summary = Summary {
+    let mut summary = SchemaSummary {
         schema,
-        ..Summary::default()
+        ..SchemaSummary::default()
     };
     let finished = protect_each(args, &pool, tables, &mut summary).await;
     for FailedTable { table, error } in &summary.failed {
@@ -95,7 +95,7 @@ pub(super) async fn protect(args: &SharedArgs, schema: &str) -> anyhow::Result<(
 async fn list_tables(
     mut transaction: Transaction<'_, Postgres>,
     schema: &str,
-) -> anyhow::Result<(String, Vec<Table>)> {
+) -> anyhow::Result<(String, Vec<ListedTable>)> {
     require_optional_mode(&mut transaction).await?;
     let query = sqlx::query_as::<_, (Oid, String)>(SCHEMA_QUERY).bind(schema);
     let Some((oid, name)) = query.fetch_optional(&mut *transaction).await.map_err(explain)? else {
@@ -107,17 +107,17 @@ async fn list_tables(
     Ok((name, rows.iter().map(read_table).collect::<Result<_, _>>()?))
 }
 
-fn read_table(row: &PgRow) -> sqlx::Result<Table> {
+fn read_table(row: &PgRow) -> sqlx::Result<ListedTable> {
     let state = match (row.try_get("is_optional")?, row.try_get("problem")?) {
-        (Some(false), None) => State::OtherProtection,
-        (Some(false), Some(problem)) => State::LostOtherProtection {
+        (Some(false), None) => ProtectionState::OtherProtection,
+        (Some(false), Some(problem)) => ProtectionState::LostOtherProtection {
             problem,
             remedy: row.try_get("remedy")?,
         },
-        (Some(true), None) if !row.try_get::<bool, _>("has_new_partition")? => State::Optional,
-        _ => State::NeedsProtection,
+        (Some(true), None) if !row.try_get::<bool, _>("has_new_partition")? => ProtectionState::Optional,
+        _ => ProtectionState::NeedsProtection,
     };
-    Ok(Table {
+    Ok(ListedTable {
         oid: row.try_get("oid")?,
         name: row.try_get("name")?,
         is_owned: row.try_get("is_owned")?,
@@ -129,18 +129,18 @@ fn read_table(row: &PgRow) -> sqlx::Result<Table> {
 async fn protect_each(
     args: &SharedArgs,
     pool: &PrimaryPool,
-    tables: Vec<Table>,
-    summary: &mut Summary,
+    tables: Vec<ListedTable>,
+    summary: &mut SchemaSummary,
 ) -> anyhow::Result<()> {
     for table in tables {
         match &table.state {
-            State::Optional => summary.already_optional.push(table.name),
-            State::OtherProtection => summary.other_protection.push(table.name),
-            State::LostOtherProtection { problem, remedy } => summary.failed.push(FailedTable {
+            ProtectionState::Optional => summary.already_optional.push(table.name),
+            ProtectionState::OtherProtection => summary.other_protection.push(table.name),
+            ProtectionState::LostOtherProtection { problem, remedy } => summary.failed.push(FailedTable {
                 error: format!("it has lost another protection: {problem}. As its owner, run: {remedy}"),
                 table: table.name,
             }),
-            State::NeedsProtection => match protect_table(args.begin(pool).await?, &table).await {
+            ProtectionState::NeedsProtection => match protect_table(args.begin(pool).await?, &table).await {
                 Ok(true) => summary.protected.push(table.name),
                 Ok(false) => summary.other_protection.push(table.name),
                 Err(error @ sqlx::Error::Database(_)) => summary.failed.push(FailedTable {
@@ -155,7 +155,10 @@ async fn protect_each(
 }
 
 /// Returns `false` if the table has got another protection since it was listed.
-async fn protect_table(mut transaction: Transaction<'_, Postgres>, table: &Table) -> sqlx::Result<bool> {
+async fn protect_table(
+    mut transaction: Transaction<'_, Postgres>,
+    table: &ListedTable,
+) -> sqlx::Result<bool> {
     // Lock first, so that the next statement sees a protection that an open transaction is adding. For
     // another role's table, that statement has the better error.
     if table.is_owned {
@@ -170,7 +173,7 @@ async fn protect_table(mut transaction: Transaction<'_, Postgres>, table: &Table
     Ok(is_protected)
 }
 
-impl Summary {
+impl SchemaSummary {
     fn format(&self) -> String {
         let mut text = String::new();
         for table in &self.protected {
