@@ -98,6 +98,31 @@ async fn protected_table_loses_nothing() {
 }
 
 #[tokio::test]
+async fn suggested_commands_make_the_job_safe_and_prove_it() {
+    let (_server, terminal) = open().await;
+    let options = "--table account --pause 2m --test-database postgres";
+    let report = terminal.run(&format!(
+        "fencegate prove {options} -- $JOB $DATABASE_URL; test $? = 4"
+    ));
+    let commands: Vec<_> = report
+        .lines()
+        .filter(|line| line.starts_with("  fencegate "))
+        .collect();
+    let proof = report.lines().last().unwrap();
+    assert!(
+        proof.starts_with(&format!("  fencegate prove {options} -- ")),
+        "{report}"
+    );
+    let output = terminal.run(&commands.join(" && "));
+    assert!(
+        output.contains("PASSED: no late write has committed."),
+        "{output}"
+    );
+    // A writer without a token is still accepted.
+    terminal.run("psql -Xqc 'update account set balance = 0' $DATABASE_URL");
+}
+
+#[tokio::test]
 async fn login_with_an_assumed_role_sees_its_stopped_write() {
     let (server, mut terminal) = open().await;
     let roles = "create role app; alter table account owner to app;

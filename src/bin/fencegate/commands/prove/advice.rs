@@ -1,10 +1,20 @@
 //! The commands that a report suggests: a `--check` for the user's own table, and the table's protection.
 
-use std::ffi::OsString;
+use std::collections::BTreeSet;
 
 use fencegate::internal::text::shell_word;
 
 use super::late_writes::{CommittedRow, TriggerOperation, is_timestamp};
+
+/// The TTL in a suggested proof. A trial lasts until the lease has expired.
+const TRIAL_TTL: &str = "2s";
+
+/// How the user has called `prove`.
+pub struct Invocation {
+    /// The options that a further proof needs, too.
+    pub options: Vec<String>,
+    pub command: Vec<String>,
+}
 
 /// Suggests an invariant for the table of a row. The user must complete it, because only the user knows a
 /// column's right value. A ready-made query, such as `balance >= 0`, could pass for a wrong value and seem to
@@ -43,27 +53,35 @@ Restore the data, and add it. In this example, {instruction}:
     )
 }
 
-pub fn suggest_protection(table: &str, command: &[OsString]) -> String {
-    let fence = shell_word(&table.rsplit('.').next().unwrap_or(table).replace('"', ""));
-    let protect = format!("fencegate protect {} --fence {fence}", shell_word(table));
-    format!(
-        "\
-Postgres can refuse the late write, whatever happens to the lock. It then also refuses all writers without
-a token, such as a web application. So begin in report mode, which only lists them:
-  fencegate migrate
-  {protect} --mode report
-  fencegate run {fence} -- {}
-  fencegate rejections
-When every writer has run, and that list has no new entries, enforce the protection:
-  {protect}",
-        quote_command(command)
-    )
-}
-
-fn quote_command(command: &[OsString]) -> String {
-    let words: Vec<_> = command
+/// Suggests a protection for the tables of these late writes, and the command that proves the result.
+pub fn suggest_protection(rows: &[CommittedRow], invocation: &Invocation) -> Option<String> {
+    let first_table = &rows.first()?.table;
+    let fence = first_table.rsplit('.').next().unwrap_or(first_table);
+    let fence = shell_word(&fence.replace('"', ""));
+    let tables: BTreeSet<_> = rows.iter().map(|row| shell_word(&row.table)).collect();
+    let protections: Vec<_> = tables
         .iter()
-        .map(|word| shell_word(&word.to_string_lossy()))
+        .map(|table| format!("  fencegate protect {table} --mode optional"))
         .collect();
-    words.join(" ")
+    Some(format!(
+        "\
+Postgres can refuse the late write, whatever happens to the lock. In optional mode, a table refuses stale
+tokens, and still accepts other writers, such as a web application:
+  fencegate migrate
+{}
+Then start your command with `fencegate run`, which gives it a token. Restore the data, and prove the result:
+  fencegate prove {}-- fencegate run {fence} --ttl {TRIAL_TTL} -- {}",
+        protections.join("\n"),
+        invocation
+            .options
+            .iter()
+            .map(|word| shell_word(word) + " ")
+            .collect::<String>(),
+        invocation
+            .command
+            .iter()
+            .map(|word| shell_word(word))
+            .collect::<Vec<_>>()
+            .join(" "),
+    ))
 }

@@ -25,6 +25,7 @@ use anyhow::ensure;
 use clap::Args;
 
 use self::{
+    advice::Invocation,
     database::{Commits, TestDatabase},
     duplicates::find_duplicates,
     report::ProofReport,
@@ -38,6 +39,8 @@ use crate::{
     output::{OutputArgs, note},
     run::signals::{exit_code, signals},
 };
+
+const DEFAULT_PAUSE: &str = "75s";
 
 #[derive(Args)]
 #[command(
@@ -63,7 +66,7 @@ pub struct ProveCommand {
     #[arg(long, value_name = "QUERY")]
     check: Option<String>,
     /// How long a copy is stopped at most. It has to be longer than your lock lasts
-    #[arg(long, value_name = "DURATION", default_value = "75s", value_parser = values::duration)]
+    #[arg(long, value_name = "DURATION", default_value = DEFAULT_PAUSE, value_parser = values::duration)]
     pause: Duration,
     /// Time after which no further trial begins
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = values::duration)]
@@ -97,8 +100,32 @@ impl ProveCommand {
             Err(signal) => return Ok(exit_code(ExitStatusExt::from_raw(signal.as_raw()))),
         };
         let report = ProofReport::new(&verdict, &trials, self.check.is_some());
-        self.output.print(&report.json(), || report.text(&self.command))?;
+        self.output
+            .print(&report.json(), || report.text(&self.invocation()))?;
         Ok(verdict.exit_code())
+    }
+
+    /// Returns the arguments for a further proof. `--store` is left out, because it may have a password.
+    fn invocation(&self) -> Invocation {
+        let has_own_pause = values::duration(DEFAULT_PAUSE).is_ok_and(|default| default != self.pause);
+        let pause = has_own_pause.then(|| humantime::format_duration(self.pause).to_string());
+        let mut options = Vec::new();
+        for (flag, values) in [
+            ("--table", self.tables.as_slice()),
+            ("--check", self.check.as_slice()),
+            ("--pause", pause.as_slice()),
+            ("--test-database", self.test_database.as_slice()),
+        ] {
+            options.extend(values.iter().flat_map(|value| [flag.to_owned(), value.clone()]));
+        }
+        let command = self
+            .command
+            .iter()
+            .map(|word| word.to_string_lossy().into_owned());
+        Invocation {
+            options,
+            command: command.collect(),
+        }
     }
 
     /// Runs a trial for each of the command's writes. Stops early if a trial shows that the command is

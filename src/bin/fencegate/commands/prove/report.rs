@@ -1,11 +1,11 @@
 //! The result of `prove`, as text and as JSON.
 
-use std::{collections::BTreeMap, ffi::OsString};
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
 use super::{
-    advice::{suggest_check, suggest_protection},
+    advice::{Invocation, suggest_check, suggest_protection},
     database::Blocker,
     late_writes::{CommittedRow, LostUpdate, TriggerOperation, find_lost_update},
     trial::{Progress, Trial, is_endless},
@@ -64,7 +64,7 @@ impl<'a> ProofReport<'a> {
         })
     }
 
-    pub fn text(&self, command: &[OsString]) -> String {
+    pub fn text(&self, invocation: &Invocation) -> String {
         let mut paragraphs = vec![self.describe_verdict()];
         if !matches!(self.verdict, ProofVerdict::LateWrite) {
             paragraphs.push(self.describe_trials());
@@ -80,11 +80,7 @@ impl<'a> ProofReport<'a> {
             }
         }
         paragraphs.extend(self.row_to_check().map(suggest_check));
-        paragraphs.extend(
-            self.suspects
-                .first()
-                .map(|row| suggest_protection(&row.table, command)),
-        );
+        paragraphs.extend(suggest_protection(&self.suspects, invocation));
         paragraphs.join("\n\n")
     }
 
