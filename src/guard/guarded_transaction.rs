@@ -10,13 +10,12 @@ use async_stream::try_stream;
 use futures::{FutureExt, TryStreamExt, future::BoxFuture};
 use sqlx::{
     Acquire, AssertSqlSafe, Describe, Either, Execute, Executor, PgConnection, PgPool, PgTransaction,
-    Postgres, Row, SqlStr,
+    Postgres, Row, SqlSafeStr, SqlStr,
     postgres::{PgConnectOptions, PgRow, PgStatement, PgTypeInfo},
 };
 
 use super::{GuardedQuery, ResultStream, enter::enter, error_stream, first_row, statement::Preamble};
 use crate::{
-    database::postgres as database,
     error::{Error, before_commit},
     fence::{
         claim::{Claims, LeaseState, PendingCommit},
@@ -60,7 +59,8 @@ impl GuardedTransaction {
         let pending = claims.pending_commit();
         let begin = || async {
             let connection = pool.acquire().await.map_err(Error::Sql)?;
-            let begun = database::begin_on(connection, AssertSqlSafe(blocking_commits(statement))).await;
+            let statement = AssertSqlSafe(blocking_commits(statement)).into_sql_str();
+            let begun = PgTransaction::begin(connection, Some(statement)).await;
             let mut transaction = begun.map_err(Error::Sql)?;
             enter(&mut transaction, claims).await?;
             Ok(transaction)

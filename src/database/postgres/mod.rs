@@ -32,7 +32,6 @@ pub(crate) use self::{
     pool_shares::PoolShares,
     primary_pool::connect_with,
     sqlx_gaps::{
-        dropped_begin::begin_on,
         replication_warning::replicated,
         time_types::{Timestamp, whole_microseconds},
     },

@@ -11,7 +11,7 @@ use super::{
     commit::{self, CommitOutcome, commit_within_deadline},
     connection_errors::{is_dead_connection, is_usable_after},
     primary_pool::PrimaryPool,
-    sqlx_gaps::{dropped_begin::begin_on, replication_warning::replicated},
+    sqlx_gaps::replication_warning::replicated,
     timeouts::{PING_TIMEOUT, within, within_deadline},
 };
 use crate::database::{DatabaseError, SqlState};
@@ -32,9 +32,8 @@ async fn with_connection<T, F>(
 where
     F: Future<Output = Result<T, sqlx::Error>>,
 {
-    // Each failure removes a connection from the pool. If a new one is dead too, the server is at fault. sqlx
-    // updates its count of idle connections a moment too late, so the count can wrap around below zero.
-    let mut dead_connections = pool.num_idle().min(pool.options().get_max_connections() as usize) + 1;
+    // Each failure removes a connection from the pool. If a new one is dead too, the server is at fault.
+    let mut dead_connections = pool.num_idle() + 1;
     loop {
         let result = attempt(pool.connection().await?).await;
         if let Err(error) = &result {
@@ -117,7 +116,7 @@ pub(crate) async fn begin_with(
     pool: &PrimaryPool,
     statement: &str,
 ) -> Result<Transaction<'static, Postgres>, DatabaseError> {
-    let begin = |connection| begin_on(connection, begin_statement(pool, statement));
+    let begin = |connection| Transaction::begin(connection, Some(begin_statement(pool, statement)));
     Ok(with_connection(pool, begin).await??)
 }
 

@@ -35,7 +35,7 @@ use super::{
     server_group::ServerGroup,
     server_list::{ServerList, address},
     session_setup::{self, is_read_only},
-    sqlx_gaps::{dropped_begin::clean_released_connection, encryption_fallback},
+    sqlx_gaps::{dropped_statement::clean_released_connection, encryption_fallback},
     timeouts::{CONNECT_TIMEOUT, PING_TIMEOUT, POOL_MAX_IDLE_WITHOUT_PING, within},
 };
 use crate::{

@@ -1,8 +1,8 @@
 //! Connecting with or without TLS as libpq does, and the remedies where only libpq can connect.
 //!
 //! With `sslmode=prefer`, the default, libpq tries again without TLS if the encrypted connection fails. With
-//! `allow` it does so in the other order. sqlx makes only the first attempt, and its TLS library accepts
-//! fewer certificates than OpenSSL.
+//! `allow` it does so in the other order. sqlx 0.9.1 makes only the first attempt, and its TLS library
+//! accepts fewer certificates than OpenSSL.
 
 use std::io::ErrorKind;
 

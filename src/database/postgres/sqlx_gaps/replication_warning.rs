@@ -1,7 +1,7 @@
 //! Detects commits that Postgres acknowledges although no synchronous standby has them.
 //!
 //! When the wait for a synchronous standby is cancelled, Postgres reports success and sends a warning. A
-//! failover would then lose the commit. sqlx passes warnings only to `tracing`, so this module puts a
+//! failover would then lose the commit. sqlx 0.9.1 passes warnings only to `tracing`, so this module puts a
 //! subscriber in front of the current one during a commit.
 //!
 //! `tracing` passes events on to the crate `log` only until the first subscriber is set, however briefly. So

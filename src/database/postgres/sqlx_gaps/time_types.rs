@@ -1,6 +1,6 @@
 //! Times and intervals as arguments and results.
 //!
-//! sqlx reads a `timestamptz` only with its feature `time`, which would change the types that `query!`
+//! sqlx 0.9.1 reads a `timestamptz` only with its feature `time`, which would change the types that `query!`
 //! returns in the user's own code. It also does not round an interval to the precision of Postgres.
 
 use sqlx::{

@@ -1,7 +1,7 @@
 //! Recognizes the warning about a synchronous standby in the server's language.
 //!
-//! sqlx reports only the level and the message of a warning, and drops the name of the routine that raised
-//! it. The message follows `lc_messages`, which only a superuser may set.
+//! sqlx 0.9.1 reports only the level and the message of a warning, and drops the name of the routine that
+//! raised it. The message follows `lc_messages`, which only a superuser may set.
 
 use std::sync::Once;
 

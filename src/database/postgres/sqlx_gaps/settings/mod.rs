@@ -1,6 +1,6 @@
 //! From a connection string to sqlx's options, with the meaning that the string has for psql.
 //!
-//! sqlx's own parser differs from libpq in many details, and ignores what it does not know.
+//! The parser of sqlx 0.9.1 differs from libpq in many details, and ignores what it does not know.
 //! `tests/program/connections/connection_strings.rs` compares this one with psql.
 
 mod connection_string;

@@ -1,6 +1,6 @@
 //! libpq's password file, with lines of the form `host:port:database:user:password`.
 //!
-//! sqlx reads it, too, but knows no `passfile` parameter, and would write a malformed line to the log.
+//! sqlx 0.9.1 reads it, too, but knows no `passfile` parameter, and would write a malformed line to the log.
 
 use std::{fs::Metadata, io::ErrorKind, path::PathBuf};
 

@@ -1,8 +1,8 @@
 //! Parameters that decide how a connection to Postgres is protected, with the meaning that they have for
 //! libpq.
 //!
-//! One that sqlx cannot enforce is an error, and so is an unknown name with a prefix such as `ssl`: ignoring
-//! it would leave the connection open to others.
+//! One that sqlx 0.9.1 cannot enforce is an error, and so is an unknown name with a prefix such as `ssl`:
+//! ignoring it would leave the connection open to others.
 
 use std::{fs::FileType, io::ErrorKind, path::Path};
 

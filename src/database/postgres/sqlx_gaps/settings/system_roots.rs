@@ -1,4 +1,4 @@
-//! The certificate authorities that `sslrootcert=system` stands for.
+//! The certificate authorities that `sslrootcert=system` stands for. sqlx 0.9.1 does not know that value.
 
 use std::sync::LazyLock;
 
