@@ -26,6 +26,10 @@ pub(crate) const RUN_REASON: &str = "run-reason";
 /// The header with which the response to a forced release names the service that may still have the lock.
 pub(crate) const LOCK_MAY_REMAIN: &str = "lock-may-remain";
 
+/// The longest `wait` that fencegate's clients send in one request, which is the default limit of a gateway.
+/// For a longer wait, they repeat the request with the same nonce.
+pub(crate) const MAX_REQUEST_WAIT: Duration = Duration::from_secs(300);
+
 /// A lease, as its holder sees it.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "gateway", derive(ToSchema), schema(as = Lease))]

@@ -105,7 +105,8 @@ settings! {
     /// How long after its last acquisition a free fence is deleted. Its old tokens are still refused after
     /// that.
     fence_keep: Duration = 30 * 24 * 3600 * SECOND;
-    /// Longest `wait` that a lease request may specify.
+    /// Longest `wait` of a lease request. From 1s up, it shortens a request with a `nonce` that asks for
+    /// at most 5m, instead of rejecting it.
     max_wait: Duration = 300 * SECOND;
     /// Maximum number of lease requests that wait at the same time. Over HTTP/1, a request may also wait only
     /// while a tenth of `max_connections` is free, so that renewals find room.
