@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 74;
+    revision constant int := 75;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -355,6 +355,7 @@ as $$
         ('schema_objects', ''),
         ('server_run', ''),
         ('setup_warnings', ''),
+        ('shorten', 'content,max_length'),
         ('skip_reason', 'fence,scheduled_for,backfill'),
         ('slot_queue', 'slot'),
         ('statement_seed', ''),
@@ -1180,6 +1181,37 @@ alter table fencegate.protected_table
     drop constraint if exists protected_table_mode_check,
     add constraint protected_table_mode_check check (mode in ('enforce', 'report', 'optional'));
 $file$)
+,(20270104000100, 'repair cut characters',
+  '5af17b0d63e1da23fdbb18c669c879b3c6b1dbd49b26be51b94b551cb27331ec9d9a1a9304e3880bac3e1d0bddaa5c9f', $file$
+-- In the encoding SQL_ASCII, earlier releases could store a part of a character of UTF-8, and every report
+-- that read such a row failed. This removes the stray bytes from the texts that only describe something.
+do $$
+declare
+    -- A whole character of several bytes, as RFC 3629 defines it, or else one stray byte.
+    pattern constant text := '(?x) ( [\xc2-\xdf] [\x80-\xbf]
+        | (?: \xe0 [\xa0-\xbf] | [\xe1-\xec\xee\xef] [\x80-\xbf] | \xed [\x80-\x9f] ) [\x80-\xbf]
+        | (?: \xf0 [\x90-\xbf] | [\xf1-\xf3] [\x80-\xbf] | \xf4 [\x80-\x8f] ) [\x80-\xbf]{2}
+        ) | [\x80-\xff]';
+    place record;
+begin
+    if getdatabaseencoding() <> 'SQL_ASCII' then
+        return;
+    end if;
+    for place in
+        select t.name, unnest(t.columns) as column_name
+          from (values ('current_token', array['service', 'label']),
+                       ('ended_lease', array['service', 'label', 'forced_by', 'force_reason']),
+                       ('rejection', array['fence', 'client', 'relation', 'key']),
+                       ('lifted_protection', array['reason'])) t (name, columns)
+    loop
+        execute format($update$
+            update fencegate.%1$I set %2$I = regexp_replace(%2$I, $1, '\1', 'g')
+             where %2$I ~ '[\x80-\xff]' and %2$I <> regexp_replace(%2$I, $1, '\1', 'g')
+        $update$, place.name, place.column_name) using pattern;
+    end loop;
+end;
+$$;
+$file$)
         ) m (version, description, checksum, statements)
          where m.version not in (select applied.version from fencegate.migration applied)
          order by m.version
@@ -1205,7 +1237,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 74$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 75$$;
 
 
 -- sql/fences/clock.sql
@@ -1446,6 +1478,19 @@ create or replace function fencegate.is_granted_to(t fencegate.current_token, no
        and t.holder = fencegate.token_hash(fencegate.make_token(t.number, nonce, t.server_run));
 $file$;
 
+-- sql/tokens/shorten.sql
+execute $file$
+-- Like `left`, but never cuts a character apart. In the encoding SQL_ASCII, `left` counts bytes, and a client
+-- that uses UTF-8 cannot read a row with half a character. There, the result has at most `max_length` bytes.
+create or replace function fencegate.shorten(content text, max_length int) returns text
+    language sql stable parallel safe
+    return case when octet_length(content) <= max_length then content
+                when getdatabaseencoding() <> 'SQL_ASCII' then left(content, max_length)
+                -- Removes the character to which the first byte beyond the limit belongs.
+                else regexp_replace(left(content, max_length + 1) collate "C",
+                                    '[^\x80-\xbf]?[\x80-\xbf]*$', '') end;
+$file$;
+
 -- sql/fences/is_held_elsewhere.sql
 execute $file$
 -- Returns whether the holder of a lock in this service has to wait: another service has granted a lease that
@@ -1456,7 +1501,8 @@ execute $file$
 create or replace function fencegate.is_held_elsewhere(t fencegate.current_token, service text)
     returns boolean
     language sql stable
-    return (t.ttl is not null or t.lock_ttl is not null and t.service is distinct from left(service, 200))
+    return (t.ttl is not null
+            or t.lock_ttl is not null and t.service is distinct from fencegate.shorten(service, 200))
        and fencegate.is_held(t);
 $file$;
 
@@ -1813,8 +1859,9 @@ begin
                ttl = null, lock_ttl = e.ttl, expires_at = clock_timestamp() + e.ttl,
                once = case when e.holder is null then t.once end,
                took_over = t.holder is not null and e.holder is not null,
-               service = case when e.holder is null then t.service else left(services[e.n], 200) end,
-               label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
+               service = case when e.holder is null then t.service
+                              else fencegate.shorten(services[e.n], 200) end,
+               label = case when e.holder is null then t.label else fencegate.shorten(labels[e.n], 250) end,
                granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
           from expected e where t.ctid = e.ctid
         returning e.n::int, e.seen, t.holder, t.service,
@@ -2161,10 +2208,13 @@ $file$;
 
 -- sql/history/printable.sql
 execute $file$
--- Shortens a user's text, and replaces control characters, which could add lines to a report.
+-- Shortens a user's text, and replaces control characters, which could add lines to a report. In SQL_ASCII, a
+-- pattern sees the bytes of UTF-8, and [[:cntrl:]] would match parts of letters.
 create or replace function fencegate.printable(content text) returns text
-    language sql immutable parallel safe
-    return regexp_replace(left(content, 200) collate "C", '[[:cntrl:]]', ' ', 'g');
+    language sql stable parallel safe
+    return regexp_replace(fencegate.shorten(content, 200) collate "C",
+                          case when getdatabaseencoding() = 'SQL_ASCII' then '[\x01-\x1f\x7f]|\xc2[\x80-\x9f]'
+                               else '[[:cntrl:]]' end, ' ', 'g');
 $file$;
 
 -- sql/history/prune_history.sql
@@ -2412,8 +2462,9 @@ create or replace function fencegate.record_rejections(
 begin atomic
     insert into fencegate.rejection (source, at, client, fence, reason, presented, current, late, count,
                                      relation, key)
-    select record_rejections.source, clock_timestamp() - r.age_ms * interval '1 ms', left(r.client, 200), left(r.fence, 200),
-           left(r.reason, 40), r.presented, r.current,
+    select record_rejections.source, clock_timestamp() - r.age_ms * interval '1 ms',
+           fencegate.shorten(r.client, 200), fencegate.shorten(r.fence, 200), fencegate.shorten(r.reason, 40),
+           r.presented, r.current,
            case when r.reason <> 'other-fence'
                 then fencegate.lateness(r.fence, r.presented, r.current,
                                         clock_timestamp() - r.age_ms * interval '1 ms') end,
@@ -3232,7 +3283,7 @@ begin
         next.lock_ttl := null;
         next.once := once;
         next.service := 'postgres';
-        next.label := left(label, 200);
+        next.label := fencegate.shorten(label, 200);
         -- If another request has changed the row since, look again: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
             perform fencegate.record_lease(seen, 'expired', successor => 'postgres');
@@ -3322,7 +3373,8 @@ begin
        set number = t.number + 1,
            holder = fencegate.token_hash(fencegate.make_token(t.number + 1, nonce, run)),
            ttl = acquire_free.ttl, expires_at = clock_timestamp() + acquire_free.ttl, service = 'postgres',
-           label = left(acquire_free.label, 200), granted_at = clock_timestamp(), took_over = false
+           label = fencegate.shorten(acquire_free.label, 200), granted_at = clock_timestamp(),
+           took_over = false
      -- With `holder is null`, the planner could read all free fences from the index of holders.
      where t.name = fence collate "C" and num_nonnulls(t.holder, t.once) = 0 and t.server_run = run
        and (over is null or t.number = over)
@@ -4040,9 +4092,9 @@ begin
         next.ttl := null;
         next.lock_ttl := ttl;
         next.once := once;
-        next.service := left(service, 200);
+        next.service := fencegate.shorten(service, 200);
         -- Room for the name of a gateway's client and the number of its lock: later that client has to have the same label.
-        next.label := left(label, 250);
+        next.label := fencegate.shorten(label, 250);
         -- If another request has changed the row since, compare again with the same arguments: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
             -- After a restart, the holder of an external lock replaces its own token. Its turn goes on.
@@ -6817,9 +6869,11 @@ execute $file$
 -- Returns whether a text can be the name of a fence: 1 to 200 bytes without slashes and control characters, and not `.` or `..`.
 -- `src/name.rs` has the same rule.
 create or replace function fencegate.is_fence_name(name text) returns boolean
-    language sql immutable parallel safe
+    language sql stable parallel safe
     return name is not null and octet_length(name) between 1 and 200
-        and name not in ('.', '..') and name collate "C" !~ '[/\x01-\x1f\x7f]' and name !~ '[\u0080-\u009f]';
+        and name not in ('.', '..') and name collate "C" !~ '[/\x01-\x1f\x7f]'
+        -- In SQL_ASCII, a pattern sees the bytes of UTF-8, and many letters have a byte in this range.
+        and (name !~ '[\u0080-\u009f]' or getdatabaseencoding() = 'SQL_ASCII' and name !~ '\xc2[\x80-\x9f]');
 $file$;
 
 -- sql/tokens/is_guarded.sql
@@ -6989,7 +7043,8 @@ begin
     when 'no-fence' then
         code := 'ZF003';
         cause := case when fence is null then 'the row names no fence'
-                      else format('"%s" in this row is not the name of a fence', left(fence, 200)) end;
+                      else format('"%s" in this row is not the name of a fence',
+                                  fencegate.shorten(fence, 200)) end;
         advice := 'Give the column that names the fence a value of 1 to 200 bytes without slashes and control characters.';
     when 'truncate' then
         code := 'ZF006';
@@ -7006,11 +7061,12 @@ $file$;
 execute $file$
 -- Raises ZF004 unless the text can be the name of a fence.
 create or replace function fencegate.require_fence_name(name text) returns void
-    language plpgsql immutable parallel safe
+    language plpgsql stable parallel safe
 as $$
 begin
     if not fencegate.is_fence_name(name) then
-        raise exception 'not the name of a fence: %', coalesce('"' || left(name, 200) || '"', 'null')
+        raise exception 'not the name of a fence: %',
+            coalesce('"' || fencegate.shorten(name, 200) || '"', 'null')
             using errcode = 'ZF004',
                   hint = 'A name must have 1 to 200 bytes, no slash and no control character, '
                          'and must not be . or ..';
@@ -7423,7 +7479,8 @@ begin
     if records > 0 and delete_records is not true then
         raise exception 'gateways have stored % records here: nothing was removed', records
             using errcode = 'dependent_objects_still_exist',
-                  hint = 'Save the table fencegate.record if you need them. Then: call fencegate.uninstall(delete_records => true)';
+                  hint = 'Save the table fencegate.record if you need them. Then add --delete-records, '
+                         'or in SQL: call fencegate.uninstall(delete_records => true)';
     end if;
     for lease in select f.name, f.service, f.label, f.expires_at from fencegate.fences f where f.held order by f.name loop
         raise warning 'fence "%" is still held%, and its holder loses the lease', lease.name,
@@ -7703,6 +7760,7 @@ grant execute on function
     fencegate.fence_of_token(bytea),
     fencegate.require_fence_name(text),
     fencegate.is_fence_name(text),
+    fencegate.shorten(text, int),
     fencegate.server_run(),
     fencegate.timeline()
 to public;

@@ -6,5 +6,6 @@
 create or replace function fencegate.is_held_elsewhere(t fencegate.current_token, service text)
     returns boolean
     language sql stable
-    return (t.ttl is not null or t.lock_ttl is not null and t.service is distinct from left(service, 200))
+    return (t.ttl is not null
+            or t.lock_ttl is not null and t.service is distinct from fencegate.shorten(service, 200))
        and fencegate.is_held(t);

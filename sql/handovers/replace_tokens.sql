@@ -56,8 +56,9 @@ begin
                ttl = null, lock_ttl = e.ttl, expires_at = clock_timestamp() + e.ttl,
                once = case when e.holder is null then t.once end,
                took_over = t.holder is not null and e.holder is not null,
-               service = case when e.holder is null then t.service else left(services[e.n], 200) end,
-               label = case when e.holder is null then t.label else left(labels[e.n], 250) end,
+               service = case when e.holder is null then t.service
+                              else fencegate.shorten(services[e.n], 200) end,
+               label = case when e.holder is null then t.label else fencegate.shorten(labels[e.n], 250) end,
                granted_at = case when e.holder is null then t.granted_at else clock_timestamp() end
           from expected e where t.ctid = e.ctid
         returning e.n::int, e.seen, t.holder, t.service,

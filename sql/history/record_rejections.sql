@@ -8,8 +8,9 @@ create or replace function fencegate.record_rejections(
 begin atomic
     insert into fencegate.rejection (source, at, client, fence, reason, presented, current, late, count,
                                      relation, key)
-    select record_rejections.source, clock_timestamp() - r.age_ms * interval '1 ms', left(r.client, 200), left(r.fence, 200),
-           left(r.reason, 40), r.presented, r.current,
+    select record_rejections.source, clock_timestamp() - r.age_ms * interval '1 ms',
+           fencegate.shorten(r.client, 200), fencegate.shorten(r.fence, 200), fencegate.shorten(r.reason, 40),
+           r.presented, r.current,
            case when r.reason <> 'other-fence'
                 then fencegate.lateness(r.fence, r.presented, r.current,
                                         clock_timestamp() - r.age_ms * interval '1 ms') end,

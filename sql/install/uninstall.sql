@@ -66,7 +66,8 @@ begin
     if records > 0 and delete_records is not true then
         raise exception 'gateways have stored % records here: nothing was removed', records
             using errcode = 'dependent_objects_still_exist',
-                  hint = 'Save the table fencegate.record if you need them. Then: call fencegate.uninstall(delete_records => true)';
+                  hint = 'Save the table fencegate.record if you need them. Then add --delete-records, '
+                         'or in SQL: call fencegate.uninstall(delete_records => true)';
     end if;
     for lease in select f.name, f.service, f.label, f.expires_at from fencegate.fences f where f.held order by f.name loop
         raise warning 'fence "%" is still held%, and its holder loses the lease', lease.name,

@@ -40,7 +40,7 @@ begin
         next.lock_ttl := null;
         next.once := once;
         next.service := 'postgres';
-        next.label := left(label, 200);
+        next.label := fencegate.shorten(label, 200);
         -- If another request has changed the row since, look again: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
             perform fencegate.record_lease(seen, 'expired', successor => 'postgres');

@@ -33,7 +33,8 @@ begin
        set number = t.number + 1,
            holder = fencegate.token_hash(fencegate.make_token(t.number + 1, nonce, run)),
            ttl = acquire_free.ttl, expires_at = clock_timestamp() + acquire_free.ttl, service = 'postgres',
-           label = left(acquire_free.label, 200), granted_at = clock_timestamp(), took_over = false
+           label = fencegate.shorten(acquire_free.label, 200), granted_at = clock_timestamp(),
+           took_over = false
      -- With `holder is null`, the planner could read all free fences from the index of holders.
      where t.name = fence collate "C" and num_nonnulls(t.holder, t.once) = 0 and t.server_run = run
        and (over is null or t.number = over)

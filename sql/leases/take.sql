@@ -60,9 +60,9 @@ begin
         next.ttl := null;
         next.lock_ttl := ttl;
         next.once := once;
-        next.service := left(service, 200);
+        next.service := fencegate.shorten(service, 200);
         -- Room for the name of a gateway's client and the number of its lock: later that client has to have the same label.
-        next.label := left(label, 250);
+        next.label := fencegate.shorten(label, 250);
         -- If another request has changed the row since, compare again with the same arguments: perhaps it was this one, sent twice.
         if fencegate.replace_token(seen, next) then
             -- After a restart, the holder of an external lock replaces its own token. Its turn goes on.

@@ -9,6 +9,7 @@ grant execute on function
     fencegate.fence_of_token(bytea),
     fencegate.require_fence_name(text),
     fencegate.is_fence_name(text),
+    fencegate.shorten(text, int),
     fencegate.server_run(),
     fencegate.timeline()
 to public;

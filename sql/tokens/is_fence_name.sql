@@ -1,6 +1,8 @@
 -- Returns whether a text can be the name of a fence: 1 to 200 bytes without slashes and control characters, and not `.` or `..`.
 -- `src/name.rs` has the same rule.
 create or replace function fencegate.is_fence_name(name text) returns boolean
-    language sql immutable parallel safe
+    language sql stable parallel safe
     return name is not null and octet_length(name) between 1 and 200
-        and name not in ('.', '..') and name collate "C" !~ '[/\x01-\x1f\x7f]' and name !~ '[\u0080-\u009f]';
+        and name not in ('.', '..') and name collate "C" !~ '[/\x01-\x1f\x7f]'
+        -- In SQL_ASCII, a pattern sees the bytes of UTF-8, and many letters have a byte in this range.
+        and (name !~ '[\u0080-\u009f]' or getdatabaseencoding() = 'SQL_ASCII' and name !~ '\xc2[\x80-\x9f]');

@@ -70,7 +70,8 @@ begin
     when 'no-fence' then
         code := 'ZF003';
         cause := case when fence is null then 'the row names no fence'
-                      else format('"%s" in this row is not the name of a fence', left(fence, 200)) end;
+                      else format('"%s" in this row is not the name of a fence',
+                                  fencegate.shorten(fence, 200)) end;
         advice := 'Give the column that names the fence a value of 1 to 200 bytes without slashes and control characters.';
     when 'truncate' then
         code := 'ZF006';

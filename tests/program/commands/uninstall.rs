@@ -69,7 +69,7 @@ async fn stored_records_are_deleted_on_request_only() {
     terminal.run("fencegate write f key value --token $(fencegate lease acquire f)");
     let error = terminal.fail(1, "fencegate uninstall");
     assert!(
-        error.contains("1 record") && error.contains("delete_records"),
+        error.contains("1 record") && error.contains("delete_records") && error.contains("--delete-records"),
         "{error}"
     );
     assert_eq!(session.run("insert into a values (1)").await, Err("ZF003".into()));
