@@ -60,6 +60,10 @@ pub enum DatabaseError {
     /// Any other error of the database. Nothing was changed.
     #[error("the database refused: {0}")]
     Refused(String),
+    /// The database's encoding, such as LATIN1, lacks a character of a name, a key or a label. Nothing was
+    /// changed.
+    #[error("the database's encoding lacks a character of a name, a key or a label: replace it ({0})")]
+    Untranslatable(String),
 }
 
 impl DatabaseError {
@@ -146,6 +150,7 @@ impl DatabaseError {
             }
             Some(S::InvalidAuthorization) => Self::Refused(postgres::with_remedy(text)),
             Some(S::InsufficientPrivilege) => Self::NotPermitted(text),
+            Some(S::UntranslatableCharacter) => Self::Untranslatable(text),
             Some(S::LockedElsewhere) => Self::LockedElsewhere(text),
             _ => Self::Refused(text),
         }

@@ -34,6 +34,8 @@ sqlstates! {
     CardinalityViolation = "21000",
     SequenceLimitExceeded = "2200H",
     InvalidParameterValue = "22023",
+    /// The database's encoding lacks a character.
+    UntranslatableCharacter = "22P05",
     NotNullViolation = "23502",
     ForeignKeyViolation = "23503",
     UniqueViolation = "23505",

@@ -227,6 +227,13 @@ impl LockHolder {
             is_external: false,
         }
     }
+
+    /// Returns whether only a forced release may be able to end this lock. For example, a lock that was
+    /// copied from another etcd or ZooKeeper has no expiry. An external lock cannot be released by force.
+    #[doc(hidden)]
+    pub fn may_never_expire(&self) -> bool {
+        self.expires_in.is_none() && !self.is_external
+    }
 }
 
 fn describe_holder(holder: Option<&LockHolder>) -> String {

@@ -22,6 +22,7 @@ use crate::{
     database::{DatabaseError, postgres as database},
     error::Error,
     fence::postgres::older_schema,
+    text,
 };
 
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
@@ -247,8 +248,22 @@ pub(super) async fn store_in_postgres(
         Err(DatabaseError::NotMigrated(_)) => {
             Ok(store_with(pool, older_schema::RECORD_REJECTIONS, rejections).await?)
         }
+        // One key that the database's encoding cannot store must not cost the other rejections their rows.
+        Err(DatabaseError::Untranslatable(_)) => {
+            let rejections: Vec<_> = rejections.iter().cloned().map(in_ascii).collect();
+            Ok(store_with(pool, statement, &rejections).await?)
+        }
         stored => Ok(stored?),
     }
+}
+
+#[cfg(feature = "postgres-base")]
+fn in_ascii(mut rejection: Rejection) -> Rejection {
+    rejection.client = text::to_ascii(&rejection.client);
+    if let Some(target) = &mut rejection.target {
+        target.key = target.key.as_deref().map(text::to_ascii);
+    }
+    rejection
 }
 
 /// Postgres ignores parameters that the statement does not use.

@@ -19,6 +19,12 @@ pub fn shell_word(word: &str) -> String {
     }
 }
 
+/// Replaces each character outside ASCII by a question mark, so that a database in any encoding can store
+/// the text.
+pub fn to_ascii(text: &str) -> String {
+    text.replace(|c: char| !c.is_ascii(), "?")
+}
+
 /// Replaces control characters, which a terminal would interpret, except line feeds and tabs. A label
 /// that was set through SQL may contain any character.
 pub fn for_terminal(text: &str) -> Cow<'_, str> {

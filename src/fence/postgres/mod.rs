@@ -36,6 +36,7 @@ use crate::{
     },
     error::Error,
     name::FenceName,
+    text,
     token::{Nonce, Secret, Token, TokenDigest},
 };
 
@@ -392,12 +393,21 @@ impl Fences for PostgresFences {
         note: &ForceNote,
     ) -> Result<bool, Error> {
         let release = |statement: &'static str| sqlx::query(statement).bind(fence.as_str()).bind(number);
-        let with_note = || {
-            release("select fencegate.force_release($1, $2, $3, $4)")
-                .bind(&note.reason)
-                .bind(&note.by)
+        let with_note = |spell: fn(&str) -> String| {
+            database::run_alone(&self.pool, move || {
+                release("select fencegate.force_release($1, $2, $3, $4)")
+                    .bind(note.reason.as_deref().map(spell))
+                    .bind(spell(&note.by))
+            })
         };
-        let row = match database::run_alone(&self.pool, with_note).await {
+        // The lock may be deleted already, so a character of the note must not stop the release half way.
+        let with_any_note = || async {
+            match with_note(str::to_owned).await {
+                Err(DatabaseError::Untranslatable(_)) => with_note(text::to_ascii).await,
+                row => row,
+            }
+        };
+        let row = match with_any_note().await {
             Err(DatabaseError::NotMigrated(_)) => {
                 database::run_alone(&self.pool, || release(older_schema::FORCE_RELEASE)).await?
             }
@@ -406,7 +416,7 @@ impl Fences for PostgresFences {
                 if !ended.is_ok_and(|row| row.try_get(0).unwrap_or(false)) {
                     return Err(blocked.into());
                 }
-                database::run_alone(&self.pool, with_note).await?
+                with_any_note().await?
             }
             row => row?,
         };

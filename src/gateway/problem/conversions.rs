@@ -47,7 +47,12 @@ impl From<Error> for ApiError {
             Error::Name(error) => error.into(),
             Error::Option(detail) => Self::new(BODY_MALFORMED, detail),
             Error::Held { fence, holder } => {
-                let detail = format!("{detail}: ask for a longer wait, or try again later");
+                let advice = if holder.as_ref().is_some_and(|holder| holder.may_never_expire()) {
+                    "no expiry is known for this lock, so release it by force if its holder is gone"
+                } else {
+                    "ask for a longer wait, or try again later"
+                };
+                let detail = format!("{detail}: {advice}");
                 let mut error = Self::new(LOCK_HELD, detail).fence(&fence);
                 error.0.holder = holder.map(|holder| *holder);
                 error
@@ -197,6 +202,7 @@ impl From<DatabaseError> for ApiError {
             ),
             DatabaseError::TransactionTimeout => return Self::new(STATEMENT_CANCELLED, error.to_string()),
             DatabaseError::LockedElsewhere(text) => return Self::new(LOCK_EXTERNAL, text),
+            DatabaseError::Untranslatable(_) => return Self::new(NAME_MALFORMED, error.to_string()),
             DatabaseError::Overloaded => (
                 STORE_BUSY,
                 "the gateway or the database is overloaded, and nothing was changed: try again later. If \

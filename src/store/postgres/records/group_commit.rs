@@ -322,7 +322,11 @@ impl BatchWriter {
             match rows.and_then(|rows| BatchAnswer::read(rows)) {
                 Ok(answer) => blocked.extend(answer.send(batch)),
                 // One of the writes cannot be stored: find it, so that the others succeed.
-                Err(DatabaseError::Refused(_) | DatabaseError::NotPermitted(_)) if batch.len() > 1 => {
+                Err(
+                    DatabaseError::Refused(_)
+                    | DatabaseError::NotPermitted(_)
+                    | DatabaseError::Untranslatable(_),
+                ) if batch.len() > 1 => {
                     batches.extend(batch.split());
                 }
                 // One of the records is locked: write the others.
