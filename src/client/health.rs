@@ -1,6 +1,6 @@
 //! Health of a gateway.
 
-use reqwest::{Method, header};
+use reqwest::{Method, StatusCode, header};
 
 use super::{Client, ClientError, GatewayHealth};
 
@@ -38,11 +38,27 @@ impl Client {
         }
     }
 
-    /// Returns whether a proxy on the way merges slashes. No gateway serves the path `//livez`, but such a
-    /// proxy turns it into `/livez`.
+    /// Returns whether a proxy on the way merges slashes. No gateway serves a path with two slashes in a row
+    /// where a route has one, but such a proxy turns it into that route.
+    ///
+    /// # Errors
+    /// Returns the problem `unauthenticated` if the proxy merges the slashes at the start of a path, and only
+    /// a client with a credential can test the others.
     #[doc(hidden)]
     pub async fn is_behind_merged_slashes(&self) -> Result<bool, ClientError> {
-        self.is_served("//livez", br#"{"status":"ok""#).await
+        if !self.is_served("//livez", br#"{"status":"ok""#).await? {
+            return Ok(false);
+        }
+        // Apache may merge only the slashes that follow its own prefix, which changes no key. This route
+        // rejects a GET, so the test needs neither a right nor the database.
+        let request = self.request(Method::GET, "/v1//transactions").build();
+        let request = request.map_err(|error| ClientError::Request(error.to_string()))?;
+        let url = request.url().clone();
+        match self.execute(request).await? {
+            (StatusCode::METHOD_NOT_ALLOWED, ..) => Ok(true),
+            (StatusCode::NOT_FOUND, ..) => Ok(false),
+            (status, headers, body) => Err(self.refusal(&url, status, &headers, &body)),
+        }
     }
 
     /// Returns whether a proxy in between decodes `%2F`, and resolves the dot segments that this reveals.

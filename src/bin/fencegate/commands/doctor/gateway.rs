@@ -32,15 +32,7 @@ pub async fn check(report: &mut Report, client: &Client) {
             .why("tokens and API keys are credentials, and can be read on the network")
             .remedy("give the gateway a certificate, and use its https URL");
     }
-    if let Ok(true) = client.is_behind_merged_slashes().await {
-        report
-            .add(Unsafe, "a proxy in front of it merges slashes")
-            .why("a write to the record a//b changes a/b")
-            .remedy(
-                "switch that off in the proxy: merge_slashes off in nginx, MergeSlashes Off in Apache, \
-                 sanitizePath: false in Traefik",
-            );
-    }
+    check_merged_slashes(report, client).await;
     if let Ok(true) = client.is_behind_decoded_paths().await {
         report
             .add(Warning, "a proxy in front of it decodes paths")
@@ -110,4 +102,29 @@ async fn check_protections(report: &mut Report, client: &Client, health: &Gatewa
         .add(Note, format!("lost protections of tables are not shown: {cause}"))
         .why("stale holders can write to such a table")
         .remedy("use a key with the right read on all fences, or run fencegate doctor with --store");
+}
+
+async fn check_merged_slashes(report: &mut Report, client: &Client) {
+    match client.is_behind_merged_slashes().await {
+        Ok(true) => report
+            .add(Unsafe, "a proxy in front of it merges slashes")
+            .why("a write to the record a//b changes a/b")
+            .remedy(
+                "switch that off in the proxy: merge_slashes off in nginx, MergeSlashes Off in Apache, \
+                 sanitizePath: false in Traefik",
+            ),
+        Err(error)
+            if error
+                .problem()
+                .is_some_and(|problem| problem.name() == "unauthenticated") =>
+        {
+            report
+                .add(Warning, "a proxy in front of it may merge slashes")
+                .why(
+                    "a write to the record a//b would change a/b, and only a client with a key can test that",
+                )
+                .remedy("set FENCEGATE_API_KEY to any key of this gateway, and run doctor again")
+        }
+        Ok(false) | Err(_) => {}
+    }
 }
