@@ -26,7 +26,7 @@ pub(super) struct PrimarySearch {
     /// When the primary was last found. Locked during a search, so that only one search runs at a time.
     found_at: tokio::sync::Mutex<Option<Instant>>,
     /// The last error of each server, by its address. Cleared when a primary is found.
-    pub(super) problems: Mutex<BTreeMap<String, String>>,
+    pub(super) problems: Mutex<BTreeMap<String, sqlx::Error>>,
 }
 
 impl PrimarySearch {
@@ -67,8 +67,7 @@ impl PrimarySearch {
             {
                 Ok(server) => return server.options,
                 Err(error) => {
-                    let problem = encryption_fallback::with_remedy(error.to_string());
-                    self.problems.lock().insert(address.to_owned(), problem);
+                    self.problems.lock().insert(address.to_owned(), error);
                 }
             }
             tokio::time::sleep(SEARCH_PAUSE).await;
@@ -83,7 +82,12 @@ impl PrimarySearch {
         }
         let problems: Vec<_> = problems
             .iter()
-            .map(|(server, problem)| format!("{server}: {problem}"))
+            .map(|(server, error)| {
+                format!(
+                    "{server}: {}",
+                    encryption_fallback::with_remedy(error.to_string())
+                )
+            })
             .collect();
         DatabaseError::Unavailable(format!("no server accepts writes: {}", problems.join("; ")))
     }

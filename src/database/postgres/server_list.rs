@@ -6,7 +6,10 @@ use parking_lot::Mutex;
 use sqlx::postgres::PgConnectOptions;
 use tokio::time::Instant;
 
-use super::{direct_session, sqlx_gaps::settings::ConnectionSettings};
+use super::{
+    direct_session,
+    sqlx_gaps::settings::{CertificateFiles, ConnectionSettings},
+};
 use crate::server_url::UrlSource;
 
 /// The connection options of each server. The list is never empty.
@@ -22,6 +25,7 @@ struct ListState {
 struct LoginSource {
     source: UrlSource,
     credentials: Vec<Vec<u8>>,
+    certificate_files: CertificateFiles,
     read_at: Instant,
 }
 
@@ -31,6 +35,7 @@ impl ServerList {
         let origin = LoginSource {
             source,
             credentials: settings.credentials,
+            certificate_files: settings.certificate_files,
             read_at: Instant::now(),
         };
         Self(Mutex::new(ListState {
@@ -59,6 +64,11 @@ impl ServerList {
         let servers = &self.0.lock().servers;
         let found = servers.iter().find(|server| address(server) == wanted);
         found.unwrap_or(&servers[0]).clone()
+    }
+
+    /// Returns the message for a failed connection, if a certificate or a key of ours has caused the failure.
+    pub(super) fn explain_certificate_error(&self, error: &sqlx::Error) -> Option<String> {
+        self.0.lock().origin.as_ref()?.certificate_files.explain(error)
     }
 
     /// Replaces all servers by this one.
@@ -96,6 +106,7 @@ impl ServerList {
             );
             return false;
         }
+        origin.certificate_files = settings.certificate_files;
         *servers = settings.servers.into_iter().map(for_fencegate).collect();
         tracing::info!("database login reloaded");
         true

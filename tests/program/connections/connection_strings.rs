@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use fencegate::{PrimaryPool, internal::database::postgres as database};
 use tempfile::TempDir;
 
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
         Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
         postgres,
     },
-    terminal::{Terminal, exit_status},
+    terminal::{Terminal, exit_status, side_by_side},
 };
 
 const CASES: &str = include_str!("connection_strings.txt");
@@ -33,7 +34,9 @@ const FILES: &str = r#"
         "*:*:app:app:s3 c+r\\:t'" > passwords
     cp passwords public-passwords; chmod 644 public-passwords; chmod 600 passwords client.key
     printf '%s\n' '[first]' port=1 '[shop]' host=127.0.0.1 "port=$PORT" user=app dbname=shop sslmode=disable \
-        passfile=passwords > services
+        passfile=passwords '[commented] # no TLS' sslmode=disable '[repeated]' dbname=shop dbname=app \
+        '[twice] # old' dbname=shop '[twice]' dbname=app > services
+    cp services pg_service.conf
     for home in home-with-root home-with-list; do
         mkdir -p $home/.postgresql; cp ca.pem $home/.postgresql/root.crt
     done
@@ -139,6 +142,104 @@ async fn connection_strings_mean_what_they_mean_to_psql() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[tokio::test]
+async fn unusable_certificate_or_key_is_named_and_is_no_outage() {
+    let terminal = Terminal::new();
+    let (server, _sockets) = start(&terminal).await;
+    terminal.run("for f in client.key client.pem ca.pem; do sed /-----/d $f | base64 -d > $f.der; done");
+    let url = format!("postgres://cert@127.0.0.1:{}/shop", server.port());
+    let several = url.replace('@', "@127.0.0.1:1,");
+    let cases = [
+        (
+            &url,
+            "sslcert=gone.pem&sslkey=client.key",
+            "gone.pem in sslcert cannot be read",
+        ),
+        (
+            &several,
+            "sslcert=client.pem&sslkey=gone.key",
+            "gone.key in sslkey cannot be read",
+        ),
+        (
+            &url,
+            "sslcert=client.pem&sslkey=client.key.der",
+            "client.key.der in sslkey must contain a key",
+        ),
+        (
+            &url,
+            "sslcert=client.pem.der&sslkey=client.key",
+            "client.pem.der in sslcert must contain a cert",
+        ),
+        (
+            &url,
+            "sslcert=client.pem&sslkey=server.key",
+            "server.key in sslkey: keys may not be consistent",
+        ),
+        (&url, "sslcert=ca.pem", "ca.pem in sslcert needs its key"),
+        (
+            &url,
+            "sslkey=client.key",
+            "client.key in sslkey needs its certificate",
+        ),
+        (
+            &url,
+            "sslmode=verify-full&sslrootcert=ca.pem.der",
+            "ca.pem.der in sslrootcert must contain a cert",
+        ),
+        (
+            &url,
+            "sslcert=client.pem&sslkey=$(base64 < client.key | tr -d '\\n')",
+            "used: sslkey cannot be read",
+        ),
+    ];
+    side_by_side(cases, |(url, parameters, expected)| {
+        let error = terminal.fail(1, &format!("fencegate status --store \"{url}?{parameters}\""));
+        assert!(error.contains(expected), "{parameters}: {error}");
+    });
+}
+
+#[tokio::test]
+async fn unusable_certificate_is_ignored_if_the_server_has_no_tls() {
+    let server = Postgres::builder().migrated().start().await;
+    Terminal::new().run(&format!(
+        "fencegate status --store '{}?sslcert=gone.pem'",
+        server.url()
+    ));
+}
+
+#[tokio::test]
+async fn key_that_is_missing_during_a_rotation_is_an_outage() {
+    let terminal = Terminal::new();
+    let (server, _sockets) = start(&terminal).await;
+    let (certificate, key) = (terminal.file("client.pem"), terminal.file("client.key"));
+    let files = format!("sslcert={}&sslkey={}", certificate.display(), key.display());
+    let url = format!("postgres://cert@127.0.0.1:{}/shop?{files}", server.port());
+    let pool = PrimaryPool::open(&url).unwrap();
+    let _connection = database::acquire(&pool).await.unwrap();
+    std::fs::remove_file(&key).unwrap();
+    let error = pool.problem().await.unwrap();
+    assert!(
+        error.is_retryable() && error.to_string().contains("client.key in sslkey"),
+        "{error}"
+    );
+}
+
+#[test]
+fn command_of_run_keeps_its_empty_variables() {
+    let print = r#"sh -c 'env | grep -e ^PGSSL -e EMPTY'"#;
+    let printed = Terminal::new().run(&format!("PGSSLCERT= fencegate run a -- {print}"));
+    assert_eq!(printed, "PGSSLCERT=\n");
+}
+
+#[tokio::test]
+async fn usual_parameters_of_jdbc_cause_no_warning() {
+    let terminal = Terminal::new();
+    let (server, _sockets) = start(&terminal).await;
+    let url = format!("{}?ssl=true&sslmode=require", server.url_of("shop"));
+    let printed = terminal.run(&format!("fencegate status --store '{url}' 2>&1"));
+    assert!(!printed.contains("WARN"), "{printed}");
 }
 
 #[tokio::test]

@@ -196,7 +196,7 @@ impl PrimaryPool {
                 sqlx::Error::PoolTimedOut if !is_full => self.problem().await,
                 _ => None,
             };
-            return Err(problem.unwrap_or_else(|| error.into()));
+            return Err(problem.unwrap_or_else(|| self.connection_error(error)));
         };
         let give_up = Instant::now() + self.pool.options().get_acquire_timeout();
         loop {
@@ -220,7 +220,7 @@ impl PrimaryPool {
             tokio::select! {
                 Ok(connection) = acquire => return Ok(connection),
                 () = is_moved => {}
-                () = tokio::time::sleep_until(give_up) => return Err(servers.search.timeout_error()),
+                () = tokio::time::sleep_until(give_up) => return Err(self.search_error(servers)),
             }
         }
     }

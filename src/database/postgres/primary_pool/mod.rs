@@ -6,6 +6,7 @@
 
 mod checkout;
 mod connection_limit;
+mod login_errors;
 
 use std::{
     collections::HashSet,
@@ -421,7 +422,7 @@ impl PrimaryPool {
                     let _ = sqlx::Connection::close(connection).await;
                     None
                 }
-                Err(error) => Some((address(options), error.into())),
+                Err(error) => Some((address(options), self.connection_error(error))),
             }
         });
         join_all(attempts).await.into_iter().flatten().collect()
@@ -438,9 +439,12 @@ impl PrimaryPool {
     pub async fn problem(&self) -> Option<DatabaseError> {
         if let Some(servers) = self.several_servers() {
             let is_down = !servers.search.problems.lock().is_empty();
-            return is_down.then(|| servers.search.timeout_error());
+            return is_down.then(|| self.search_error(servers));
         }
-        self.try_connection().await.err().map(Into::into)
+        self.try_connection()
+            .await
+            .err()
+            .map(|error| self.connection_error(error))
     }
 
     /// Returns whether the server is a standby now, or rejects the login. A request would hide both, because

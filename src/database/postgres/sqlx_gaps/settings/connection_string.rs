@@ -3,7 +3,9 @@
 //!
 //! Errors never show a value, which may be a part of the password.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
+
+use sqlx::postgres::PgSslMode;
 
 use crate::{
     server_url::{decode, split_login},
@@ -15,7 +17,11 @@ const KEYWORD_FORMAT: &str =
 
 /// Connection parameters, by the names that libpq has for them.
 #[derive(Default)]
-pub(super) struct UrlParameters(BTreeMap<String, String>);
+pub(super) struct UrlParameters {
+    values: BTreeMap<String, String>,
+    /// Warnings about parameters that mean something else to the driver that they were written for.
+    pub(super) warnings: Vec<String>,
+}
 
 impl UrlParameters {
     /// Parses a URL or a keyword string.
@@ -49,29 +55,30 @@ impl UrlParameters {
             (_, "channelbinding", _) => ("channel_binding", value),
             _ => (name, value),
         };
-        match (name, self.0.get_mut(name)) {
+        match (name, self.values.get_mut(name)) {
             ("options", Some(earlier)) => *earlier = format!("{earlier} {value}"),
             // An empty sslmode is probably a variable that was meant to be set.
-            _ if value.is_empty() && name != "sslmode" => drop(self.0.remove(name)),
-            _ => drop(self.0.insert(name.to_owned(), value.to_owned())),
+            _ if value.is_empty() && name != "sslmode" => drop(self.values.remove(name)),
+            _ => drop(self.values.insert(name.to_owned(), value.to_owned())),
         }
     }
 
     /// Adds the parameters that are not set yet.
     pub(super) fn fill_from(&mut self, defaults: Self) {
-        for (name, value) in defaults.0 {
-            self.0.entry(name).or_insert(value);
+        for (name, value) in defaults.values {
+            self.values.entry(name).or_insert(value);
         }
+        self.warnings.extend(defaults.warnings);
     }
 
     /// Removes a parameter, and returns its value.
     pub(super) fn take(&mut self, name: &str) -> Option<String> {
-        self.0.remove(name)
+        self.values.remove(name)
     }
 
     /// Removes the parameters whose name matches, and returns them.
     pub(super) fn take_all(&mut self, matches: impl Fn(&str) -> bool) -> Vec<(String, String)> {
-        self.0.extract_if(.., |name, _| matches(name)).collect()
+        self.values.extract_if(.., |name, _| matches(name)).collect()
     }
 
     fn read_url(&mut self, url: &str) -> Result<(), String> {
@@ -97,14 +104,64 @@ impl UrlParameters {
         }
         self.set("dbname", &decode_text(database.trim_start_matches('/'))?);
         let is_for_libpq = url.starts_with("postgres:") || url.starts_with("postgresql:");
+        let mut written = Vec::new();
         for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
             // Other drivers write a space as a plus sign. To libpq, `options=-c+name=value` has no meaning.
             let is_form_encoded = !is_for_libpq || name == "options" && !value.contains("%20");
             let value = value.replace('+', if is_form_encoded { " " } else { "+" });
-            self.set(&decode_text(name)?, &decode_text(&value)?);
+            let (name, value) = (decode_text(name)?, decode_text(&value)?);
+            self.set(&name, &value);
+            written.push((name, value));
+        }
+        let values_of = |wanted: &str| -> Vec<&str> {
+            let parameters = written.iter().filter(|(name, _)| name == wanted);
+            parameters.map(|(_, value)| value.as_str()).collect()
+        };
+        self.read_repeated_hosts(&values_of("host"));
+        if let (Some(ssl), Some(sslmode)) = (values_of("ssl").pop(), values_of("sslmode").pop()) {
+            self.warn_of_two_ssl_modes(ssl, sslmode);
         }
         Ok(())
+    }
+
+    /// Reads SQLAlchemy's `host=a:5432&host=b:5432`. To libpq, only the last `host` counts, and that meaning
+    /// stays unless the last one has a port.
+    fn read_repeated_hosts(&mut self, hosts: &[&str]) {
+        let Some(last) = hosts.last() else { return };
+        if split_host_parameter(last).is_some() {
+            let servers = hosts
+                .iter()
+                .map(|host| split_host_parameter(host).unwrap_or((host, "")));
+            let (hosts, ports): (Vec<_>, Vec<_>) = servers.unzip();
+            self.set("host", &hosts.join(","));
+            self.set("port", &ports.join(","));
+        } else if hosts.iter().any(|host| host != last) {
+            self.warnings.push(
+                "the connection parameter host is repeated, and only the last one is used, unlike in \
+                 SQLAlchemy: to name several servers, write host=a:5432&host=b:5432"
+                    .into(),
+            );
+        }
+    }
+
+    /// In JDBC, `sslmode` overrides `ssl`. Here the later one counts, and it may switch TLS off.
+    fn warn_of_two_ssl_modes(&mut self, ssl: &str, sslmode: &str) {
+        let Some(used) = self.values.get("sslmode") else {
+            return;
+        };
+        // Other values may be a part of the password.
+        let is_known = |value: &str| {
+            ["true", "false", "no-verify"].contains(&value) || value.parse::<PgSslMode>().is_ok()
+        };
+        let is_overridden = used != sslmode && !(sslmode == "no-verify" && used == "require");
+        let is_contradicted = matches!(ssl, "false" | "disable") != (sslmode == "disable");
+        if (is_overridden || is_contradicted) && is_known(ssl) && is_known(sslmode) {
+            self.warnings.push(format!(
+                "ssl={ssl} and sslmode={sslmode} disagree, and the later one is used, which means \
+                 sslmode={used}: remove one of them"
+            ));
+        }
     }
 
     /// Reads `host=db port = 5432 password='it\'s secret'`.
@@ -135,6 +192,14 @@ fn split_port(server: &str) -> (&str, &str) {
         Some((host, port)) => (host, port.strip_prefix(':').unwrap_or(port)),
         None => server.split_once(':').unwrap_or((server, "")),
     }
+}
+
+/// Splits the value of a parameter `host`, if it has the form `host:port`. A list, an IPv6 address without
+/// brackets and the name of an existing folder have no port.
+fn split_host_parameter(value: &str) -> Option<(&str, &str)> {
+    let (host, port) = split_port(value);
+    let has_port = port.parse::<u16>().is_ok() && !host.contains(',') && !Path::new(value).is_dir();
+    has_port.then_some((host, port))
 }
 
 /// Returns the value with which a part of a keyword string begins, and the text after it. Returns `None` if

@@ -1,4 +1,4 @@
-//! Defaults for the parameters that a connection string leaves out: the service file, then the environment.
+//! Defaults for the parameters that a connection string and its service file leave out: the environment.
 
 use std::path::PathBuf;
 
@@ -32,11 +32,8 @@ const VARIABLES: &[(&str, &str)] = &[
     ("PGSSLMAXPROTOCOLVERSION", "ssl_max_protocol_version"),
 ];
 
-/// Fills in missing parameters in libpq's order: from the service file, then from the environment.
-pub(super) fn complete(parameters: &mut UrlParameters) -> Result<(), String> {
-    if let Some(service) = parameters.take("service").or_else(|| variable("PGSERVICE")) {
-        parameters.fill_from(read_service(&service)?);
-    }
+/// Fills in missing parameters from the environment.
+pub(super) fn complete(parameters: &mut UrlParameters) {
     let mut environment = UrlParameters::default();
     for (variable_name, name) in VARIABLES {
         match variable(variable_name) {
@@ -46,7 +43,6 @@ pub(super) fn complete(parameters: &mut UrlParameters) -> Result<(), String> {
         }
     }
     parameters.fill_from(environment);
-    Ok(())
 }
 
 /// Returns the name of a parameter for an error, with its variable if that is set.
@@ -65,31 +61,6 @@ pub(super) fn file_in_home(path: &str) -> Option<PathBuf> {
 }
 
 /// An empty variable counts as unset.
-fn variable(name: &str) -> Option<String> {
+pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-/// Returns the section `[service]` of the user's service file, or else of the one in `PGSYSCONFDIR`.
-fn read_service(service: &str) -> Result<UrlParameters, String> {
-    let of_user = variable("PGSERVICEFILE").map(PathBuf::from);
-    let of_user = of_user.or_else(|| file_in_home(".pg_service.conf"));
-    let of_system = variable("PGSYSCONFDIR").map(|folder| PathBuf::from(folder).join("pg_service.conf"));
-    let heading = format!("[{service}]");
-    for file in of_user.iter().chain(&of_system).filter(|file| file.is_file()) {
-        let text = text::read_file(file).map_err(|error| format!("{}: {error}", file.display()))?;
-        let mut lines = text.lines().map(str::trim);
-        if lines.any(|line| line == heading) {
-            let mut parameters = UrlParameters::default();
-            let section = lines.take_while(|line| !line.starts_with('['));
-            for line in section.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-                let malformed = || format!("{}: write name=value in each line of {heading}", file.display());
-                let (name, value) = line.split_once('=').ok_or_else(malformed)?;
-                parameters.set(name.trim_end(), value.trim_start());
-            }
-            return Ok(parameters);
-        }
-    }
-    Err(format!(
-        "no service file has the section {heading}: name the file in PGSERVICEFILE"
-    ))
 }

@@ -3,10 +3,12 @@
 //! The parser of sqlx 0.9.1 differs from libpq in many details, and ignores what it does not know.
 //! `tests/program/connections/connection_strings.rs` compares this one with psql.
 
+mod certificate_files;
 mod connection_string;
 mod defaults;
 mod password_file;
 mod security;
+mod service_file;
 mod system_roots;
 
 use std::{net::IpAddr, path::Path, time::Duration};
@@ -14,6 +16,7 @@ use std::{net::IpAddr, path::Path, time::Duration};
 use sqlx::{ConnectOptions, postgres::PgConnectOptions};
 use url::Url;
 
+pub(crate) use self::certificate_files::CertificateFiles;
 use self::{connection_string::UrlParameters, defaults::describe, password_file::PasswordFile};
 use crate::database::postgres::pooler::Pooler;
 
@@ -73,11 +76,13 @@ pub(crate) struct ConnectionSettings {
     /// Users, passwords and the contents of certificate files. sqlx's options do not reveal whether they have
     /// changed.
     pub(crate) credentials: Vec<Vec<u8>>,
+    /// The certificates and the key that sqlx reads when a server accepts TLS.
+    pub(crate) certificate_files: CertificateFiles,
     /// The parameter `connect_timeout`, or zero if it is not set.
     pub(crate) connect_timeout: Duration,
     /// The pooler that the string announces.
     pub(crate) pooler: Pooler,
-    /// Warnings about unknown parameters, an ignored password file, and checks that are weaker than psql's.
+    /// Warnings about unknown and ambiguous parameters, ignored files, and weaker checks than psql's.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -88,10 +93,12 @@ impl ConnectionSettings {
     /// Returns a message that says what to write instead. It never contains a password.
     pub(crate) fn read(connection_string: &str) -> Result<Self, String> {
         let parameters = &mut UrlParameters::parse(connection_string)?;
-        defaults::complete(parameters)?;
+        service_file::complete(parameters)?;
+        defaults::complete(parameters);
         check_session_attributes(parameters)?;
         let mut settings = Self {
             connect_timeout: take_connect_timeout(parameters)?,
+            warnings: std::mem::take(&mut parameters.warnings),
             ..Self::default()
         };
         if parameters.take("pgbouncer").is_some_and(|value| value != "false") {

@@ -4,17 +4,17 @@
 //! One that sqlx 0.9.1 cannot enforce is an error, and so is an unknown name with a prefix such as `ssl`:
 //! ignoring it would leave the connection open to others.
 
-use std::{fs::FileType, io::ErrorKind, path::Path};
+use std::path::Path;
 
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use super::{
     ConnectionSettings,
+    certificate_files::{CertificateFile, CertificateFiles, is_pem},
     connection_string::{UrlParameters, plain_name},
     defaults::{describe, file_in_home},
     system_roots,
 };
-use crate::text;
 
 /// Prefixes of the names of security parameters, without underscores and hyphens.
 const PREFIXES: &[&str] = &["ssl", "tls", "gss", "krb", "channelbinding", "require"];
@@ -85,7 +85,8 @@ pub(super) fn apply(
         PgSslMode::VerifyCa if root.is_none() => PgSslMode::VerifyFull,
         mode => mode,
     };
-    if matches!(mode, PgSslMode::VerifyCa | PgSslMode::VerifyFull) {
+    let is_verified = matches!(mode, PgSslMode::VerifyCa | PgSslMode::VerifyFull);
+    if is_verified {
         if let Some(root) = root.as_ref().filter(|_| !has_root && !is_system) {
             return Err(format!(
                 "the file {root} does not exist: correct {}",
@@ -99,8 +100,14 @@ pub(super) fn apply(
     if matches!(mode, PgSslMode::VerifyCa) {
         settings.warnings.push(PUBLIC_AUTHORITIES.into());
     }
-    for file in [&root, &certificate, &key].into_iter().flatten() {
-        settings.credentials.push(read_limited(file)?);
+    let root_file = CertificateFile::read("sslrootcert", root.as_deref())?;
+    let certificate_file = CertificateFile::read("sslcert", certificate.as_deref())?;
+    let key_file = CertificateFile::read("sslkey", key.as_deref())?;
+    let files = [&root_file, &certificate_file, &key_file].into_iter().flatten();
+    settings.credentials.extend(files.map(CertificateFile::contents));
+    if !matches!(mode, PgSslMode::Disable) {
+        let root_file = root_file.filter(|_| is_verified && !is_system);
+        settings.certificate_files = CertificateFiles::check(root_file, certificate_file, key_file);
     }
     options = match root {
         _ if is_system => options.ssl_root_cert_from_pem(system_roots::pem()),
@@ -146,32 +153,4 @@ fn unsupported(name: &str) -> String {
         }
     };
     format!("{} is not supported: {remedy}", describe(name))
-}
-
-/// Returns whether a value is a certificate or a key itself, and not the name of a file.
-fn is_pem(value: &str) -> bool {
-    value.trim_start().starts_with("-----BEGIN")
-}
-
-/// Returns the contents of a file, and refuses one past [`text::MAX_FILE_MIB`] before sqlx reads it, which
-/// has no limit. Leaves other errors to sqlx, and pipes too, which can be read only once.
-fn read_limited(file: &str) -> Result<Vec<u8>, String> {
-    if !std::fs::metadata(file).is_ok_and(|metadata| !is_pipe(metadata.file_type())) {
-        return Ok(Vec::new());
-    }
-    match text::read_bytes(Path::new(file)) {
-        Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(format!("{file}: {error}")),
-        contents => Ok(contents.unwrap_or_default()),
-    }
-}
-
-#[cfg(unix)]
-fn is_pipe(kind: FileType) -> bool {
-    std::os::unix::fs::FileTypeExt::is_fifo(&kind)
-}
-
-/// The standard library cannot tell a pipe from other special files here.
-#[cfg(windows)]
-fn is_pipe(kind: FileType) -> bool {
-    !kind.is_file()
 }
