@@ -198,7 +198,7 @@ impl Redlock {
             expiries.sort_unstable_by(|a, b| b.cmp(a));
             let expires_in = *expiries.get(self.majority() - 1)?;
             Some(LockHolder {
-                expires_in: Some(expires_in),
+                expires_in: Some(expires_in).filter(|time| *time != Duration::MAX),
                 ..lock.holder.clone()
             })
         })

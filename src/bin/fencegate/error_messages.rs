@@ -1,6 +1,8 @@
 //! Errors as people read them: the message with its causes, and the next step.
 
-use fencegate::{ConnectError, DatabaseError, Error, client::ClientError};
+use fencegate::{
+    ConnectError, DatabaseError, Error, FenceName, client::ClientError, internal::text::shell_word,
+};
 
 use crate::{
     exit_status::{ExitStatus, database_error},
@@ -93,10 +95,28 @@ async fn next_step(error: &anyhow::Error, settings: &Settings) -> Option<String>
     }
     match ExitStatus::of(error) {
         // Gateways give this advice themselves.
-        ExitStatus::Held if error.downcast_ref::<Error>().is_some() => Some("--wait 5m waits longer".into()),
+        ExitStatus::Held => error.downcast_ref().map(held_advice),
         ExitStatus::Unavailable => Some(format!("find out more with: {}", settings.doctor_command())),
         _ => None,
     }
+}
+
+fn held_advice(error: &Error) -> String {
+    match error {
+        Error::Held {
+            fence,
+            holder: Some(holder),
+        } if holder.may_never_expire() => no_expiry_advice(fence),
+        _ => "to wait longer, set or raise --wait".into(),
+    }
+}
+
+/// Returns the next step if a lock may never expire, so that waiting may not help.
+pub fn no_expiry_advice(fence: &FenceName) -> String {
+    format!(
+        "no expiry is known for this lock: if its holder is gone, run `fencegate lease release {} --force`",
+        shell_word(fence.as_str())
+    )
 }
 
 /// Returns the grant for a catalog view that the role may not read. Postgres names the view only in its

@@ -270,7 +270,7 @@ impl ZookeeperLocks {
             expires_in: held
                 .filter(|held| held.path == holder.path)
                 .map(|held| held.deadline().remaining())
-                .or_else(|| data.map(ZnodeData::ttl)),
+                .or_else(|| data.filter(|_| holder.is_ephemeral).map(ZnodeData::ttl)),
             is_external: data.is_none(),
         }
     }

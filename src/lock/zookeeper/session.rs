@@ -106,6 +106,8 @@ pub(super) struct Contender {
     czxid: i64,
     /// `None` for an external lock, whose client does not use fencegate.
     pub(super) data: Option<ZnodeData>,
+    /// Whether it ends with a session. A znode that was copied from another ensemble never expires.
+    pub(super) is_ephemeral: bool,
 }
 
 impl Contender {
@@ -433,6 +435,7 @@ impl Session {
             path,
             czxid: stat.czxid,
             data,
+            is_ephemeral: stat.ephemeral_owner != 0,
         }))
     }
 

@@ -4,6 +4,8 @@ mod admission;
 mod caller_token;
 mod external_locks;
 mod lock_without_token;
+mod locks_without_expiry;
+mod max_wait;
 mod misplaced_tokens;
 mod release_bodies;
 mod slots;

@@ -73,6 +73,20 @@ async fn malformed_names_are_refused() {
 }
 
 #[tokio::test]
+async fn slash_at_the_end_of_a_route_is_named() {
+    let client = sqlite_client().await;
+    for (path, is_named) in [
+        ("/v1/fences/a/lease/", true),
+        ("/readyz/", true),
+        ("/ready", false),
+    ] {
+        let problem = client.get(path).await.problem(404, "route-not-found");
+        let detail = problem["detail"].as_str().unwrap();
+        assert_eq!(detail.contains("slash at the end"), is_named, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn slash_in_a_fence_is_suspected_only_if_the_rest_of_the_path_is_a_route() {
     let client = sqlite_client().await;
     let has_hint = async |path: &str| {

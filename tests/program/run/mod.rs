@@ -224,6 +224,9 @@ async fn command_goes_on_if_no_other_client_came() {
         }
         assert_eq!(exit_status(&mut run).await, status, "{}", run.log());
         assert_eq!(terminal.file("end").exists(), status == 0);
+        let log = run.log();
+        let last_word = log.lines().last().unwrap_or_default();
+        assert_eq!(last_word.contains("lost"), status != 0, "{log}");
     }
 }
 

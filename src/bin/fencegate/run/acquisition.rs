@@ -18,7 +18,7 @@ use fencegate::{
 use crate::{
     args::values,
     backend::Backend,
-    error_messages::explain,
+    error_messages::{explain, no_expiry_advice},
     exit_status::{ExitStatus, database_error},
     output::{OF_OTHER_DATABASE, OTHER_DATABASE_ADVICE, describe_holder, format_milliseconds, note},
     settings::Settings,
@@ -235,6 +235,13 @@ impl RunAcquisition<'_> {
                 (Some(holder), _) if status.info.held_for_other_database => {
                     let holder = describe_holder(holder);
                     format!("which is held by {holder}, {OF_OTHER_DATABASE}. {OTHER_DATABASE_ADVICE}")
+                }
+                (Some(holder), _) if holder.expires_in_ms.is_none() && !holder.external => {
+                    format!(
+                        "which is held by {} ({})",
+                        describe_holder(holder),
+                        no_expiry_advice(fence)
+                    )
                 }
                 (Some(holder), _) => {
                     let expires_in = holder.expires_in_ms.map(|ms| {
