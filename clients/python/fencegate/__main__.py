@@ -14,7 +14,6 @@ from typing import Any
 from ._connection.connection import BlockingConnection, connect_to
 from ._lease.errors import sqlstate
 from ._service.migration import OWNER_REMEDY, install_schema, renew_protections
-from ._service.migration import read_schema as read_schema  # For django_testing.
 
 # The units that the CLI `fencegate` reads, by their seconds.
 _SPELLINGS = {

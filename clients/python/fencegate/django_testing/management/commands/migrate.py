@@ -5,7 +5,7 @@ from typing import Any
 from django.core.management.commands import migrate
 from django.db import connections
 
-from ....__main__ import read_schema
+from ...._service.migration import read_schema
 
 
 class Command(migrate.Command):  # type: ignore[misc]
