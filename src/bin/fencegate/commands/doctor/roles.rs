@@ -185,8 +185,8 @@ pub async fn check_limited_role(
         Some(error) if !may_use => report
             .add(Unsafe, format!("the role {role} may not use fencegate: {error}"))
             .why(
-                "it cannot acquire leases or call fencegate.enter. It can write to protected tables only \
-                 with a token in PGOPTIONS, as under `fencegate run`",
+                "it cannot acquire leases or call fencegate.enter. It can write to tables in enforce mode \
+                 only with a token in PGOPTIONS, as under `fencegate run`",
             )
             .remedy(format!(
                 "grant usage on schema fencegate to {role}; or, for a gateway, {membership}"
