@@ -1,6 +1,7 @@
 //! Commands on the pages: they have the output that the page shows.
 
 mod application_tests;
+mod changelog;
 mod cli;
 mod external_locks;
 mod how_to;
