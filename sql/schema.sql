@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 75;
+    revision constant int := 76;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1237,7 +1237,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 75$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 76$$;
 
 
 -- sql/fences/clock.sql
@@ -3136,7 +3136,7 @@ begin
     else
         cause := 'its format is not recognized';
     end if;
-    raise exception '% is not a scheduled time: %', to_json(left(time_text, 60)), cause
+    raise exception '% is not a scheduled time: %', to_json(fencegate.shorten(time_text, 60)), cause
         using errcode = 'invalid_datetime_format',
               hint = 'Write 2026-12-26, 2026-12-26T03:00Z, 2026-12-26 03:00+01:00, or seconds since 1970.';
 end;
@@ -4914,7 +4914,8 @@ begin
     with recursive tree (id) as (
         select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
     insert into fencegate.lift_request (relation, table_name, reason)
-    select tree.id, (pg_identify_object('pg_class'::regclass, tree.id, 0)).identity, left(reason, 1000)
+    select tree.id, (pg_identify_object('pg_class'::regclass, tree.id, 0)).identity,
+           fencegate.shorten(reason, 1000)
       from tree
     on conflict do nothing;
 exception when with_check_option_violation then
@@ -6608,7 +6609,7 @@ create or replace function fencegate.report_refusal(reason text, fence text, pre
 as $$
 declare
     -- A value that is not the name of a fence can be long.
-    shown text := left(coalesce(fence, ''), 200);
+    shown text := fencegate.shorten(coalesce(fence, ''), 200);
     -- The program, too: many share a role.
     program text := session_user || coalesce(' (' || nullif(concat_ws(', ', nullif(current_setting('application_name'), ''), host(inet_client_addr())), '') || ')', '');
     key text := E'\n' || hashtextextended(concat_ws(E'\t', reason, shown, presented, relation) collate "C", 7412) || ' ';

@@ -41,7 +41,7 @@ begin
     else
         cause := 'its format is not recognized';
     end if;
-    raise exception '% is not a scheduled time: %', to_json(left(time_text, 60)), cause
+    raise exception '% is not a scheduled time: %', to_json(fencegate.shorten(time_text, 60)), cause
         using errcode = 'invalid_datetime_format',
               hint = 'Write 2026-12-26, 2026-12-26T03:00Z, 2026-12-26 03:00+01:00, or seconds since 1970.';
 end;

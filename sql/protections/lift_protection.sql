@@ -13,7 +13,8 @@ begin
     with recursive tree (id) as (
         select target::oid union select i.inhrelid from pg_inherits i join tree on i.inhparent = tree.id)
     insert into fencegate.lift_request (relation, table_name, reason)
-    select tree.id, (pg_identify_object('pg_class'::regclass, tree.id, 0)).identity, left(reason, 1000)
+    select tree.id, (pg_identify_object('pg_class'::regclass, tree.id, 0)).identity,
+           fencegate.shorten(reason, 1000)
       from tree
     on conflict do nothing;
 exception when with_check_option_violation then

@@ -5,7 +5,7 @@ create or replace function fencegate.report_refusal(reason text, fence text, pre
 as $$
 declare
     -- A value that is not the name of a fence can be long.
-    shown text := left(coalesce(fence, ''), 200);
+    shown text := fencegate.shorten(coalesce(fence, ''), 200);
     -- The program, too: many share a role.
     program text := session_user || coalesce(' (' || nullif(concat_ws(', ', nullif(current_setting('application_name'), ''), host(inet_client_addr())), '') || ')', '');
     key text := E'\n' || hashtextextended(concat_ws(E'\t', reason, shown, presented, relation) collate "C", 7412) || ' ';

@@ -107,6 +107,17 @@ async fn sql_ascii_shortens_a_text_between_its_characters() {
         session.text(forced).await,
         [66, 83, 66].map(|count| "€".repeat(count)).join(" ")
     );
+    let reported = format!(
+        "create table job (fence text); select fencegate.protect('job', fence_column => 'fence', mode => 'report');
+         insert into job values ('{long}'); select fencegate.lift_protection('job', repeat('{long}', 4))"
+    );
+    session.must(&reported).await;
+    let stored =
+        "select r.fence || ' ' || l.reason from fencegate.rejection r, fencegate.lifted_protection l";
+    assert_eq!(
+        session.text(stored).await,
+        [66, 333].map(|count| "€".repeat(count)).join(" ")
+    );
     run(&backend, "status").ends_with(0);
 }
 
