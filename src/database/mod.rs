@@ -64,6 +64,10 @@ pub enum DatabaseError {
     /// changed.
     #[error("the database's encoding lacks a character of a name, a key or a label: replace it ({0})")]
     Untranslatable(String),
+    /// A certificate or a key that the URL names is missing or unusable, and no connection has succeeded yet.
+    /// Unlike after [`Self::Url`], the same pool works once the file is in place.
+    #[error("the database URL cannot be used: {0}")]
+    CertificateFile(String),
 }
 
 impl DatabaseError {

@@ -189,7 +189,7 @@ impl From<MergeError> for ApiError {
 impl From<DatabaseError> for ApiError {
     fn from(error: DatabaseError) -> Self {
         let (problem, detail) = match &error {
-            DatabaseError::Unavailable(_) => (
+            DatabaseError::Unavailable(_) | DatabaseError::CertificateFile(_) => (
                 STORE_UNAVAILABLE,
                 "the database is unavailable, and nothing was changed: try again later",
             ),

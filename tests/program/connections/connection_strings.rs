@@ -7,12 +7,13 @@ use std::{
 };
 
 use fencegate::{PrimaryPool, internal::database::postgres as database};
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::{
     support::{
         Postgres, Session, certificates::write_certificates, eventually, eventually::CONDITION_TIMEOUT,
-        postgres,
+        gateway::HttpClient, postgres,
     },
     terminal::{Terminal, exit_status, side_by_side},
 };
@@ -224,6 +225,30 @@ async fn key_that_is_missing_during_a_rotation_is_an_outage() {
         error.is_retryable() && error.to_string().contains("client.key in sslkey"),
         "{error}"
     );
+}
+
+/// An agent beside the gateway may write the key only after the gateway has started.
+#[tokio::test]
+async fn gateway_starts_without_its_key_and_works_once_that_appears() {
+    let files = Terminal::new();
+    let (server, _sockets) = start(&files).await;
+    let (certificate, key) = (files.file("client.pem"), files.file("late.key"));
+    let parameters = format!("sslcert={}&sslkey={}", certificate.display(), key.display());
+    let url = format!("postgres://cert@127.0.0.1:{}/shop?{parameters}", server.port());
+    let terminal = Terminal::with_gateway_on(&url, &[]).await;
+    let (_, port) = terminal.variable("FENCEGATE_GATEWAY").rsplit_once(':').unwrap();
+    let client = HttpClient::new(port.parse().unwrap());
+    client
+        .lease("a", json!({}))
+        .await
+        .problem(503, "store-unavailable");
+
+    files.run("cp client.key late.key");
+    eventually(CONDITION_TIMEOUT, async || {
+        client.get("/readyz").await.status == 200
+    })
+    .await;
+    client.acquire("a").await;
 }
 
 #[test]

@@ -307,6 +307,7 @@ fn check_served(findings: Result<Vec<ServedFinding>, StoreError>) -> anyhow::Res
         }
         Err(StoreError::Database(
             error @ (DatabaseError::Unavailable(_)
+            | DatabaseError::CertificateFile(_)
             | DatabaseError::TransactionTimeout
             | DatabaseError::NotMigrated(_)),
         )) => {

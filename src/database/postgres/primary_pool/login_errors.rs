@@ -33,6 +33,8 @@ impl PrimaryPool {
         // Files that have worked may be in the middle of a rotation, so a leader must keep retrying.
         Some(if self.has_logged_in.load(Ordering::Relaxed) {
             DatabaseError::Unavailable(cause)
+        } else if matches!(error, sqlx::Error::Io(_)) {
+            DatabaseError::CertificateFile(cause)
         } else {
             DatabaseError::Url(cause)
         })

@@ -33,21 +33,6 @@ pub fn behind_url_failure(url: &str, failure: &str) -> Vec<String> {
     if let Some(file) = url.strip_prefix("file:") {
         return read_error(Path::new(file)).into_iter().collect();
     }
-    errors_if_any(url, |file, _| failure.contains(file))
-}
-
-/// The same for a failed connection to Postgres over TLS. sqlx reads the files that the `sslmode` needs after
-/// the server has responded, and its `failure` has only the system's message.
-#[cfg(feature = "postgres")]
-pub fn behind_connection_failure(url: &str, failure: &str) -> Vec<String> {
-    errors_if_any(url, |_, error| {
-        let message = error.rsplit(": ").next().unwrap_or(error);
-        failure.contains(message.split(" (os error").next().unwrap_or(message))
-    })
-}
-
-/// `is_cause` gets the name of each unreadable file, and its error.
-fn errors_if_any(url: &str, is_cause: impl Fn(&str, &str) -> bool) -> Vec<String> {
     let unreadable: Vec<_> = url
         .split(['?', '&', ' '])
         .filter_map(|parameter| parameter.split_once('='))
@@ -58,7 +43,7 @@ fn errors_if_any(url: &str, is_cause: impl Fn(&str, &str) -> bool) -> Vec<String
         .filter(|value| !value.is_empty() && value != "system")
         .filter_map(|file| read_error(Path::new(&*file)).map(|error| (file, error)))
         .collect();
-    if !unreadable.iter().any(|(file, error)| is_cause(file, error)) {
+    if !unreadable.iter().any(|(file, _)| failure.contains(&**file)) {
         return Vec::new();
     }
     unreadable.into_iter().map(|(_, error)| error).collect()
