@@ -337,6 +337,21 @@ async fn run_warns_of_a_pooler() {
     let run = "fencegate run f --ttl 10m -- true 2>&1";
     assert_eq!(terminal.run(run), "");
     terminal.run(PROTECT_ALL);
-    let output = terminal.run(run);
-    assert!(output.contains("pooler") && output.contains(WARNING), "{output}");
+    let direct_store = format!("FENCEGATE_STORE={} {run}", backend.url);
+    for run in [run, &direct_store] {
+        let output = terminal.run(run);
+        assert!(output.contains("pooler") && output.contains(WARNING), "{output}");
+    }
+    let direct = format!("{}?application_name=job", backend.url);
+    for url in [
+        &direct,
+        "postgres://127.0.0.1:1/down",
+        "mysql://127.0.0.1:1/other",
+    ] {
+        assert_eq!(
+            terminal.run(&format!("DATABASE_URL='{url}' {direct_store}")),
+            "",
+            "{url}"
+        );
+    }
 }

@@ -312,7 +312,8 @@ impl PrimaryPool {
 
     /// Returns whether other clients may share the sessions of this pool, as far as its connections have
     /// shown. That cannot be ruled out for a pool that the caller made.
-    pub(crate) fn is_pooled(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_pooled(&self) -> bool {
         let servers = self.servers.as_ref();
         servers.is_none_or(|servers| *servers.facts.pooler.lock() != Pooler::Absent)
     }
