@@ -355,3 +355,25 @@ async fn run_warns_of_a_pooler() {
         );
     }
 }
+
+#[tokio::test]
+async fn doctor_names_a_role_of_a_job_that_a_takeover_cannot_disconnect() {
+    let server = Postgres::builder().durable().start().await;
+    let mut session = Session::open(&server.url()).await;
+    let roles = "create role app login; create role cron login; grant create on database postgres to app;
+                 create table invoice (id int); alter table invoice owner to app";
+    session.must(roles).await;
+    let mut terminal = Terminal::new();
+    terminal.set_database(&server.url().replace("postgres@", "app@"));
+    terminal.run(&format!("fencegate migrate && {PROTECT_ALL}"));
+    assert!(terminal.run("fencegate doctor").contains("only one login"));
+
+    session.must("grant update on invoice to cron").await;
+    let report = terminal.run("fencegate doctor");
+    assert!(
+        report.contains("logs in as cron") && !report.contains("only one login"),
+        "{report}"
+    );
+    session.must("grant pg_signal_backend to app").await;
+    assert!(!terminal.run("fencegate doctor").contains("cron"));
+}

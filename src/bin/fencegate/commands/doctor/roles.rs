@@ -73,6 +73,15 @@ const DISCONNECTION_QUERY: &str = "
                 then 'grant pg_monitor to ' || n.nspowner::regrole end
       from pg_namespace n where n.nspname = 'fencegate'";
 
+/// The logins that may not use fencegate, but may write to a protected table with the token of
+/// `fencegate run`, and that the schema's owner may not disconnect.
+const OTHER_WRITERS_QUERY: &str = "
+    select string_agg(distinct quote_ident(r.rolname), ' or ')
+      from pg_roles r, pg_namespace n, fencegate.present_protections() p
+     where n.nspname = 'fencegate' and r.rolcanlogin and not has_schema_privilege(r.oid, n.oid, 'usage')
+       and not pg_has_role(n.nspowner, r.oid, 'usage')
+       and has_table_privilege(r.oid, p.relation, 'insert, update, delete')";
+
 /// The logins that may use the schema only because they are members of `pg_read_all_data`.
 const READERS_QUERY: &str = "
     select string_agg(quote_ident(r.rolname), ', ' order by r.rolname) from pg_roles r, pg_namespace n
@@ -252,10 +261,7 @@ pub async fn check_disconnection(report: &mut Report, pool: &PrimaryPool) -> any
             )
             .why("a job that stalls in a transaction keeps the jobs of other logins waiting")
             .remedy(grant),
-        Some(_) => {
-            report.ok("stalled writers can be disconnected, because there is only one login for jobs");
-            return Ok(());
-        }
+        Some(grant) => return check_other_writers(report, pool, grant).await,
     }
     if let Some(grant) = statistics_grant {
         report
@@ -265,6 +271,25 @@ pub async fn check_disconnection(report: &mut Report, pool: &PrimaryPool) -> any
             )
             .why("after enter_session, a takeover may disconnect a later session with the same process id")
             .remedy(grant);
+    }
+    Ok(())
+}
+
+/// Checks the disconnection if only one login may acquire leases. Another one may still be that of a job, but
+/// also that of an application without tokens, so it gets only a note.
+async fn check_other_writers(report: &mut Report, pool: &PrimaryPool, grant: String) -> anyhow::Result<()> {
+    let writers: Option<String> = sqlx::query_scalar(OTHER_WRITERS_QUERY)
+        .fetch_one(&mut *begin_without_standby_check(pool).await?)
+        .await?;
+    match writers {
+        None => report.ok("stalled writers can be disconnected, because there is only one login for jobs"),
+        Some(writers) => report
+            .add(
+                Note,
+                format!("a command of `fencegate run` that logs in as {writers} cannot be disconnected"),
+            )
+            .why("if it stalls in a transaction, it keeps the next holder waiting")
+            .remedy(grant),
     }
     Ok(())
 }
