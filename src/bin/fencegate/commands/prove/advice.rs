@@ -53,15 +53,20 @@ Restore the data, and add it. In this example, {instruction}:
     )
 }
 
-/// Suggests a protection for the tables of these late writes, and the command that proves the result.
+/// Suggests a protection for the schemas of these late writes, and the command that proves the result. The
+/// application may write to further tables after the first late write.
 pub fn suggest_protection(rows: &[CommittedRow], invocation: &Invocation) -> Option<String> {
-    let first_table = &rows.first()?.table;
-    let fence = first_table.rsplit('.').next().unwrap_or(first_table);
-    let fence = shell_word(&fence.replace('"', ""));
-    let tables: BTreeSet<_> = rows.iter().map(|row| shell_word(&row.table)).collect();
-    let protections: Vec<_> = tables
-        .iter()
-        .map(|table| format!("  fencegate protect {table} --mode optional"))
+    let (_, first_table) = split_schema(&rows.first()?.table);
+    let fence = shell_word(&first_table.replace('"', ""));
+    let schemas: BTreeSet<_> = rows.iter().map(|row| split_schema(&row.table).0).collect();
+    let protections: Vec<_> = schemas
+        .into_iter()
+        .map(|schema| {
+            format!(
+                "  fencegate protect --all-tables {} --mode optional",
+                shell_word(schema)
+            )
+        })
         .collect();
     Some(format!(
         "\
@@ -84,4 +89,25 @@ Then start your command with `fencegate run`, which gives it a token. Restore th
             .collect::<Vec<_>>()
             .join(" "),
     ))
+}
+
+/// Splits a qualified name at its first dot outside quotes.
+fn split_schema(name: &str) -> (&str, &str) {
+    let mut is_quoted = false;
+    let is_separator = |character| {
+        is_quoted ^= character == '"';
+        character == '.' && !is_quoted
+    };
+    name.split_once(is_separator).unwrap_or(("public", name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_schema_may_contain_a_dot() {
+        assert_eq!(split_schema("public.invoice"), ("public", "invoice"));
+        assert_eq!(split_schema(r#""a""b.c"."d.e""#), (r#""a""b.c""#, r#""d.e""#));
+    }
 }
