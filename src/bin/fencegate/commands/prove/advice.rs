@@ -57,7 +57,7 @@ Restore the data, and add it. In this example, {instruction}:
 /// application may write to further tables after the first late write.
 pub fn suggest_protection(rows: &[CommittedRow], invocation: &Invocation) -> Option<String> {
     let (_, first_table) = split_schema(&rows.first()?.table);
-    let fence = shell_word(&first_table.replace('"', ""));
+    let fence = first_table.replace('"', "");
     let schemas: BTreeSet<_> = rows.iter().map(|row| split_schema(&row.table).0).collect();
     let protections: Vec<_> = schemas
         .into_iter()
@@ -68,6 +68,9 @@ pub fn suggest_protection(rows: &[CommittedRow], invocation: &Invocation) -> Opt
             )
         })
         .collect();
+    let run = ["--", "fencegate", "run", &fence, "--ttl", TRIAL_TTL, "--"].map(String::from);
+    let arguments = [&invocation.options[..], &run, &invocation.command].concat();
+    let arguments: Vec<_> = arguments.iter().map(|word| shell_word(word)).collect();
     Some(format!(
         "\
 Postgres can refuse the late write, whatever happens to the lock. In optional mode, a table refuses stale
@@ -75,19 +78,9 @@ tokens, and still accepts other writers, such as a web application:
   fencegate migrate
 {}
 Then start your command with `fencegate run`, which gives it a token. Restore the data, and prove the result:
-  fencegate prove {}-- fencegate run {fence} --ttl {TRIAL_TTL} -- {}",
+  fencegate prove {}",
         protections.join("\n"),
-        invocation
-            .options
-            .iter()
-            .map(|word| shell_word(word) + " ")
-            .collect::<String>(),
-        invocation
-            .command
-            .iter()
-            .map(|word| shell_word(word))
-            .collect::<Vec<_>>()
-            .join(" "),
+        arguments.join(" "),
     ))
 }
 
