@@ -7,7 +7,7 @@
 do $fencegate$
 declare
     -- Rises with every change of this script.
-    revision constant int := 76;
+    revision constant int := 77;
     installed int;
     -- Without an upgrade, the script mends what is amiss, and takes no lock that a job could wait for.
     is_upgrade boolean;
@@ -1237,7 +1237,7 @@ $file$)
                        'Migrated to ' || (select max(m.version) from fencegate.migration m));
     end loop;
 
-    create or replace function fencegate.revision() returns int language sql stable as $$select 76$$;
+    create or replace function fencegate.revision() returns int language sql stable as $$select 77$$;
 
 
 -- sql/fences/clock.sql
@@ -2208,12 +2208,13 @@ $file$;
 
 -- sql/history/printable.sql
 execute $file$
--- Shortens a user's text, and replaces control characters, which could add lines to a report. In SQL_ASCII, a
--- pattern sees the bytes of UTF-8, and [[:cntrl:]] would match parts of letters.
+-- Shortens a user's text, and replaces control characters, which could add lines to a report. In some
+-- encodings, [[:cntrl:]] would match letters or parts of them: see is_fence_name.
 create or replace function fencegate.printable(content text) returns text
     language sql stable parallel safe
     return regexp_replace(fencegate.shorten(content, 200) collate "C",
                           case when getdatabaseencoding() = 'SQL_ASCII' then '[\x01-\x1f\x7f]|\xc2[\x80-\x9f]'
+                               when getdatabaseencoding() ~ '^(WIN|KOI8)' then '[\x01-\x1f\x7f]'
                                else '[[:cntrl:]]' end, ' ', 'g');
 $file$;
 
@@ -6873,8 +6874,10 @@ create or replace function fencegate.is_fence_name(name text) returns boolean
     language sql stable parallel safe
     return name is not null and octet_length(name) between 1 and 200
         and name not in ('.', '..') and name collate "C" !~ '[/\x01-\x1f\x7f]'
-        -- In SQL_ASCII, a pattern sees the bytes of UTF-8, and many letters have a byte in this range.
-        and (name !~ '[\u0080-\u009f]' or getdatabaseencoding() = 'SQL_ASCII' and name !~ '\xc2[\x80-\x9f]');
+        -- WIN1252 and similar encodings have letters in this range. In SQL_ASCII, a pattern sees the bytes of
+        -- UTF-8, and many letters have a byte in it.
+        and (name !~ '[\u0080-\u009f]' or getdatabaseencoding() ~ '^(WIN|KOI8)'
+             or getdatabaseencoding() = 'SQL_ASCII' and name !~ '\xc2[\x80-\x9f]');
 $file$;
 
 -- sql/tokens/is_guarded.sql

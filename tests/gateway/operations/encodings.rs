@@ -75,6 +75,21 @@ async fn sql_ascii_stores_names_and_keys_as_utf8_does() {
     }
 }
 
+/// These encodings have letters where Latin-1 has control characters.
+#[tokio::test]
+async fn code_pages_of_windows_allow_all_their_letters_in_a_name() {
+    for (encoding, fence) in [("WIN1252", "œuvre €"), ("WIN1250", "Košice"), ("WIN866", "Киев")] {
+        let (_backend, client, mut session) = with_encoding(GatewayBackend::postgres().await, encoding).await;
+        let token = client.acquire(fence).await;
+        client.put(fence, "k", &token, "v").await.expect(201);
+        let printable = format!("select fencegate.printable('{fence}\n')");
+        assert_eq!(session.text(&printable).await, format!("{fence} "));
+    }
+    let (_backend, _client, mut session) = with_encoding(GatewayBackend::postgres().await, "LATIN1").await;
+    let acquired = session.run("select fencegate.acquire('a\u{85}')").await;
+    assert_eq!(acquired, Err("ZF004".into()));
+}
+
 #[tokio::test]
 async fn sql_ascii_shortens_a_text_between_its_characters() {
     let (backend, _client, mut session) = with_encoding(GatewayBackend::postgres().await, "SQL_ASCII").await;
