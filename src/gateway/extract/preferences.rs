@@ -24,8 +24,8 @@ pub struct Preferences {
 
 impl Preferences {
     pub fn of(headers: &HeaderMap) -> Result<Self, ApiError> {
-        refuse_dry_run(headers)?;
         let values = first_values(headers);
+        require_commit(&values)?;
         let value = |name| values.get(name).map(String::as_str);
         Ok(Self {
             returns_rows: value("return") == Some("representation"),
@@ -50,10 +50,11 @@ impl Preferences {
 
 /// Rejects `tx=rollback`, because the write would commit.
 pub fn refuse_dry_run(headers: &HeaderMap) -> Result<(), ApiError> {
-    if first_values(headers)
-        .get("tx")
-        .is_some_and(|value| value == "rollback")
-    {
+    require_commit(&first_values(headers))
+}
+
+fn require_commit(values: &BTreeMap<String, String>) -> Result<(), ApiError> {
+    if values.get("tx").is_some_and(|value| value == "rollback") {
         return Err(unsupported("tx=rollback", "every write commits"));
     }
     Ok(())
