@@ -52,7 +52,8 @@ async fn find_cause(locks: &Locks, store: Option<String>) -> Option<Cause> {
         let mut urls = store.iter().chain(&other_url);
         urls.any(|url| has_options(url)).then_some(Cause::Options)
     };
-    if seen.is_none() && other_url.is_none() || !locks.fences().has_optional_tables().await.ok()? {
+    let may_drop_token = seen.is_some() || other_url.is_some();
+    if !may_drop_token || !locks.fences().has_optional_tables().await.ok()? {
         return None;
     }
     #[cfg(feature = "postgres")]
