@@ -174,19 +174,19 @@ const COMPARISONS: &[Comparison] = &[
     row(
         "fenced HTTP writes, 64 connections",
         Load::HttpWrites(64),
-        "`update` in Postgres, the better of 16 and 64 clients",
+        "`update` in Postgres, 16 or 64 clients",
         BEST_UPDATES,
     ),
     row(
         "fenced HTTP writes, 256 connections",
         Load::HttpWrites(256),
-        "`update` in Postgres, the better of 16 and 64 clients",
+        "`update` in Postgres, 16 or 64 clients",
         BEST_UPDATES,
     ),
     row(
         "fenced HTTP writes, 10,000 in each request",
         Load::BulkWrites,
-        "`update` in Postgres, the better of 16 and 64 clients",
+        "`update` in Postgres, 16 or 64 clients",
         BEST_UPDATES,
     ),
     row(
@@ -198,13 +198,13 @@ const COMPARISONS: &[Comparison] = &[
     row(
         "rows over HTTP: `patch`, 64 connections",
         Load::HttpRows(Call::Patch, 64),
-        "the same SQL, the better of 16 and 64 clients",
+        "the same SQL, 16 or 64 clients",
         &[Load::SqlRows(Call::Patch, 16), Load::SqlRows(Call::Patch, 64)],
     ),
     row(
         "rows over HTTP: `patch`, 1 ms from Postgres, 64 connections",
         Load::HttpRows(Call::DistantPatch, 64),
-        "the same SQL, the better of 16 and 64 clients",
+        "the same SQL, 16 or 64 clients",
         &[
             Load::SqlRows(Call::DistantPatch, 16),
             Load::SqlRows(Call::DistantPatch, 64),
@@ -225,7 +225,7 @@ const COMPARISONS: &[Comparison] = &[
     row(
         "rows over HTTP: `insert`, 64 connections",
         Load::HttpRows(Call::Insert, 64),
-        "the same SQL, the better of 16 and 64 clients",
+        "the same SQL, 16 or 64 clients",
         &[Load::SqlRows(Call::Insert, 16), Load::SqlRows(Call::Insert, 64)],
     ),
     row(
@@ -237,7 +237,7 @@ const COMPARISONS: &[Comparison] = &[
     row(
         "rows over HTTP: `get`, 64 connections",
         Load::HttpRows(Call::Get, 64),
-        "the same SQL, the better of 16 and 64 clients",
+        "the same SQL, 16 or 64 clients",
         &[Load::SqlRows(Call::Get, 16), Load::SqlRows(Call::Get, 64)],
     ),
     row(
@@ -255,7 +255,7 @@ const COMPARISONS: &[Comparison] = &[
     row(
         "rows over HTTP: bare `PATCH` of a plain table, 64 connections",
         Load::HttpRows(Call::BarePatch, 64),
-        "the same SQL, the better of 16 and 64 clients",
+        "the same SQL, 16 or 64 clients",
         &[
             Load::SqlRows(Call::BarePatch, 16),
             Load::SqlRows(Call::BarePatch, 64),
