@@ -275,14 +275,3 @@ impl RecordOperation {
         Ok(WriteResult::new(version, current.is_some()))
     }
 }
-
-/// Returns a string that sorts after all keys that start with `prefix`. It is longer than any key, so no key
-/// can equal it.
-pub(crate) fn prefix_end(prefix: &str) -> String {
-    let mut bound = prefix.to_owned();
-    bound.extend(std::iter::repeat_n(
-        char::MAX,
-        RecordKey::MAX_LENGTH / char::MAX.len_utf8() + 1,
-    ));
-    bound
-}

@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 
 use super::{
     IdempotencyKey, Record, RecordInfo, RowStore, Store, StoreError, StoreLoad, Transaction,
-    TransactionOutcome, Value, Version, transaction::prefix_end,
+    TransactionOutcome, Value, Version,
 };
 use crate::{
     database::{DatabaseError, sqlite::SqliteFile},
@@ -147,4 +147,15 @@ fn read_record_info(row: &SqliteRow) -> Result<RecordInfo, StoreError> {
         length: row.try_get::<i64, _>("length")?.unsigned_abs(),
         updated_at: read_time(row.try_get("updated_at")?)?,
     })
+}
+
+/// Returns a string that sorts after all keys that start with `prefix`. It is longer than any key, so no key
+/// can equal it.
+fn prefix_end(prefix: &str) -> String {
+    let mut bound = prefix.to_owned();
+    bound.extend(std::iter::repeat_n(
+        char::MAX,
+        RecordKey::MAX_LENGTH / char::MAX.len_utf8() + 1,
+    ));
+    bound
 }
