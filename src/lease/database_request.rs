@@ -172,7 +172,9 @@ impl<'a> DatabaseRequest<'a> {
                 acquired,
                 Ok(Acquisition::NotGranted { .. })
                     | Err(Error::Database(
-                        DatabaseError::LockedElsewhere(_) | DatabaseError::Conflict(_)
+                        DatabaseError::LockedElsewhere(_)
+                            | DatabaseError::Conflict(_)
+                            | DatabaseError::Untranslatable(_)
                     ))
             );
             if let Some(undo) = undo.take_if(|_| is_refused) {

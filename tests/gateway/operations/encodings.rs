@@ -8,6 +8,7 @@ use fencegate::{
     },
 };
 use futures::future::join_all;
+use rustix::process::Signal;
 
 use crate::{
     in_process_gateway::GatewayBackend,
@@ -159,6 +160,47 @@ async fn migration_makes_damaged_rows_of_sql_ascii_readable() {
                    from fencegate.rejection r, fencegate.current_token t, fencegate.ended_lease e";
     assert_eq!(session.text(texts).await, "ä€😀|Grö e|€|😀");
     run(&backend, "status").ends_with(0);
+}
+
+#[tokio::test]
+async fn records_are_listed_in_every_encoding() {
+    for encoding in ["UTF8", "SQL_ASCII", "LATIN1", "WIN1252"] {
+        let (_backend, client, _) = with_encoding(GatewayBackend::postgres().await, encoding).await;
+        let token = client.acquire("a").await;
+        for key in ["a", "b", "ba", "bÿ", "bÿÿ", "c", "ö"] {
+            client.put("a", key, &token, "v").await.expect(201);
+        }
+        for (query, expected) in [
+            ("", "a b ba bÿ bÿÿ c ö"),
+            ("prefix=b", "b ba bÿ bÿÿ"),
+            ("prefix=b&limit=2", "b ba"),
+            ("prefix=b&after=ba", "bÿ bÿÿ"),
+            ("prefix=b&after=c", ""),
+            ("prefix=%C3%B6", "ö"),
+            ("prefix=d", ""),
+        ] {
+            let page = client
+                .get(&format!("/v1/fences/a/records?{query}"))
+                .await
+                .expect(200)
+                .json();
+            let records = page["records"].as_array().unwrap().iter();
+            let keys: Vec<_> = records.map(|record| record["key"].as_str().unwrap()).collect();
+            assert_eq!(keys.join(" "), expected, "{encoding}: {query}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn rejected_label_does_not_delay_a_shutdown() {
+    let (backend, ..) = with_encoding(GatewayBackend::postgres().await, "LATIN1").await;
+    let program = Program::new();
+    let command = program.command(&["serve", "--listen", "127.0.0.1:0", "--store", &backend.store]);
+    let (mut process, client) = program.serve(command).await;
+    let request = r#"POST a/lease | {"label": "€", "ttl": "10m"} -> 400 name-malformed"#;
+    client.exchange([], request).await;
+    assert!(process.end_by(Signal::TERM).await.success());
+    assert!(!process.log().contains("shutdown timed out"), "{}", process.log());
 }
 
 #[tokio::test]
