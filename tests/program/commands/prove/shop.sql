@@ -8,6 +8,10 @@ insert into invoice select generate_series(1, 50);
 create table payment (id serial, invoice int) partition by list (invoice);
 create table payment_default partition of payment default;
 
+create table wallet (id int primary key, balance int) partition by range (id);
+create table wallet_default partition of wallet default;
+insert into wallet values (1, 100);
+
 create table stock (id int primary key, bin1 int, bin2 int);
 insert into stock values (1, 0, 0);
 

@@ -108,14 +108,14 @@ const CONTROL_SETTINGS: &str = "
 ///
 /// - whether it waits for a table that those sessions have not locked explicitly;
 /// - whether it has read the table `$2`, and waits for a row of another table. A session that waits for a row
-///   has a lock of the type `tuple` on it.
+///   has a lock of the type `tuple` on it. A partition counts as its table.
 const BLOCKER_QUERY: &str = "
-    with locks as (select * from pg_locks)
+    with locks as (select *, coalesce(pg_partition_root(relation), relation) as root from pg_locks)
     select l.locktype = 'relation' and not exists (
                select from locks r where r.pid = any ($1) and r.relation = l.relation and r.granted
                   and r.mode not in ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')),
-           exists (select from locks r where r.pid = l.pid and r.relation = $2 and r.granted) and
-           exists (select from locks r where r.pid = l.pid and r.relation <> $2 and r.locktype = 'tuple')
+           exists (select from locks r where r.pid = l.pid and r.root = $2 and r.granted) and
+           exists (select from locks r where r.pid = l.pid and r.root <> $2 and r.locktype = 'tuple')
       from locks l where not l.granted and l.pid <> all ($1) and $1 && pg_blocking_pids(l.pid)
      order by 1 desc, 2 desc limit 1";
 
