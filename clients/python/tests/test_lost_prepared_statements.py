@@ -25,16 +25,18 @@ ways = pytest.mark.parametrize(
 async def after_the_loss(fence: str, driver: str, autocommit: bool) -> AsyncIterator[Any]:
     """Yields a connection under a lock, which has the sequence `runs`."""
     engine = make_engine(driver, autocommit=autocommit)
-    async with Client(engine).lock(fence, ttl=600), engine.connect() as outer:
-        connection = (await outer.get_raw_connection()).driver_connection
-        try:
-            warm_up = [f"select {number}" for number in range(10)]  # psycopg prepares after five uses.
-            for text in [FORGET, "create temp sequence runs", *warm_up, "select pg_temp.forget()"]:
-                await connection.execute(text)
-                await commit(connection)
-            yield connection
-        finally:
-            await outer.invalidate()
+    # After a takeover, `async with` could cancel the block before the statement has raised its own error.
+    with Client(engine).lock(fence, ttl=600):
+        async with engine.connect() as outer:
+            connection = (await outer.get_raw_connection()).driver_connection
+            try:
+                warm_up = [f"select {number}" for number in range(10)]  # psycopg prepares after five uses.
+                for text in [FORGET, "create temp sequence runs", *warm_up, "select pg_temp.forget()"]:
+                    await connection.execute(text)
+                    await commit(connection)
+                yield connection
+            finally:
+                await outer.invalidate()
 
 
 async def commit(connection: Any) -> None:
