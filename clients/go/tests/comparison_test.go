@@ -253,7 +253,7 @@ func TestPgxBehavesAsWithoutFencegate(t *testing.T) {
 			plain := must(pgxpool.NewWithConfig(t.Context(), config))
 			defer plain.Close()
 			compare[pgxPool](j, r, plain, fencepgx.Guard(j.locks, plain), pgxPrograms(j.fixture, r))
-			equal(t, plain.Stat().AcquiredConns(), 0)
+			expectAllReleased(t, plain)
 		})
 	}
 }

@@ -476,9 +476,16 @@ func TestWaysToWriteWithPgx(t *testing.T) {
 				_, err = tx.Conn().Exec(t.Context(), j.sql(insert))
 				return withLoss(ctx, errors.Join(err, tx.Commit(t.Context())))
 			})
-			equal(t, raw.Stat().AcquiredConns(), 0)
+			expectAllReleased(t, raw)
 		})
 	}
+}
+
+// expectAllReleased waits, because pgxpool closes a broken connection in the background, and counts it as
+// acquired until then.
+func expectAllReleased(t *testing.T, pool *pgxpool.Pool) {
+	t.Helper()
+	eventually(t, "all connections are released", func() bool { return pool.Stat().AcquiredConns() == 0 })
 }
 
 type querier interface {
