@@ -15,6 +15,12 @@ use crate::support::{Postgres, Session, gateway::lease};
 /// `tests/deployment/shipped_limits.py` measures.
 const CONTAINER_MIB: usize = 256;
 
+/// An allocator may keep freed memory for each thread, so the budget is checked as on a large machine.
+const MANY_THREADS: (&str, &str) = ("TOKIO_WORKER_THREADS", "16");
+
+/// What docs/gateway.md allows for a connection after a large request.
+const BYTES_PER_CONNECTION: usize = 120 * 1024;
+
 const WAIT: &str = r#"{"wait": "5m"}"#;
 
 type Http2Connection = (Vec<h2::client::ResponseFuture>, AbortOnDropHandle<()>);
@@ -169,6 +175,7 @@ async fn gateway_with_rows(postgres: &Postgres) -> LoadedGateway {
         ("FENCEGATE_TABLE", "reading:fence=a"),
         ("FENCEGATE_FUNCTION", "long:fence=a"),
         ("FENCEGATE_WRITE_TIMEOUT", "2m"),
+        MANY_THREADS,
     ])
     .await
 }
@@ -176,12 +183,14 @@ async fn gateway_with_rows(postgres: &Postgres) -> LoadedGateway {
 impl LoadedGateway {
     /// Checks the sum that docs/gateway.md gives for the process and the bodies.
     fn assert_bodies_fit(&self, clients: &str) {
+        self.assert_bodies_and_connections_fit(0, clients);
+    }
+
+    fn assert_bodies_and_connections_fit(&self, connections: usize, clients: &str) {
         let peak = (self.memory("VmHWM") - self.memory("RssFile")) / BYTES_PER_MIB;
         println!("| {clients} | {peak} MiB |");
-        assert!(
-            peak < 20 + 5 * Config::default().max_bodies / BYTES_PER_MIB,
-            "{clients}: {peak} MiB"
-        );
+        let allowed = 5 * Config::default().max_bodies + connections * BYTES_PER_CONNECTION;
+        assert!(peak < 20 + allowed / BYTES_PER_MIB, "{clients}: {peak} MiB");
     }
 }
 
@@ -234,6 +243,41 @@ async fn bodies_of_many_small_values_stay_within_the_budget() {
             "{statuses:?}"
         );
         gateway.assert_bodies_fit(clients);
+    }
+}
+
+#[tokio::test]
+async fn records_of_medium_size_stay_within_the_budget() {
+    const CLIENTS: usize = 400;
+    let postgres = Postgres::start().await;
+    let gateway = gateway_with_rows(&postgres).await;
+    let write = async |number| {
+        let key = format!("medium-{number}");
+        for _ in 0..12 {
+            let value = vec![b'x'; 60_000];
+            let written = gateway.client.put("a", &key, &gateway.token, value).await;
+            assert!(matches!(written.status, 200 | 201), "{written:?}");
+        }
+    };
+    join_all((0..CLIENTS).map(write)).await;
+    gateway.assert_bodies_and_connections_fit(CLIENTS, "400 clients that each write 12 records of 60 KB");
+}
+
+#[cfg(all(target_env = "gnu", not(feature = "mimalloc")))]
+#[tokio::test]
+async fn user_chooses_the_number_of_glibc_heaps() {
+    // Each heap reserves 64 MiB of addresses.
+    let reserved = async |settings: &[_]| LoadedGateway::new(settings).await.memory("VmSize") / BYTES_PER_MIB;
+    let usual = reserved(&[MANY_THREADS]).await;
+    for setting in [
+        ("MALLOC_ARENA_MAX", "8"),
+        (
+            "GLIBC_TUNABLES",
+            "glibc.malloc.tcache_count=7:glibc.malloc.arena_max=8",
+        ),
+    ] {
+        let chosen = reserved(&[MANY_THREADS, setting]).await;
+        assert!(chosen > usual + 4 * 64, "{setting:?}: {chosen} and {usual} MiB");
     }
 }
 

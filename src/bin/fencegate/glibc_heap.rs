@@ -1,0 +1,56 @@
+//! Limits the freed memory that glibc's allocator keeps for a gateway.
+//!
+//! By default, it has a heap for each thread, and puts blocks of up to 32 MiB there. Request bodies move
+//! between threads, so every heap grows, and together they take twice what docs/gateway.md allows.
+
+use std::{env, ffi::c_int};
+
+use nix::libc;
+
+const MIB: c_int = 1 << 20;
+
+/// A parameter of `mallopt`, with the two ways in which a user can set it.
+struct Parameter {
+    id: c_int,
+    value: c_int,
+    variable: &'static str,
+    tunable: &'static str,
+}
+
+const PARAMETERS: [Parameter; 3] = [
+    // All threads share two heaps. Each thread still has its own cache of small blocks.
+    Parameter {
+        id: libc::M_ARENA_MAX,
+        value: 2,
+        variable: "MALLOC_ARENA_MAX",
+        tunable: "glibc.malloc.arena_max",
+    },
+    // Larger blocks go back to the system at once. That takes time, so records of 1 MiB stay below it.
+    Parameter {
+        id: libc::M_MMAP_THRESHOLD,
+        value: 2 * MIB,
+        variable: "MALLOC_MMAP_THRESHOLD_",
+        tunable: "glibc.malloc.mmap_threshold",
+    },
+    // With a fixed threshold above, a heap would otherwise shrink whenever 128 KiB at its end are free.
+    Parameter {
+        id: libc::M_TRIM_THRESHOLD,
+        value: 4 * MIB,
+        variable: "MALLOC_TRIM_THRESHOLD_",
+        tunable: "glibc.malloc.trim_threshold",
+    },
+];
+
+/// Sets each parameter that the user has not set. Call it before the process starts a thread.
+pub fn limit() {
+    let tunables = env::var("GLIBC_TUNABLES").unwrap_or_default();
+    for parameter in PARAMETERS {
+        if env::var_os(parameter.variable).is_none() && !tunables.contains(parameter.tunable) {
+            #[expect(unsafe_code, reason = "neither nix nor rustix wraps mallopt")]
+            // SAFETY: `mallopt` takes two integers, and no other thread allocates yet.
+            unsafe {
+                libc::mallopt(parameter.id, parameter.value);
+            }
+        }
+    }
+}
