@@ -1,7 +1,8 @@
 //! Limits the freed memory that glibc's allocator keeps for a gateway.
 //!
-//! By default, it has a heap for each thread, and puts blocks of up to 32 MiB there. Request bodies move
-//! between threads, so every heap grows, and together they take twice what docs/gateway.md allows.
+//! By default, it gives each of Tokio's threads its own heap, and puts blocks of up to 32 MiB there. Every
+//! heap grows with the bodies that its thread handles, and together they can take twice what docs/gateway.md
+//! allows.
 
 use std::{env, ffi::c_int};
 
@@ -25,14 +26,15 @@ const PARAMETERS: [Parameter; 3] = [
         variable: "MALLOC_ARENA_MAX",
         tunable: "glibc.malloc.arena_max",
     },
-    // Larger blocks go back to the system at once. That takes time, so records of 1 MiB stay below it.
+    // No heap grows for a larger block. It gets its own mapping, which is slower, so records of 1 MiB stay
+    // below this size.
     Parameter {
         id: libc::M_MMAP_THRESHOLD,
         value: 2 * MIB,
         variable: "MALLOC_MMAP_THRESHOLD_",
         tunable: "glibc.malloc.mmap_threshold",
     },
-    // With a fixed threshold above, a heap would otherwise shrink whenever 128 KiB at its end are free.
+    // Once `M_MMAP_THRESHOLD` is set, a heap would otherwise shrink whenever 128 KiB at its end are free.
     Parameter {
         id: libc::M_TRIM_THRESHOLD,
         value: 4 * MIB,
@@ -45,7 +47,8 @@ const PARAMETERS: [Parameter; 3] = [
 pub fn limit() {
     let tunables = env::var("GLIBC_TUNABLES").unwrap_or_default();
     for parameter in PARAMETERS {
-        if env::var_os(parameter.variable).is_none() && !tunables.contains(parameter.tunable) {
+        let variable = env::var_os(parameter.variable).unwrap_or_default();
+        if variable.is_empty() && !tunables.contains(parameter.tunable) {
             #[expect(unsafe_code, reason = "neither nix nor rustix wraps mallopt")]
             // SAFETY: `mallopt` takes two integers, and no other thread allocates yet.
             unsafe {

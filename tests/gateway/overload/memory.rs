@@ -279,6 +279,8 @@ async fn user_chooses_the_number_of_glibc_heaps() {
         let chosen = reserved(&[MANY_THREADS, setting]).await;
         assert!(chosen > usual + 4 * 64, "{setting:?}: {chosen} and {usual} MiB");
     }
+    let empty = reserved(&[MANY_THREADS, ("MALLOC_ARENA_MAX", "")]).await;
+    assert!(empty < usual + 2 * 64, "{empty} and {usual} MiB");
 }
 
 #[tokio::test]
