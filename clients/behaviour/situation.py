@@ -391,12 +391,10 @@ class Situation:
         """
         command, has_happened, has_answered = self.command(process, words), False, threading.Event()
         is_acquisition = words[0] in ("lock", "once_for")
+        # Answers on two connections can meet the fault at once. Both wait for it, and it happens once.
+        causing = threading.Lock()
 
-        def loses_answer() -> bool:
-            nonlocal has_happened
-            if has_happened or self.column(process.fence, "held") != ("t" if is_acquisition else "f"):
-                return False
-            has_happened = True
+        def cause_fault() -> None:
             match fault:
                 case "late":
                     process.child.send_signal(signal.SIGUSR2)
@@ -411,6 +409,15 @@ class Situation:
                     self.check("operator restarts Postgres")
                 case "failover":
                     self.check(f"{process.fence} was granted before a failover")
+
+        def loses_answer() -> bool:
+            nonlocal has_happened
+            if has_happened or self.column(process.fence, "held") != ("t" if is_acquisition else "f"):
+                return False
+            with causing:
+                if not has_happened:
+                    has_happened = True
+                    cause_fault()
             return fault not in ("late", "slow")
 
         process.network.loses_answer = loses_answer
