@@ -2,7 +2,7 @@
 
 use super::{
     BASELINES, Baseline, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5, V0_1_6, V0_1_7, V0_1_8, V0_1_9,
-    V0_1_10, V0_1_11, V0_1_12, V0_1_13,
+    V0_1_10, V0_1_11, V0_1_12, V0_1_13, V0_1_14,
 };
 use crate::{
     support::{Postgres, Session},
@@ -59,6 +59,7 @@ fn sqlite_file_is_opened() {
         (V0_1_11, [1798935514086273, 1798935514096864]),
         (V0_1_12, [1799001429792211, 1799001429798200]),
         (V0_1_13, [1799077179806539, 1799077179855806]),
+        (V0_1_14, [1799155257724650, 1799155257740598]),
     ] {
         let mut terminal = Terminal::new();
         std::fs::copy(baseline.path("sqlite.db"), terminal.file("gateway.db")).unwrap();
@@ -144,6 +145,11 @@ async fn thirteenth_postgres_database_is_opened() {
 #[tokio::test]
 async fn fourteenth_postgres_database_is_opened() {
     check_database(V0_1_13, "nightly", 1, [1799077174739942, 1799077174771646]).await;
+}
+
+#[tokio::test]
+async fn fifteenth_postgres_database_is_opened() {
+    check_database(V0_1_14, "nightly", 1, [1799155256055523, 1799155256066327]).await;
 }
 
 #[tokio::test]
