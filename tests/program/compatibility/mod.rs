@@ -1,4 +1,4 @@
-//! What a release stored and offered stays: its data is opened, and its functions, flags, settings and routes work.
+//! The data of every release is opened, and its documented functions, flags, settings and routes work.
 //!
 //! Each folder in `tests/compatibility` is the baseline of a release, and is never changed. `releases.txt` has
 //! their commits.
